@@ -77,6 +77,14 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
     assert not {module for module in loaded if module.startswith("dura.app")}
 
 
+def test_an_application_without_limits_loads_nothing_of_them(tmp_path: Path) -> None:
+    program = (
+        f"from dura import Dura; app = Dura({str(tmp_path / 'store.db')!r}); job = app.task(name='job')(lambda: 1)\n"
+        "with app.workers(1): job.spawn().result()"
+    )
+    assert not {module for module in loaded_by(program) if "limit" in module}
+
+
 def test_import_dura_starts_no_thread_and_opens_no_file() -> None:
     script = (
         f"import sys; sys.path[:0] = {source_path()!r}\n"

@@ -51,6 +51,7 @@ _LAZY: Final = {
     "app.children": ("Outcomes",),
     "app.context": ("Context",),
     "app.handle": ("Handle",),
+    "app.limit": ("Limit",),
     "app.questions": ("Question",),
     "app.steps": ("Step",),
     "engine": ("DurableEngine",),
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
     from dura.app.children import Outcomes
     from dura.app.context import Context
     from dura.app.handle import Handle
+    from dura.app.limit import Limit
     from dura.app.questions import Question
     from dura.app.steps import Step
     from dura.engine import DurableEngine
@@ -109,6 +111,7 @@ __all__ = [
     "InvalidValue",
     "KeyConflict",
     "LeaseLost",
+    "Limit",
     "Monitor",
     "NotADuraStore",
     "NotStorable",

@@ -166,7 +166,7 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
             else ()
         )
         key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at)
-        yield Happening(key, now, (*cells.cause(task.sleep_cause), *on, (due, "")))
+        yield Happening(key, now, (*cells.cause(task.sleep_cause, task.wake_event), *on, (due, "")))
 
 
 def _attempts(attempts: tuple[AttemptRow, ...]) -> Iterator[Happening]:

@@ -18,6 +18,7 @@ from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.store.claim import ClaimRequest
 from dura.store.transitions import Settlement
+from model.limits import spawn_limited
 
 LARGE: Final = "x" * 20_000
 """A value for which the file has to grow."""
@@ -124,13 +125,21 @@ def _several(engine: DurableEngine, clock: ManualClock) -> Facts:
     return {}
 
 
+def _limited(engine: DurableEngine, clock: ManualClock) -> Facts:
+    """A task that has the only place, and two that wait for it."""
+    engine.limit_queue("mail", 1)
+    for number in range(3):
+        spawn_limited(engine, number, "one")
+    return _run(claim(engine))
+
+
 def _nothing(engine: DurableEngine, clock: ManualClock) -> Facts:
     return {}
 
 
 def _turn(engine: DurableEngine, facts: Facts) -> object:
     run = {fact: facts[fact] for fact in ("run_id", "task_id", "queue", "name")}
-    settlement = Settlement(**run, token=facts["claim_token"], result=f'"{LARGE}"')
+    settlement = Settlement(**run, token=facts["claim_token"], linked=0, result=f'"{LARGE}"')
     wanted = ClaimRequest(worker_id="next", lease_seconds=60, queues=None, max_priority=None)
     return engine.settle_and_claim(settlement, wanted)
 
@@ -193,6 +202,8 @@ OPERATIONS: Final[dict[str, Operation]] = {
         lambda engine, facts: engine.fail_run(**_held_run(facts), reason={"message": LARGE}, retryable=False),
     ),
     "settle and claim": Operation(_due, _turn),
+    "wait for a place": Operation(_limited, lambda engine, _: spawn_limited(engine, 3, "one")),
+    "pass on a place": Operation(_limited, lambda engine, facts: engine.complete_run(**facts, result=LARGE)),
     "give back": Operation(_held, lambda engine, facts: engine.give_back_run(**_held_run(facts))),
     "defer": Operation(_held, lambda engine, facts: engine.defer_run(**_held_run(facts))),
     "checkpoint": Operation(_held, _checkpoint),

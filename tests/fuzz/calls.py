@@ -112,6 +112,7 @@ def plausible(name: str, facts: Facts) -> Values:
         "max_priority": st.none() | st.integers(-5, 5),
         "priority": st.integers(-5, 5),
         "max_attempts": st.none() | st.integers(1, 5),
+        "concurrency": st.none() | st.integers(1, 5),
         "max_reclaims": st.none() | st.integers(0, 5),
         "limit": st.integers(0, 50),
         "stopped": st.none() | st.just(returning(False)),

@@ -9,17 +9,19 @@ from __future__ import annotations
 import os
 import pickle
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from copy import deepcopy
 from dataclasses import replace
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, permutations
 from random import Random, SystemRandom
 from typing import Any, Final
 
 import pytest
 
+import conftest
 from counts import Count
-from dura import DurableEngine, EngineError
+from dura import DurableEngine, EngineError, StoreBusy
 from dura.store import claim
 from interleavings import calls
 from interleavings.call import Call, Reference
@@ -27,6 +29,7 @@ from interleavings.groups import GROUPS, Group
 from interleavings.orders import Made, explained
 from interleavings.stage import Stage, exceptions
 from model import laws
+from model.limits import Limits, spawn_limited
 from model.reading import read
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
@@ -103,6 +106,42 @@ def test_a_change_that_takes_two_transactions_is_found_out(stage: Stage) -> None
             assert "no order of the calls" in str(error)  # noqa: PT017 - some seeds do not show it
             found += 1
     assert found > 5
+
+
+def test_calls_that_meet_at_a_limit_end_as_if_they_had_come_one_after_the_other(stage: Stage) -> None:
+    stage.clear()
+    before, first = Limits(concurrency=1), stage.engines[0]
+    first.limit_queue("mail", 1)
+    for number, key in enumerate(("one", None)):
+        spawn_limited(first, number, key)
+        before.spawn(number, key)
+    held, _ = conftest.claim(first), before.claim()
+    kept = stage.keep()
+    moves: list[tuple[Callable[[DurableEngine], object], Callable[[Limits], object]]] = [
+        (lambda engine: engine.complete_run(run_id=held.run_id), lambda model: model.end(0, "completed")),
+        (lambda engine: spawn_limited(engine, -1, "one"), lambda model: model.spawn(-1, "one")),
+        *[(lambda engine: engine.claim_task(worker_id="w"), Limits.claim)] * 2,
+    ]
+    possible = []
+    for order in permutations(moves):
+        model = deepcopy(before)
+        for _, rules in order:
+            rules(model)
+        possible.append(model.states())
+
+    def insist(real: Callable[[DurableEngine], object], engine: DurableEngine) -> None:
+        while told(engine, Call("", real, ())) is StoreBusy:
+            pass
+
+    for seed in seeds():
+        stage.restore(kept)
+        chance = Random(seed)
+        stage.play(
+            [partial(insist, real, chance.choice(stage.engines)) for real, _ in moves], f"limits {seed}"
+        )
+        states = stage.other.execute("SELECT -priority, state FROM runs").fetchall()
+        assert dict(states) in possible, stage.scheduler.told()
+        assert exceptions(stage.other) == []
 
 
 class Play:

@@ -89,7 +89,7 @@ def check_cells(state: State, cause: SleepCause | None, moment: datetime | None)
     )  # fmt: skip
     context = CellContext(SNAPSHOT)
     said = (
-        cells.plain(next_cell(task, NOW)),
+        cells.plain(next_cell(task, context)),
         *(cells.plain(shown) for shown in runs.SLEEPING.cells(sleeper, context)),
         *(cells.plain(shown) for shown in runs.LEASES.cells(lease, context)),
         fmt.ago(moment, NOW),

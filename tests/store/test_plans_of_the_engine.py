@@ -20,6 +20,7 @@ from dura import DurableEngine, EngineError, RetryStrategy
 from dura.store import events
 from dura.store.checkpoints import Result, keep_all
 from dura.workers import takeover
+from model.limits import spawn_limited
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
@@ -34,6 +35,8 @@ def costs(statement: str, step: str) -> bool:
     """Whether the step's cost grows with the store."""
     if "TEMP B-TREE" in step:
         return True
+    if statement.startswith("SELECT count(*)") and step.endswith("USING INDEX runs_running"):
+        return False  # There are as many running runs as workers.
     first_row_decides = statement.lstrip().startswith("SELECT EXISTS (") and "USING INDEX" in step
     return "SCAN" in step and not OWN_ROWS.search(step) and not first_row_decides
 
@@ -124,6 +127,10 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
         if (task := engine.claim_task(worker_id="w", queue=wanted)) is not None:
             engine.release_task(task.task_id, seen_claim_token=task.claim_token)
     engine.resume_queue("q2")
+    engine.limit_queue("mail", 1)
+    first, _ = (spawn_limited(engine, number, "one") for number in range(2))
+    engine.claim_task(worker_id="w", queue="mail")
+    engine.cancel_task(first)
     for _ in range(3):
         clock.advance(20)
         engine.claim_task(worker_id="w", timeout_secs=5)

@@ -19,7 +19,7 @@ from dura.app.handle import Handle
 from dura.app.handler import Handler
 from dura.app.steps import ATTEMPTS, Duration
 from dura.app.task import Task, TaskOptions, main_module_of
-from dura.checks import check_optional_name
+from dura.checks import check_integer, check_name, check_optional_name
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue
 from dura.log import logger_of
@@ -29,6 +29,7 @@ from dura.values import as_json
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
+    from dura.app.limit import Limit
     from dura.health import Heartbeat
     from dura.workers.worker import WorkerOptions
 
@@ -88,6 +89,7 @@ class Dura:
         """The module that made it; other processes import it from there."""
         self.task_modules: dict[str, None] = {}
         """The modules that have made tasks, in order."""
+        self._queue_limits: dict[str, int | None] = {}
         self._lock = threading.Lock()
         self._engine: DurableEngine | None = None
         self._endings: WaitsForTasks | None = None
@@ -141,6 +143,7 @@ class Dura:
         attempts: int = ATTEMPTS,
         deadline: Duration | None = None,
         was: str | None = None,
+        limit: Limit | None = None,
     ) -> _Decorator: ...
     def task(  # type: ignore[misc]  # mypy misreads the last overload
         self,
@@ -153,6 +156,7 @@ class Dura:
         attempts: int = ATTEMPTS,
         deadline: Duration | None = None,
         was: str | None = None,
+        limit: Limit | None = None,
     ) -> Any:
         """Make a function a task: `@app.task`, `@app.task(queue="mail")`, or `send = app.task(send_mail)`.
 
@@ -167,13 +171,14 @@ class Dura:
             attempts: How often the function may fail outside of its steps, before the task fails. Steps have attempts of their own.
             deadline: How long after its creation a task fails if it has not ended, in seconds or as a timedelta.
             was: The task's former name, so that tasks which were spawned under it go on.
+            limit: How many tasks with the same key may have begun and not ended.
         """
         options = TaskOptions(queue=queue, priority=priority, deadline=deadline)
         module = main_module_of(1)
 
         def decorate(function: Callable[..., Any]) -> Task[..., ..., Any]:
             definition = Definition(
-                self, function, name=name, attempts=attempts, was=check_optional_name(was, "was")
+                self, function, name=name, attempts=attempts, was=check_optional_name(was, "was"), limit=limit
             )
             names = list(filter(None, (definition.name, definition.was)))
             for each in names:
@@ -188,6 +193,21 @@ class Dura:
             return made
 
         return decorate if fn is None else decorate(fn)
+
+    def queue(self, name: str, *, concurrency: int | None) -> None:
+        """Limit how many tasks of a queue run at once, in all pools together. Workers write the limit to the store when they start.
+
+        Args:
+            name: The queue.
+            concurrency: How many; sleeping tasks do not count. None removes the limit that an earlier version of the program has set.
+        """
+        check_name(name, "a queue's name")
+        if concurrency is not None:
+            check_integer(concurrency, "concurrency", least=1)
+        if (before := self._queue_limits.setdefault(name, concurrency)) != concurrency:
+            raise InvalidValue(
+                f"the queue {name!r} has two limits: {before} and {concurrency}. Call app.queue once for each queue."
+            )
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers of all tasks, for `run_workers`, which can also have others."""
@@ -273,12 +293,15 @@ class Dura:
         run()
 
     def _options(self, **options: Any) -> WorkerOptions:
-        """Options of workers for all tasks."""
+        """Options of workers for all tasks. The limits of queues are stored before the first worker claims."""
         from dura.workers.worker import WorkerOptions
 
         if not self.tasks:
             raise InvalidValue(f"{self!r} has no tasks. Make some with @app.task, and import their modules.")
-        return WorkerOptions(engine=self.engine, handlers=self.handlers(), **options)
+        checked = WorkerOptions(engine=self.engine, handlers=self.handlers(), **options)
+        for queue, concurrency in self._queue_limits.items():
+            self.engine.limit_queue(queue, concurrency)
+        return checked
 
     # --- from outside of tasks ----------------------------------------------------------------------------------------
 

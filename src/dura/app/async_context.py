@@ -289,7 +289,7 @@ class AsyncContext(BaseContext):
     async def restart(self, *args: Any, **kwargs: Any) -> NoReturn:
         """Begin the task anew, with these arguments; without any, with the same as before. See `Context.restart`."""
         run, params = self._run, new_params(self._run, args, kwargs)
-        await self._loop.end_with("restart", lambda: run.store.restart(params))
+        await self._loop.end_with("restart", lambda: run.store.restart(*params))
 
     async def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:
         """Spawn a task for each item, and wait for all of them without occupying a worker. See `Context.map`.

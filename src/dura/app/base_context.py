@@ -127,12 +127,13 @@ def is_answer(value: Any) -> bool:
     return value is not None and value is not False
 
 
-def new_params(run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
-    """The arguments (JSON) with which a task restarts itself; None: as before."""
+def new_params(run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str | None, str | None]:
+    """The arguments (JSON) with which a task restarts itself, and the key of its limit; None: as before."""
     if not args and not kwargs:
-        return None
-    task = run.app.tasks[run.claim.task.name]
-    return encode(task.definition.parameters.dump(args, kwargs), f"the params of {task.name!r}")
+        return None, None
+    task = run.app.tasks[run.claim.task.name].definition
+    params = encode(task.parameters.dump(args, kwargs), f"the params of {task.name!r}")
+    return params, task.limit_key(args, kwargs)
 
 
 def event_value(name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:

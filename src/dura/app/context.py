@@ -315,7 +315,7 @@ class Context(BaseContext):
             run.wait_for_steps()
             if not run.stopped:
                 try:
-                    run.store.restart(params)
+                    run.store.restart(*params)
                 except (*NO_LONGER_HELD, StoreError) as error:
                     raise run.lose(error) from error
             raise run.stop()

@@ -14,6 +14,7 @@ from dura.values import Codec, Parameters, parameters, returns
 
 if TYPE_CHECKING:
     from dura.app.application import Dura
+    from dura.app.limit import Limit
 
 _CONTEXTS: Final = ("Context", "AsyncContext")
 
@@ -29,6 +30,7 @@ class Definition:
         name: str | None = None,
         attempts: int = ATTEMPTS,
         was: str | None = None,
+        limit: Limit | None = None,
     ) -> None:
         _check_function(fn, name)
         self.app = app
@@ -40,6 +42,19 @@ class Definition:
         """The task's former name."""
         self.is_async = inspect.iscoroutinefunction(fn)
         self.takes_context = _takes_context(fn, is_async=self.is_async)
+        self.limit = limit
+        if limit is not None:
+            from dura.app.limit import check_limit  # Only loaded by programs that have limits.
+
+            check_limit(limit, self, (task.definition for task in app.tasks.values()))
+
+    def limit_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
+        """The key of its limit for these arguments; None if it has no limit."""
+        if self.limit is None:
+            return None
+        from dura.app.limit import key_of
+
+        return key_of(self.limit, self, args, kwargs)
 
     @cached_property
     def parameters(self) -> Parameters:

@@ -113,10 +113,10 @@ class RunStore:
         task_id = self.claim.task.task_id
         return self.engine.database.read(lambda connection: events.last_poll(connection, task_id, step))
 
-    def restart(self, params: str | None) -> None:
-        """Begin the task anew, without its steps. `params`: JSON; None: as before."""
+    def restart(self, params: str | None, limit_key: str | None) -> None:
+        """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
         run_id, token, _ = self.holder
-        self.engine.database.write(lambda tx: restart(tx, run_id, token, params))
+        self.engine.database.write(lambda tx: restart(tx, run_id, token, params, limit_key))
         self.claim.ended = True
 
     def failed_attempts(self, step: str | None, since: str = "") -> int:

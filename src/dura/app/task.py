@@ -153,8 +153,8 @@ class Task(Generic[F, P, R]):
 
     def new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NewTask:
         """What the store needs to spawn it."""
-        options = self._options
-        return new_task(
+        options, limit = self._options, self.definition.limit
+        new = new_task(
             new_ids(2),
             name=self.name,
             params=self.definition.parameters.dump(args, kwargs),
@@ -166,6 +166,9 @@ class Task(Generic[F, P, R]):
             undoes=self.definition.takes_context,
             deadline=_timedelta(options.deadline),
         )
+        if limit is None:
+            return new
+        return new._replace(limit_key=self.definition.limit_key(args, kwargs), limit_count=limit.count)
 
 
 def _timedelta(duration: Duration | None) -> timedelta | None:

@@ -329,6 +329,18 @@ class OperatorCalls(OpenedStore):
         by = actor_of(actor, reason)
         return self.database.write(lambda tx: operators.resume(tx, queue, by))
 
+    def limit_queue(self, queue: str, concurrency: int | None) -> None:
+        """Set how many tasks of a queue may run at once, in all pools together. Running tasks continue.
+
+        Args:
+            queue: The queue. It need not have tasks yet.
+            concurrency: How many; None removes the limit.
+        """
+        check_name(queue, "queue")
+        if concurrency is not None:
+            check_integer(concurrency, "concurrency", least=1)
+        self.database.write(lambda tx: operators.limit_queue(tx, queue, concurrency))
+
     def cancel_duplicate_tasks(self, task_name: str) -> tuple[str | None, int]:
         """Cancel all live tasks of a name except the oldest.
 

@@ -12,7 +12,7 @@ from itertools import groupby
 from typing import Final
 
 from dura.display import of_limit, printable
-from dura.lists.text import NOTHING, ago, at_most, bar, countdown
+from dura.lists.text import NOTHING, ago, at_most, bar, countdown, is_limit
 from dura.records import Lease, TaskRow
 from dura.states import SleepCause, State
 
@@ -71,8 +71,10 @@ def state(name: str) -> Cell:
     return cell(f"{GLYPHS.get(name, '·')} {printable(name)}", STYLES.get(name, ""))
 
 
-def cause(name: str | None) -> Cell:
+def cause(name: str | None, event: str | None = None) -> Cell:
     """Why a run sleeps, by glyph and word, for example `↻ backoff`."""
+    if is_limit(event):
+        return cell("‖ limit", "magenta")
     if name is None:
         return cell(f"{GLYPHS[State.SLEEPING]} asleep", "magenta")
     return cell(

@@ -19,6 +19,7 @@ from dura.lists.text import (
     at,
     awaited,
     countdown,
+    counted,
     details,
     failure,
     failure_of_step,
@@ -32,7 +33,7 @@ from dura.lists.text import (
     who_lost,
     who_paused,
 )
-from dura.records import AttemptRow, CheckpointRow, Loss, PausedQueue, Question, TaskDetail, Waiter
+from dura.records import AttemptRow, CheckpointRow, KeyLimit, Loss, PausedQueue, Question, TaskDetail, Waiter
 from dura.retry import MOST_CRASHES
 from dura.states import State
 
@@ -84,8 +85,10 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
             event = (("for ", FAINT), (awaited(task.wake_event, asked), "cyan"))
         elif task.sleep_cause == "deferred" and detail.attempts and detail.attempts[-1].unfit:
             event = cell(unfit(detail.attempts[-1].unfit), "yellow")
-        return (*cells.cause(task.sleep_cause), (" ", ""), *due, *event)
+        return (*cells.cause(task.sleep_cause, task.wake_event), (" ", ""), *due, *event)
     if task.state == State.PENDING:
+        if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
+            return cell(f"its queue is at its limit of {limit.concurrency}")
         return cell("waits for a worker", FAINT) if detail.paused is None else _paused(detail.paused, now)
     return cell(f"ended {ago(task.ended_at, now)} ago", FAINT)
 
@@ -118,7 +121,18 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
         pieces += [(f"   {what} ", FAINT), (duration((task.ended_at - last.started_at).total_seconds()), "")]
     if task.idempotency_key:
         pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
-    return tuple(pieces)
+    return (*pieces, *_limit(detail.limit))
+
+
+def _limit(limit: KeyLimit | None) -> Cell:
+    """A task's limit; while it waits, which tasks it waits for."""
+    if limit is None:
+        return EMPTY
+    if limit.ahead is None or not limit.holders:
+        return (("   limit ", FAINT), (f"{limit.count} of {printable(limit.key)}", ""))
+    others = f" and {limit.count - 1} more" if limit.count > 1 else ""
+    turn = f"{counted(limit.ahead, limit.ahead_capped)} ahead of it" if limit.ahead else "it is next"
+    return (("   limit taken by ", FAINT), (f"{short_id(limit.holders[0])}{others}, {turn}", ""))
 
 
 def _at_it_since(detail: TaskDetail) -> datetime | None:

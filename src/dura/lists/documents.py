@@ -68,6 +68,7 @@ def status_document(snapshot: Snapshot, *names: str) -> dict[str, Any]:
         ready=snapshot.ready,
         oldest_due=snapshot.oldest_due,
         paused=snapshot.paused,
+        queue_limits=snapshot.queue_limits,
         problems=[
             {"text": plain(problem.text), "view": problem.view, "filter": problem.filter}
             for problem in problems(snapshot, snapshot.taken_at)

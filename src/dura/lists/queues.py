@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from dura.display import printable
 from dura.durations import duration
 from dura.lists import cells
 from dura.lists.cells import FAINT, Cell, cell
@@ -85,6 +86,12 @@ NAMES: Final = replace(
 """The same with times, for snapshots that have them."""
 
 
+def _queue(queue: QueueRow, _: CellContext) -> Cell:
+    """The name, and how much of its limit is used."""
+    used = () if queue.concurrency is None else ((f"  limit {queue.running}/{queue.concurrency}", "cyan"),)
+    return ((printable(queue.queue), "bold"), *used)
+
+
 def _drains_in(queue: QueueRow, _: CellContext) -> Cell:
     """When nothing of a queue is ready any more at the present rates; `paused`, `grows` or `stands` if that is never."""
     if queue.paused_at is not None:
@@ -107,7 +114,7 @@ QUEUES: Final[Table[QueueRow]] = Table(
     key=lambda row: row.queue,
     empty="No tasks yet.",
     columns=(
-        text("QUEUE", "queue", 0, "bold", sort="queue"),
+        Column("QUEUE", 0, _queue, sort="queue", sort_key="queue"),
         count("READY", "ready", 6, "yellow", capped="ready_capped", sort="ready"),
         Column(
             "OLDEST",

@@ -9,7 +9,7 @@ from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.journal import percent
 from dura.lists.table import CellContext, Column, Table, age, attempt, free_text, latest_first, task_id, text
-from dura.lists.text import awaited, countdown, details, json_line, unfit
+from dura.lists.text import awaited, countdown, details, is_limit, json_line, unfit
 from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
 
 
@@ -90,7 +90,7 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
     if sleeper.stray:
         return cell("nothing: its task has ended, but it will still wake", "yellow")
     # `ctx.wait_for_event` names its step like the event.
-    named = sleeper.step_name not in (None, "", sleeper.event_name)
+    named = sleeper.step_name not in (None, "", sleeper.event_name) and not is_limit(sleeper.event_name)
     step = f"  step {printable(sleeper.step_name or '')}" if named else ""
     if sleeper.cause == "event":
         return ((awaited(sleeper.event_name or "?", sleeper.question), "cyan"), (step, FAINT))
@@ -114,7 +114,9 @@ SLEEPING: Final[Table[Sleeper]] = Table(
     empty="Nothing sleeps: no delay, backoff, wait or sleep is pending.",
     columns=(
         Column("DUE IN", 12, _due_in, sort="due", sort_key="due_at"),
-        Column("CAUSE", 10, lambda row, _: cells.cause(row.cause), sort="cause", sort_key="cause"),
+        Column(
+            "CAUSE", 10, lambda row, _: cells.cause(row.cause, row.event_name), sort="cause", sort_key="cause"
+        ),
         text("TASK", "name", min_width=50, sort="name"),
         task_id(100),
         text("QUEUE", "queue", 14, min_width=120, sort="queue"),

@@ -38,6 +38,9 @@ def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
     ]
     if snapshot.paused:
         facts.append(("paused", paused(snapshot, snapshot.taken_at)))
+    if snapshot.queue_limits:
+        used = (f"{each.queue} runs {each.running} of {each.concurrency}" for each in snapshot.queue_limits)
+        facts.append(("limits", cell(printable(", ".join(used)))))
     if snapshot.throughput is not None:
         facts.append(("settled", settled(snapshot.throughput)))
     return facts

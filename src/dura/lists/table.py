@@ -37,6 +37,11 @@ class CellContext:
         return frozenset(paused.queue for paused in self.snapshot.paused)
 
     @cached_property
+    def full_queues(self) -> frozenset[str]:
+        """Queues that run as many tasks as their limits allow."""
+        return frozenset(limit.queue for limit in self.snapshot.queue_limits if limit.reached)
+
+    @cached_property
     def gone_workers(self) -> frozenset[str]:
         """Workers whose process has ended."""
         return frozenset(row.worker_id for row in self.snapshot.workers if row.presence == "gone")

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from datetime import datetime
+from collections.abc import Sequence
 from typing import Final
 
 from dura.display import printable
@@ -11,7 +10,7 @@ from dura.lists import cells
 from dura.lists.cells import FAINT, Cell, cell
 from dura.lists.journal import in_list
 from dura.lists.table import CellContext, Column, Table, age, count, task_id, text
-from dura.lists.text import NOTHING, ago
+from dura.lists.text import NOTHING, ago, is_limit
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import TERMINAL, SleepCause, State
 
@@ -47,10 +46,13 @@ _WAKES: Final[dict[str, str]] = {
 """What comes next for a sleeping task, by what it sleeps for."""
 
 
-def next_cell(task: TaskRow, now: datetime, paused: Collection[str] = ()) -> Cell:
-    """When the task moves next by itself, or when it ended. `paused` are the queues that are."""
+def next_cell(task: TaskRow, context: CellContext) -> Cell:
+    """When the task moves next by itself, or when it ended."""
+    now = context.now
     if task.ending is not None:
         return cell("undoing steps", "yellow")
+    if is_limit(task.wake_event):
+        return cell("its limit")
     if task.state in (State.RUNNING, State.SLEEPING):
         word = "lease" if task.state == State.RUNNING else _WAKES.get(task.sleep_cause or "", "wakes")
         if task.due_at is None:
@@ -60,7 +62,9 @@ def next_cell(task: TaskRow, now: datetime, paused: Collection[str] = ()) -> Cel
         return (("" if task.due_at <= now else f"{word} ", FAINT), *countdown(task.due_at, now))
     if task.state in TERMINAL:
         return cell(f"{ago(task.ended_at, now)} ago" if task.ended_at else NOTHING, FAINT)
-    return cell("queue paused", "yellow") if task.queue in paused else cell("a worker", FAINT)
+    if task.queue in context.paused_queues:
+        return cell("queue paused", "yellow")
+    return cell("queue's limit") if task.queue in context.full_queues else cell("a worker", FAINT)
 
 
 def _task(task: TaskRow, _: CellContext) -> Cell:
@@ -95,7 +99,7 @@ TASKS: Final[Table[TaskRow]] = Table(
         Column(
             "NEXT",
             13,
-            lambda row, context: next_cell(row, context.now, context.paused_queues),
+            next_cell,
             min_width=70,
             sort="due",
         ),

@@ -16,7 +16,7 @@ from dura.durations import duration
 from dura.records import Loss, PausedQueue, Question
 from dura.store.checkpoints import FAILED_STEP
 from dura.store.events import ANSWER, SLEEP_EVENT
-from dura.store.outcomes import POLL_EVENT
+from dura.store.outcomes import LIMIT_EVENT, POLL_EVENT
 from dura.store.waking import ALL_EVENTS, ANY_EVENT, CHILDREN_ENDED, ENDED
 
 NOTHING: Final = "\N{EN DASH}"
@@ -146,6 +146,8 @@ def awaited(event: str, question: Question | None = None) -> str:
     """What a run waits for: an event's name, or a description if the event is one of the engine's own."""
     if question is not None:
         return printable(f"an answer: {question.text}")
+    if is_limit(event):
+        return printable(f"a place in {event.removeprefix(LIMIT_EVENT)}")
     if event.startswith(ANSWER):
         return "an answer"
     if event.startswith(ENDED):
@@ -158,6 +160,11 @@ def awaited(event: str, question: Question | None = None) -> str:
 def details(question: Question) -> str | None:
     """The JSON text of a question's details, if it has any."""
     return None if question.details == "null" else question.details
+
+
+def is_limit(event: str | None) -> bool:
+    """Whether a run that sleeps on this event waits for a place under its limit."""
+    return event is not None and event.startswith(LIMIT_EVENT)
 
 
 def is_timer(event: str) -> bool:

@@ -217,7 +217,11 @@ def _queues(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
     for queue, since in late:
         if (now - since).total_seconds() >= _LONG_WAIT_SECONDS:
             stands = stuck or not (queue.out_per_minute or queue.running)
-            yield _behind(queue, since, now, why_not if stands else None)
+            yield _behind(queue, since, now, why_not if stands and not _at_limit(queue) else None)
+
+
+def _at_limit(queue: QueueRow) -> bool:
+    return queue.concurrency is not None and queue.running >= queue.concurrency
 
 
 def _paused(paused: PausedQueue, snapshot: Snapshot, now: datetime) -> Problem:
@@ -246,6 +250,8 @@ def _behind(queue: QueueRow, oldest: datetime, now: datetime, why_not: str | Non
         left = queue.drain_seconds
         more = f", done in about {duration(left)}" if left else ""
         how, style, weight = "is busy", "", 100
+    if _at_limit(queue):
+        how = f"is at its limit of {queue.concurrency}"
     text: Cell = (
         (printable(queue.queue), "bold"),
         (f" {how}", style),
@@ -303,7 +309,9 @@ def _all_busy(snapshot: Snapshot) -> bool:
 def _busy(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
     """For example `all 4 workers are busy, 3 of them with sync_contact, for up to 12m (usually 90ms)`."""
     paused = {queue.queue for queue in snapshot.paused}
-    waiting = any(queue.ready and queue.queue not in paused for queue in snapshot.queues)
+    waiting = any(
+        queue.ready and queue.queue not in paused and not _at_limit(queue) for queue in snapshot.queues
+    )
     workers = _alive(snapshot)
     runs = [run for worker in workers for run in worker.holding if run.held_since is not None]
     if not waiting or not runs or not _all_busy(snapshot):

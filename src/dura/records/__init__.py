@@ -13,7 +13,7 @@ from dura.records.calls import (
 )
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
 from dura.records.progress import Progress
-from dura.records.queues import PausedQueue, QueueRow
+from dura.records.queues import KeyLimit, PausedQueue, QueueLimit, QueueRow
 from dura.records.requests import (
     TASK_SORTS,
     AuditQuery,
@@ -83,6 +83,7 @@ __all__ = [
     "FailureInfo",
     "FailureKey",
     "Finding",
+    "KeyLimit",
     "KnownWords",
     "Lease",
     "Loss",
@@ -93,6 +94,7 @@ __all__ = [
     "PayloadTemplate",
     "Progress",
     "Question",
+    "QueueLimit",
     "QueueRow",
     "Removable",
     "SeenTask",

@@ -1,4 +1,4 @@
-"""Records of queues."""
+"""Records of queues and limits."""
 
 from __future__ import annotations
 
@@ -16,6 +16,35 @@ class PausedQueue:
     by: str | None
     """The operator who paused it; None if a program did."""
     reason: str | None
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class QueueLimit:
+    """A queue of which only so many tasks may run at once."""
+
+    queue: str
+    concurrency: int
+    running: int
+
+    @property
+    def reached(self) -> bool:
+        """Whether no more of its tasks can start now."""
+        return self.running >= self.concurrency
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class KeyLimit:
+    """The limit that a task shares with all others that have the same key."""
+
+    key: str
+    count: int
+    """How many of them may have begun and not ended."""
+    holders: tuple[str, ...]
+    """Ids of the first ten tasks that have a place."""
+    ahead: int | None
+    """How many tasks get a place before this one; None if it does not wait for one."""
+    ahead_capped: bool
+    """Whether there may be more: at most 10,000 are counted."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -43,6 +72,8 @@ class QueueRow:
     """Since when the queue is paused; None if it is not."""
     paused_by: str | None = None
     """The operator who paused it; None if a program did."""
+    concurrency: int | None = None
+    """How many of its tasks may run at once; None: any number."""
 
     @property
     def drain_seconds(self) -> float | None:

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.records.progress import Progress
-from dura.records.queues import PausedQueue
+from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
 
 ON_TASKS: Final = ("extend", "requeue", "cancel", "wake", "release", "answer")
 """Operators' actions whose target is a task."""
@@ -207,6 +207,8 @@ class TaskDetail:
     waits: tuple[Waiter, ...]
     paused: PausedQueue | None = None
     """Its queue, if that is paused."""
+    queue_limit: QueueLimit | None = None
+    limit: KeyLimit | None = None
     worker_gone: bool = False
     """Whether it is running, but the process of its worker is not there any more."""
 

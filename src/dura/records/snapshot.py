@@ -7,7 +7,7 @@ from datetime import datetime
 
 from dura.records.calls import FailureInfo
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
-from dura.records.queues import PausedQueue, QueueRow
+from dura.records.queues import PausedQueue, QueueLimit, QueueRow
 from dura.records.requests import AuditQuery, FailureKey, TaskQuery
 from dura.records.rows import (
     Approval,
@@ -102,6 +102,7 @@ class Snapshot:
     oldest_due: datetime | None
     """When the longest-waiting of them became claimable."""
     paused: tuple[PausedQueue, ...] = ()
+    queue_limits: tuple[QueueLimit, ...] = ()
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()
     deferred: tuple[DeferredTasks, ...] = ()

@@ -7,6 +7,9 @@ their time says: if the clock is set back, only sleeping runs are delayed.
 A worker settles its last run and claims the next one in the same transaction, and the turns of several workers share a few
 statements. `anything_due` first reads whether there is anything to claim, so that an idle pool takes no write lock.
 
+A queue with a limit offers only as many runs as it has room for beside its running ones. The rest of it is not read, so it delays no
+other queue.
+
 A new token is larger than the run's last one, and than the present time in microseconds, since a backup that replaced the store does
 not know the latest tokens. A random number is added in case the clock was set back. Tokens stay below 2**53, so that every JSON
 reader keeps them exact.
@@ -162,19 +165,19 @@ def _claim_pending(
 
 def anything_due(connection: sqlite3.Connection, now: str, request: ClaimRequest) -> bool:
     """Whether a claim would find something to do, by reads alone."""
-    due, pending, paused = connection.execute(
+    due, pending, restricted = connection.execute(
         f"""
         SELECT EXISTS (SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at <= ?)
             OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at <= ?)
             OR EXISTS (SELECT 1 FROM state WHERE namespace IN {UNFINISHED}),
             EXISTS (SELECT 1 FROM runs WHERE state = 'pending'),
-            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused')
+            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' OR namespace = 'dura.concurrency')
         """,  # noqa: S608 - constants
         (now, now),
     ).fetchone()
     if due or not pending:
         return bool(due)
-    if request.queues is None and request.max_priority is None and not paused:
+    if request.queues is None and request.max_priority is None and not restricted:
         return True
     return bool(_best_pending(connection, request.queues, request.max_priority, 1))
 
@@ -208,21 +211,25 @@ _OF_FIRST_QUEUE: Final = _select_pending(
     """
     r.queue = (SELECT max(queue) FROM runs INDEXED BY runs_pending WHERE state = 'pending')
     AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' AND key = r.queue)
+    AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.concurrency' AND key = r.queue)
     """,
     "r.queue >= ''",
     "r.queue,",
 )
-"""The last column is 1 if no other queue has pending runs, and this one is not paused."""
+"""The last column is 1 if no other queue has pending runs, and this one is neither paused nor limited."""
 
 _OF_ONE_QUEUE: Final = _select_pending(
-    "-r.priority, r.available_at, r.rowid",
+    """
+    -r.priority, r.available_at, r.rowid,
+    (SELECT CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.concurrency' AND key = r.queue)
+    """,
     """
     r.queue = (SELECT ? WHERE NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' AND key = ?))
     AND r.priority <= ?
     """,
     "",
 )
-"""The last columns are the sort key, by which the runs of several queues are merged.
+"""The last columns are the sort key, by which the runs of several queues are merged, and the queue's limit.
 
 The queue is null if it is paused, so that no run of it is read. A condition beside it would be checked for each of them.
 """
@@ -254,8 +261,20 @@ def _best_pending(
     highest = _ANY_PRIORITY if max_priority is None else max_priority
     best: list[tuple[Any, ...]] = []
     for queue in queues:
-        best += connection.execute(_OF_ONE_QUEUE, (least_token, step, queue, queue, highest, count))
+        found = connection.execute(
+            _OF_ONE_QUEUE, (least_token, step, queue, queue, highest, count)
+        ).fetchall()
+        if found and (concurrency := found[0][-1]) is not None:
+            del found[max(concurrency - _running(connection, queue), 0) :]
+        best += found
     return best if len(queues) == 1 else sorted(best, key=itemgetter(slice(_SORT_KEY, None)))[:count]
+
+
+def _running(connection: sqlite3.Connection, queue: str) -> int:
+    found = connection.execute(
+        "SELECT count(*) FROM runs INDEXED BY runs_running WHERE state = 'running' AND queue = ?", (queue,)
+    )
+    return int(found.fetchone()[0])
 
 
 def _pending_queues(connection: sqlite3.Connection) -> tuple[str, ...]:

@@ -67,6 +67,15 @@ _EXCEPTIONS: Final = {
         UNION ALL
         SELECT DISTINCT task_id FROM checkpoints WHERE task_id NOT IN (SELECT task_id FROM tasks)
         AND task_id NOT IN (SELECT key FROM state WHERE namespace = 'dura.removals')""",
+    "no more tasks have a place than their limit allows": """
+        SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL
+        GROUP BY limit_key HAVING count(*) > max(limit_count)""",
+    "a task with a limit runs only with a place": """
+        SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL AND deadline_at IS NULL
+        AND state IN ('pending', 'running')""",
+    "a task waits for a place only while another one has it": """
+        SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = 'dura.limit' AND NOT EXISTS (
+            SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)""",
     "a task has used no more attempts than it was granted": """
         SELECT task_id FROM tasks WHERE attempts > max_attempts""",
 }

@@ -20,6 +20,7 @@ from dura.store.cancelling import Seen, Task, find_task, other_claim
 from dura.store.checkpoints import FAILED_STEP
 from dura.store.counts import count_failure, uncount_failure
 from dura.store.due import count_reclaim
+from dura.store.outcomes import LIMIT_EVENT
 from dura.store.spawn import NewTask, spawn
 from dura.store.state import delete, put
 from dura.store.transaction import Transaction
@@ -28,6 +29,9 @@ from dura.store.waking import Run, make_pending
 
 PAUSED: Final = "dura.paused"
 """The state namespace of paused queues. Claims read it (see `claim`)."""
+
+CONCURRENCY: Final = "dura.concurrency"
+"""The state namespace of queues with a limit: how many of their tasks may run at once. Claims read it too."""
 
 _MOST_WOKEN: Final = 1_000
 """Idle workers that wake when a queue is resumed."""
@@ -111,7 +115,7 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     task_id, run = task.run.task_id, task.run
     columns = (
         "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
-        "parent_id, parent_step"
+        "parent_id, parent_step, limit_key, limit_count"
     )
     values = tx.execute(f"SELECT {columns} FROM tasks WHERE task_id = ?", (task_id,)).fetchone()  # noqa: S608 - constants
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
@@ -181,6 +185,8 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
     if task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
         waits = task.sleep_cause == SleepCause.EVENT
         what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
+        if (task.wake_event or "").startswith(LIMIT_EVENT):
+            what = "waits until a task that shares its limit has ended"
         raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
     run = task.run
     make_pending(tx, run, State.SLEEPING, available_at=tx.now)
@@ -222,6 +228,15 @@ def resume(tx: Transaction, queue: str, by: Actor) -> bool:
     tx.workers_to_wake += len(tx.execute(pending, (queue, _MOST_WOKEN)).fetchall())
     record(tx, by, "resume", queue, before="paused", after="claimed by workers")
     return True
+
+
+def limit_queue(tx: Transaction, queue: str, concurrency: int | None) -> None:
+    """Set how many tasks of a queue may run at once; None: any number."""
+    if concurrency is None:
+        delete(tx, CONCURRENCY, queue)
+    else:
+        put(tx, CONCURRENCY, [(queue, str(concurrency))])
+    tx.workers_to_wake += 1
 
 
 def change_state(

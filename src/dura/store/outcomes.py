@@ -10,6 +10,10 @@ from dura.store.transaction import Transaction
 POLL_EVENT: Final = "dura.poll"
 """What a step waits for that asks again and again until it has an outcome. Nothing emits it. The step keeps one row in `waits`."""
 
+LIMIT_STEP: Final = "dura.limit"
+LIMIT_EVENT: Final = "dura.limit:"
+"""The step of a task that waits for a place under its limit, and the beginning of its event. The key follows (see `limits`)."""
+
 
 class Stored(NamedTuple):
     """A step's stored result."""

@@ -15,8 +15,12 @@ _KEPT_RUNS: Final = 20
 """Runs of a task that stay as history."""
 
 
-def restart(tx: Transaction, run_id: str, token: int, params: str | None) -> None:
-    """Complete the caller's run and let the next one begin without steps. `params`: JSON; None: as before.
+def restart(
+    tx: Transaction, run_id: str, token: int, params: str | None, limit_key: str | None = None
+) -> None:
+    """Complete the caller's run and let the next one begin without steps.
+
+    `params` (JSON) and `limit_key` replace those of the task, unless they are None.
 
     The task's age begins anew too, since events are kept as long as a task lives that is as old as they are.
     """
@@ -41,4 +45,8 @@ def restart(tx: Transaction, run_id: str, token: int, params: str | None) -> Non
         "UPDATE tasks SET params = COALESCE(?, params), enqueue_at = ?, first_started_at = NULL, deadline_at = ? WHERE task_id = ?",
         (params, tx.now, deadline, run.task_id),
     )
+    if limit_key is not None:
+        from dura.store.limits import change_key  # Only loaded by programs that have limits.
+
+        change_key(tx, run.task_id, limit_key)
     add_attempt(tx, run, State.RUNNING, tx.now)

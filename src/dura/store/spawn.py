@@ -11,6 +11,7 @@ from dura.errors import KeyConflict
 from dura.records import TaskRef
 from dura.states import SleepCause, State
 from dura.store.transaction import Insert, Transaction
+from dura.store.waking import apply_limit
 
 _PENDING: Final = State.PENDING, None
 _DELAYED: Final = State.SLEEPING, SleepCause.DELAY
@@ -33,6 +34,8 @@ class NewTask(NamedTuple):
     undoes: int
     parent_id: str | None = None
     parent_step: str | None = None
+    limit_key: str | None = None
+    limit_count: int | None = None
 
     # These belong to the run, or are counted from the time of the transaction.
     priority: int = 0
@@ -68,6 +71,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     made: dict[str, tuple[str, TaskRef]] = {}
     tasks: list[object] = []
     runs: list[object] = []
+    limited: list[str] = []
     refs: list[list[TaskRef]] = []
     for call in calls:
         refs.append(spawned := [])
@@ -85,12 +89,16 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 tasks += (*new[: len(_COLUMNS)], state, tx.now, deadline_at)
                 runs += (run_id, new.task_id, state, available_at, new.priority, new.queue, cause)
                 tx.count_transition(new.queue, name, None, state)
+                if new.limit_key is not None and cause is None:
+                    limited.append(new.task_id)
                 ref = TaskRef(task_id=new.task_id, run_id=run_id, attempt=1, created=True)
                 if key is not None:
                     made[key] = name, replace(ref, created=False)
             spawned.append(ref)
     _TASKS.execute(tx, tasks)
     tx.workers_to_wake += _RUNS.execute(tx, runs)
+    for task_id in limited:
+        apply_limit(tx, task_id)
     return refs
 
 

@@ -15,8 +15,8 @@ workers the commit should wake.
 A claim is live while its run is running and has the claim's token. A call with another token changes nothing and raises an error
 (`require_held`). A call without a token only needs a running run, as in dura 1.3.0.
 
-Three modules change states without these functions: `spawn` inserts rows, `retention` removes them, and `damaged_runs` fails runs
-that cannot be read.
+Four modules change states without these functions: `spawn` inserts rows, `retention` removes them, `limits` lets tasks wait
+for their places, and `damaged_runs` fails runs that cannot be read.
 """
 
 from __future__ import annotations
@@ -41,8 +41,10 @@ from dura.states import SleepCause, State
 from dura.store.counts import count_failure
 from dura.store.transaction import RetryIndividually, Transaction
 from dura.store.waking import (
+    LIMITED,
     RUN_COLUMNS,
     Run,
+    apply_limit,
     end_waits,
     make_pending,
     tell_linked,
@@ -350,6 +352,8 @@ def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> st
     tx.execute("UPDATE waits SET run_id = ? WHERE task_id = ?", (run_id, run.task_id))
     tx.count_transition(run.queue, run.name, before, state)
     tx.workers_to_wake += 1
+    if run.linked == LIMITED and not sleeps:
+        apply_limit(tx, run.task_id)
     return run_id
 
 

@@ -48,7 +48,7 @@ class Run(NamedTuple):
     name: str
     """The task's."""
     linked: int
-    """Whether the end of the task concerns others: the one that spawned it, or those that share its limit."""
+    """Whether the end of the task concerns others: the one that spawned it (1), or also those that share its limit (`LIMITED`)."""
 
     def check_types(self) -> None:
         """Raise TypeError for values of a wrong type, which a damaged row may hold."""
@@ -56,7 +56,11 @@ class Run(NamedTuple):
             raise TypeError("a run, or its task, holds a value of a wrong type")
 
 
-LINKED: Final = "t.parent_id IS NOT NULL OR t.limit_key IS NOT NULL"
+LIMITED: Final = 2
+
+LINKED: Final = (
+    f"CASE WHEN t.limit_key IS NOT NULL THEN {LIMITED} WHEN t.parent_id IS NOT NULL THEN 1 ELSE 0 END"
+)
 """`Run.linked` as SQL about the task `t`."""
 
 RUN_COLUMNS: Final = (
@@ -75,6 +79,15 @@ def make_pending(tx: Transaction, run: Run, before: State, *, available_at: str 
     tx.execute("UPDATE tasks SET state = 'pending' WHERE task_id = ?", (run.task_id,))
     tx.count_transition(run.queue, run.name, before, State.PENDING)
     tx.workers_to_wake += 1
+    if run.linked == LIMITED:
+        apply_limit(tx, run.task_id)
+
+
+def apply_limit(tx: Transaction, task_id: str) -> None:
+    """Let a task that has a limit, and has just become pending, sleep unless there is a place for it."""
+    from dura.store.limits import take_place  # Only loaded by programs that have limits.
+
+    take_place(tx, task_id)
 
 
 class Woken(NamedTuple):
@@ -152,10 +165,14 @@ def wake_those_that_await(tx: Transaction, task_id: str) -> None:
 
 
 def tell_linked(tx: Transaction, task_id: str) -> None:
-    """Wake the task that has spawned one that has ended, if it waits for it and for no other any more."""
-    parent, step = tx.execute(
-        "SELECT parent_id, parent_step FROM tasks WHERE task_id = ?", (task_id,)
+    """Pass on the place of a task that has ended, and wake its parent if that waits for no other task any more."""
+    parent, step, limit_key = tx.execute(
+        "SELECT parent_id, parent_step, limit_key FROM tasks WHERE task_id = ?", (task_id,)
     ).fetchone()
+    if limit_key is not None:
+        from dura.store.limits import free_place
+
+        free_place(tx, task_id, limit_key)
     if parent is not None and not has_live_children(tx.connection, parent, step):
         event = f"{CHILDREN_ENDED}{parent}/{step}"
         wake_waiting(tx, event, lambda: failed_children(tx.connection, parent, step), tx.now)

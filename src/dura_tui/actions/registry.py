@@ -222,6 +222,8 @@ class _Wake(Action):
         """A task that sleeps inside a step waits for something that waking cannot replace."""
         if reason := super().why_not(target):
             return reason
+        if target.sleep_cause == "limit":
+            return f"{target.title} waits until a task that shares its limit has ended"
         if target.sleep_cause is not None and target.sleep_cause not in WAKEABLE:
             instead = "emit its event instead" if target.event_name else "only its own deadline ends that"
             if target.question is not None:

@@ -6,7 +6,7 @@ from functools import singledispatch
 from typing import Any
 
 from dura.checks import RESERVED
-from dura.lists.text import json_line
+from dura.lists.text import is_limit, json_line
 from dura.records import Approval, AwaitedEvent, EventRow, Lease, QueueRow, Sleeper, StateRow, TaskRow, Waiter
 from dura.states import SleepCause, State
 from dura_tui.actions.requests import Target
@@ -31,7 +31,7 @@ def _task(row: TaskRow) -> Target:
         claim_token=row.claim_token,
         name=row.name,
         state=row.state,
-        sleep_cause=row.sleep_cause,
+        sleep_cause="limit" if is_limit(row.wake_event) else row.sleep_cause,
         event_name=_emitted(row.wake_event),
         waiting_run_id=row.run_id if _emitted(row.wake_event) else None,
         expires_at=row.due_at if row.state == State.RUNNING else None,
@@ -58,7 +58,7 @@ def _sleeper(row: Sleeper) -> Target:
         run_id=row.run_id,
         name=row.name,
         state=State.SLEEPING,
-        sleep_cause=row.cause,
+        sleep_cause="limit" if is_limit(row.event_name) else row.cause,
         event_name=event,
         waiting_run_id=row.run_id if event else None,
         question=row.question,

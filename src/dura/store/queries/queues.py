@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.clock import add_seconds
-from dura.records import CountRow, PausedQueue, QueueRow
+from dura.records import CountRow, PausedQueue, QueueLimit, QueueRow
 from dura.states import LIVE, TERMINAL, State
 from dura.store.counts import COUNTERS, parse_key
 from dura.store.queries.read_transaction import (
@@ -145,7 +145,9 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
             oldest[queue] = min(oldest.get(queue, moment), moment)
     ready_capped = tx.truncated or len(sleepers) == _SAMPLE
     spawned, ended = _spawned_per_minute(tx), _ended_per_minute(tx)
-    paused = {each.queue: each for each in paused_queues(tx)}
+    pauses, limits = restricted_queues(tx)
+    paused = {each.queue: each for each in pauses}
+    concurrency = {each.queue: each.concurrency for each in limits}
     return tuple(
         QueueRow(
             queue=name,
@@ -157,15 +159,33 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
             out_per_minute=ended.get(name, 0.0),
             paused_at=paused[name].at if name in paused else None,
             paused_by=paused[name].by if name in paused else None,
+            concurrency=concurrency.get(name),
         )
-        for name in sorted({*tasks, *oldest, *due, *paused}, key=str)
+        for name in sorted({*tasks, *oldest, *due, *paused, *concurrency}, key=str)
     )
 
 
-def paused_queues(tx: ReadTransaction) -> tuple[PausedQueue, ...]:
-    """Return the paused queues by name: who has paused them, when and why."""
-    rows = tx.rows("SELECT key, value, updated_at FROM state WHERE namespace = 'dura.paused' ORDER BY key")
-    return tuple(_paused_queue(row) for row in rows)
+def restricted_queues(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...]]:
+    """Return the paused queues, and those with a limit, by name."""
+    rows = tx.rows(
+        """
+        SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('dura.concurrency', 'dura.paused')
+        ORDER BY namespace, key
+        """
+    )
+    return (
+        tuple(_paused_queue(row) for row in rows if row["namespace"] == "dura.paused"),
+        tuple(_queue_limit(tx, row) for row in rows if row["namespace"] != "dura.paused"),
+    )
+
+
+def _queue_limit(tx: ReadTransaction, row: sqlite3.Row) -> QueueLimit:
+    concurrency = json_of(row["value"])
+    return QueueLimit(
+        queue=str(row["key"]),
+        concurrency=concurrency if isinstance(concurrency, int) else 0,
+        running=tx.count("SELECT count(*) FROM runs WHERE state = 'running' AND queue = ?", (row["key"],)),
+    )
 
 
 def _paused_queue(row: sqlite3.Row) -> PausedQueue:

@@ -14,10 +14,11 @@ from dura.jsontext import failure
 from dura.records import AttemptRow, CheckpointRow, Removable, StepCount, TaskDetail, TaskRow, Waiter
 from dura.states import TERMINAL, State
 from dura.store.lookup import OLDEST_LIVE
+from dura.store.outcomes import LIMIT_STEP
 from dura.store.queries.conditions import LATEST_FAILURE, PARKED
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
-from dura.store.queries.queues import paused_queues
+from dura.store.queries.queues import restricted_queues
 from dura.store.queries.read_transaction import (
     ReadTransaction,
     declared_steps,
@@ -181,7 +182,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
     row = tx.first(
         """
         SELECT rowid AS seq, substr(params, 1, ?) AS params, substr(completed_payload, 1, ?) AS result, steps,
-               retry_strategy AS retry, max_reclaims
+               retry_strategy AS retry, max_reclaims, limit_key
         FROM tasks WHERE task_id = ?
         """,
         (_DETAIL_VALUE_LIMIT + 1, _DETAIL_VALUE_LIMIT + 1, task_id),
@@ -190,7 +191,12 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
     if not row or not tasks:
         return None
     attempts = _attempts(tx, tasks[0])
-    paused = (each for each in paused_queues(tx) if each.queue == tasks[0].queue)
+    paused, queue_limits = restricted_queues(tx)
+    limit = None
+    if row["limit_key"] is not None:
+        from dura.store.queries.limits import key_limit  # Only loaded for stores that have limits.
+
+        limit = key_limit(tx, task_id)
     return record(
         TaskDetail,
         row,
@@ -201,7 +207,9 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         attempts=attempts,
         checkpoints=_checkpoints(tx, tasks[0], attempts),
         waits=_waits(tx, task_id),
-        paused=next(paused, None),
+        paused=next((each for each in paused if each.queue == tasks[0].queue), None),
+        queue_limit=next((each for each in queue_limits if each.queue == tasks[0].queue), None),
+        limit=limit,
         worker_gone=_worker_gone(tx, attempts),
     )
 
@@ -300,7 +308,7 @@ def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
                CASE WHEN (w.timeout_at IS NULL OR w.timeout_at >= ?)
                     AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name) THEN w.question END AS question
         FROM runs r CROSS JOIN waits w ON w.run_id = r.run_id CROSS JOIN tasks t ON t.task_id = w.task_id
-        WHERE r.task_id = ? AND w.step_name != '{AWAITED}' ORDER BY r.attempt, w.rowid LIMIT 200
+        WHERE r.task_id = ? AND w.step_name != '{AWAITED}' AND w.step_name != '{LIMIT_STEP}' ORDER BY r.attempt, w.rowid LIMIT 200
         """,  # noqa: S608 - constants
         (tx.now, task_id),
     )

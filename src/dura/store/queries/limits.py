@@ -1,0 +1,40 @@
+"""The limit that a task shares with others, and which tasks have its places."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.records import KeyLimit
+from dura.store.outcomes import LIMIT_EVENT, LIMIT_STEP
+from dura.store.queries.read_transaction import ReadTransaction, record
+
+_MOST_HOLDERS: Final = 10
+_MOST_COUNTED: Final = 10_000
+
+
+def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
+    """Return the limit of a task that has one; None if the time is over."""
+    row = tx.first(
+        """
+        SELECT t.limit_key AS key, t.limit_count AS count, w.rowid AS wait
+        FROM tasks t LEFT JOIN waits w ON w.task_id = t.task_id AND w.step_name = ? WHERE t.task_id = ?
+        """,
+        (LIMIT_STEP, task_id),
+    )
+    if row is None:
+        return None
+    holders = tx.rows(
+        "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL ORDER BY rowid LIMIT ?",
+        (row["key"], _MOST_HOLDERS),
+    )
+    ahead = row["wait"] and tx.count(
+        "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? AND rowid < ? LIMIT ?) w",
+        (f"{LIMIT_EVENT}{row['key']}", row["wait"], _MOST_COUNTED),
+    )
+    return record(
+        KeyLimit,
+        row,
+        holders=tuple(str(holder[0]) for holder in holders),
+        ahead=ahead,
+        ahead_capped=ahead == _MOST_COUNTED,
+    )
