@@ -89,7 +89,8 @@ class Dura:
         """The module that made it; other processes import it from there."""
         self.task_modules: dict[str, None] = {}
         """The modules that have made tasks, in order."""
-        self._queue_limits: dict[str, int | None] = {}
+        self.queue_limits: dict[str, int | None] = {}
+        """How many tasks may run at once, by queue."""
         self._lock = threading.Lock()
         self._engine: DurableEngine | None = None
         self._endings: WaitsForTasks | None = None
@@ -204,7 +205,7 @@ class Dura:
         check_name(name, "a queue's name")
         if concurrency is not None:
             check_integer(concurrency, "concurrency", least=1)
-        if (before := self._queue_limits.setdefault(name, concurrency)) != concurrency:
+        if (before := self.queue_limits.setdefault(name, concurrency)) != concurrency:
             raise InvalidValue(
                 f"the queue {name!r} has two limits: {before} and {concurrency}. Call app.queue once for each queue."
             )
@@ -299,7 +300,7 @@ class Dura:
         if not self.tasks:
             raise InvalidValue(f"{self!r} has no tasks. Make some with @app.task, and import their modules.")
         checked = WorkerOptions(engine=self.engine, handlers=self.handlers(), **options)
-        for queue, concurrency in self._queue_limits.items():
+        for queue, concurrency in self.queue_limits.items():
             self.engine.limit_queue(queue, concurrency)
         return checked
 

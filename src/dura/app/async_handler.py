@@ -36,6 +36,10 @@ class AsyncHandler(Handler):
             f"task {self.definition.name} is async: run it with app.workers(), app.run() or `dura worker`"
         )
 
+    def is_limited(self, queue: str) -> bool:
+        """Whether the application limits the queue."""
+        return self.definition.app.queue_limits.get(queue) is not None
+
     async def run(self, engine: DurableEngine, claim: CurrentClaim, call: Call) -> Settlement | None:
         """Execute a run. Returns its outcome; None if its claim has ended."""
         task = self.definition

@@ -23,6 +23,7 @@ from dura.lists.text import (
     details,
     failure,
     failure_of_step,
+    is_limit,
     is_timer,
     json_line,
     stored_size,
@@ -77,6 +78,8 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
     if task.state == State.RUNNING:
         worker = printable(detail.attempts[-1].worker_id or "") if detail.attempts else ""
         return (("lease ", FAINT), *cells.lease_countdown(task.due_at, now), (f" {worker}", FAINT))
+    if task.wake_event and is_limit(task.wake_event):
+        return (("waits for ", FAINT), (awaited(task.wake_event), "cyan"))
     if task.state == State.SLEEPING:
         due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
         event: Cell = EMPTY
@@ -85,7 +88,7 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
             event = (("for ", FAINT), (awaited(task.wake_event, asked), "cyan"))
         elif task.sleep_cause == "deferred" and detail.attempts and detail.attempts[-1].unfit:
             event = cell(unfit(detail.attempts[-1].unfit), "yellow")
-        return (*cells.cause(task.sleep_cause, task.wake_event), (" ", ""), *due, *event)
+        return (*cells.cause(task.sleep_cause), (" ", ""), *due, *event)
     if task.state == State.PENDING:
         if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
             return cell(f"its queue is at its limit of {limit.concurrency}")

@@ -54,6 +54,9 @@ _LEFT_SECONDS: Final = 1.0
 class AsyncHandler(Protocol):
     """Executes a run on the event loop."""
 
+    def is_limited(self, queue: str) -> bool:
+        """Whether the queue has a limit."""
+
     async def run(self, engine: DurableEngine, claim: CurrentClaim, call: Call) -> Settlement | None:
         """Execute it. Returns what becomes of it; None if its claim has ended."""
 
@@ -160,6 +163,10 @@ class AsyncRuns:
         finally:
             del self._running[id(task)]
             self._room.release()
+            if handler.is_limited(task.queue):
+                # No worker claims along with this settlement, and the pool would notice the free room up to 25 ms later.
+                for signal in self._engine.database.work_signals:
+                    signal.notify()
 
     async def _settle(self, task: ClaimedTask, settlement: Settlement) -> None:
         """Store the outcome. A locked store is tried again until the lease would be over."""
