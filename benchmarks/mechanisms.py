@@ -147,7 +147,7 @@ def _look_at_first_steps() -> None:
 
 
 def _sqlites_own_wait() -> None:
-    def execute(connection: Any, sql: str, timeout: float) -> None:
+    def execute(connection: Any, sql: str, timeout: float, stalled: object = None) -> None:
         connection.execute(f"PRAGMA busy_timeout={int(timeout * 1000)}")
         connection.execute(sql)
         connection.execute("PRAGMA busy_timeout=0")

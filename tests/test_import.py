@@ -85,6 +85,13 @@ def test_an_application_without_limits_loads_nothing_of_them(tmp_path: Path) -> 
     assert not {module for module in loaded_by(program) if "limit" in module}
 
 
+def test_an_application_without_transactions_loads_nothing_for_them(tmp_path: Path) -> None:
+    loaded = loaded_by(
+        f"from dura import Dura; Dura({str(tmp_path / 'store.db')!r}).task(name='job')(lambda: 1).spawn()"
+    )
+    assert not loaded & {"dura.app.transactions", "dura.store.sqlite.borrowed", "dura.store.sqlite.deadlock"}
+
+
 def test_import_dura_starts_no_thread_and_opens_no_file() -> None:
     script = (
         f"import sys; sys.path[:0] = {source_path()!r}\n"

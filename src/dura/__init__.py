@@ -39,6 +39,7 @@ from dura.errors import (
     TaskCancelledError,
     TaskFailed,
     TaskNotFound,
+    TransactionError,
     Unfit,
     WorkflowSuspended,
 )
@@ -54,6 +55,7 @@ _LAZY: Final = {
     "app.limit": ("Limit",),
     "app.questions": ("Question",),
     "app.steps": ("Step",),
+    "app.transactions": ("Transaction",),
     "engine": ("DurableEngine",),
     "health": ("Heartbeat",),
     "monitor": ("Monitor",),
@@ -73,6 +75,7 @@ if TYPE_CHECKING:
     from dura.app.limit import Limit
     from dura.app.questions import Question
     from dura.app.steps import Step
+    from dura.app.transactions import Transaction
     from dura.engine import DurableEngine
     from dura.health import Heartbeat
     from dura.monitor import Monitor
@@ -135,6 +138,8 @@ __all__ = [
     "TaskInfo",
     "TaskNotFound",
     "TaskRef",
+    "Transaction",
+    "TransactionError",
     "Unfit",
     "WorkflowSuspended",
     "current_context",

@@ -95,6 +95,10 @@ class KeyConflict(EngineError):
     """An idempotency key was used for tasks of two different names. Nothing was spawned."""
 
 
+class TransactionError(EngineError):
+    """A call is not possible inside the caller's open transaction, or a transaction was used after its end."""
+
+
 class InvalidValue(EngineError, ValueError):
     """An argument is outside what the engine accepts."""
 

@@ -154,6 +154,12 @@ def _update(engine: DurableEngine, facts: Facts) -> object:
     return engine.update_state(namespace="n", key="k", fn=fn)
 
 
+def _transaction(engine: DurableEngine, facts: Facts) -> object:
+    with engine.database.transaction():
+        engine.emit_event(event_name="go", payload=LARGE)
+        return _spawn(engine, facts)
+
+
 def _checkpoint(engine: DurableEngine, facts: Facts) -> object:
     return engine.checkpoint(
         task_id=facts["task_id"],
@@ -234,6 +240,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     ),
     "wake": Operation(_delayed, lambda engine, facts: engine.wake_task(facts["task_id"], actor="ana")),
     "cleanup": Operation(_old, lambda engine, _: engine.cleanup(timedelta(seconds=60)), commits=None),
+    "transaction": Operation(_parked(2), _transaction),
 }
 
 

@@ -74,6 +74,7 @@ APP_CLASSES: dict[type, set[str]] = {
     dura.Handle: {"awaited", "read_in"},
     dura.Context: set(),
     dura.Step: set(),
+    dura.Transaction: set(),
     Sandbox: set(),
 }
 """The classes of the page about tasks, each with the methods that are only for dura itself."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -120,6 +121,25 @@ def spawn(key: str | None = None, *, name: str = "a", **options: Any) -> Call:
         return task.task_id, task.latest.run_id, task.latest.attempt, created
 
     return one(f"spawn {key or ''}", real, rules)
+
+
+def transaction(*parts: Call, commits: bool) -> Call:
+    """Calls that take effect at one moment, or not at all."""
+
+    def real(engine: DurableEngine) -> Any:
+        with suppress(ZeroDivisionError), engine.database.transaction():
+            got = [part.real(engine) for part in parts]
+            if not commits:
+                raise ZeroDivisionError
+            return got
+        return None
+
+    def rules(reference: Reference, got: Any) -> Any:
+        if not commits:
+            return None
+        return [part.moments[0].rules(reference, each) for part, each in zip(parts, got, strict=True)]
+
+    return one(f"transaction of {', '.join(part.what for part in parts)}", real, rules)
 
 
 def update(stage: Stage, key: str, *, nested: bool = False, fails: bool = False) -> Call:

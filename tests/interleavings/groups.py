@@ -204,6 +204,15 @@ def _(stage: Stage, task_id: str, chance: Random) -> Scripts:
     ]
 
 
+@_group("transaction against its parts", scenes.nothing)
+def _(stage: Stage, _: None, chance: Random) -> Scripts:
+    return [
+        [calls.transaction(calls.spawn("k"), calls.emit("e", 1), commits=chance.random() < 0.7)],
+        [calls.spawn("k"), calls.emit("e", 2)],
+        *_some(chance, [calls.claim("w1")], [calls.transaction(calls.emit("e", 3), commits=True)]),
+    ]
+
+
 @_group("update against update", scenes.nothing)
 def _(stage: Stage, _: None, chance: Random) -> Scripts:
     def script() -> list[Call]:

@@ -9,8 +9,9 @@ that idle workers wait for, and SQLite's write lock.
 from __future__ import annotations
 
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -171,6 +172,20 @@ class Stage:
             patch.setattr(owner, name, giving_way)
 
         commit_batch, lock = Database._commit_batch, self._lock
+        begin, block, in_block = Database._begin, Database.transaction, threading.local()
+
+        @contextmanager
+        def block_under_the_lock(self: Database) -> Iterator[Any]:
+            try:
+                with ExitStack() as in_block.held, block(self) as tx:
+                    yield tx
+            finally:
+                del in_block.held
+
+        def begin_under_the_lock(self: Database, *about: Any) -> Any:
+            if hasattr(in_block, "held"):
+                in_block.held.enter_context(lock)
+            return begin(self, *about)
 
         def commit_under_the_lock(self: Database, batch: Any) -> None:
             give_way("leads")
@@ -180,6 +195,8 @@ class Stage:
         patch.setattr(database, "WriteRequest", ScheduledRequest)
         patch.setattr(work_signal, "_Waiter", ScheduledWaiter)
         patch.setattr(Database, "_commit_batch", commit_under_the_lock)
+        patch.setattr(Database, "transaction", block_under_the_lock)
+        patch.setattr(Database, "_begin", begin_under_the_lock)
         before(Database, "_commit", "commits", after="has committed")
         before(database, "_run", "operates")
         before(WriteQueue, "wait", "queues")

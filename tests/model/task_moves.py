@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import sqlite3
+from contextlib import closing
 from datetime import timedelta
 from typing import Any, Final
 
 from hypothesis import strategies as st
 
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
+from dura.engine.tasks import new_task
+from dura.ids import new_ids
+from dura.store.spawn import spawn
 from model import tasks
 from model.choices import SPAWNS, VALUES, WANTED, Who, callers
 from model.rows import Run, Task
@@ -37,6 +42,30 @@ class TaskMoves(SideBySide):
             return
         done = self.both(lambda: self.engine.spawn_many(wanted), lambda: tasks.check_keys(self.store, wanted))
         if done is not None:
+            for arguments, ref in zip(wanted, done[0], strict=True):
+                self.spawned(arguments, ref)
+
+    @move(1, wanted=st.lists(SPAWNS, max_size=3), borrowed=st.booleans(), commits=st.booleans())
+    def spawn_in_a_transaction(self, wanted: list[dict[str, Any]], borrowed: bool, commits: bool) -> None:
+        database, new = self.engine.database, [new_task(new_ids(2), **each) for each in wanted]
+
+        def ending(result: Any) -> Any:
+            if not commits:
+                raise InvalidValue("roll back")
+            return result
+
+        def real() -> Any:
+            if not borrowed:
+                with database.transaction():
+                    return ending([self.engine.spawn_task(**each) for each in wanted])
+            with closing(sqlite3.connect(database.path)) as own, own:
+                return ending(database.write_on(own, lambda tx: spawn(tx, [new])[0]))
+
+        def rules() -> None:
+            tasks.check_keys(self.store, wanted)
+            ending(None)
+
+        if (done := self.both(real, rules)) is not None:
             for arguments, ref in zip(wanted, done[0], strict=True):
                 self.spawned(arguments, ref)
 

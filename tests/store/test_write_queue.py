@@ -202,7 +202,7 @@ def test_who_waits_while_its_operation_is_being_run_learns_how_it_ended(
         inside.set()
         assert go_on.wait(60)
 
-    def wait_impatiently(request: WriteRequest[Any], timeout: float) -> bool:
+    def wait_impatiently(request: WriteRequest[Any], timeout: float, *_: object) -> bool:
         """The follower's time is over once it is in the transaction of the leader."""
         if request.own_transaction or request.operation is slow:
             return wait(request, timeout)
@@ -351,7 +351,7 @@ def test_a_fault_of_a_shared_transaction_is_nobodys_error(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = DurableEngine(path)
-    group, sizes = database_module._by_operation, list[int]()
+    group, sizes = vars(database_module)["by_operation"], list[int]()
 
     def with_a_fault(requests: Sequence[WriteRequest[Any]]) -> list[Any]:
         sizes.append(len(requests))
@@ -359,7 +359,7 @@ def test_a_fault_of_a_shared_transaction_is_nobodys_error(
         return [[]] if len(requests) == 2 else group(requests)
 
     held = Held(engine)
-    monkeypatch.setattr(database_module, "_by_operation", with_a_fault)
+    monkeypatch.setattr(database_module, "by_operation", with_a_fault)
     held.call(spawner(engine, "first"))
     held.call(spawner(engine, "second"))
     assert [caller.error for caller in held.release()] == [None, None]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from importlib import import_module
 from os import fspath
 from pathlib import Path
@@ -30,6 +31,7 @@ from dura.values import as_json
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
     from dura.app.limit import Limit
+    from dura.app.transactions import Transaction, Writer
     from dura.health import Heartbeat
     from dura.workers.worker import WorkerOptions
 
@@ -54,7 +56,7 @@ class WaitsForTasks(Protocol):
 
 def open_store(app: Dura) -> DurableEngine:
     """Open the store of an application. `dura.testing` replaces this function."""
-    return DurableEngine(app.path)
+    return DurableEngine(app.path, adopt=app.adopt)
 
 
 class _Decorator(Protocol):
@@ -79,10 +81,12 @@ class Dura:
 
     Args:
         path: The store's file. It is opened, and made if necessary, when it is first used.
+        adopt: Whether the file may be the application's own database, to which dura then adds its tables.
     """
 
-    def __init__(self, path: str | Path) -> None:
+    def __init__(self, path: str | Path, *, adopt: bool = False) -> None:
         self.path = fspath(path)
+        self.adopt = adopt
         self.tasks: dict[str, Task[..., ..., Any]] = {}
         """By their names."""
         self.module = main_module_of(1)
@@ -121,6 +125,30 @@ class Dura:
     def use(self, engine: DurableEngine | None, *, endings: WaitsForTasks | None = None) -> None:
         """Use this engine instead of one on `path`, for example with other options; None: open `path` when it is needed again."""
         self._engine, self._endings = engine, endings
+
+    def transaction(self) -> AbstractContextManager[Transaction]:
+        """Change the application's tables, spawn and emit together: `with app.transaction() as tx`.
+
+        It is committed at the end of the block, and rolled back by an exception. It holds SQLite's only write lock, so keep it short,
+        and do not `await` in it.
+
+        Raises:
+            StoreBusy: The lock was not free in time.
+            TransactionError: The thread has a transaction open already.
+        """
+        from dura.app.transactions import begin
+
+        return begin(self)
+
+    def using(self, connection: object) -> Writer:
+        """Spawn and emit in a transaction that the application commits: `app.using(connection).spawn(task, ...)`.
+
+        Args:
+            connection: To the store's file: one of `sqlite3` or Django, or a `Connection` or `Session` of SQLAlchemy.
+        """
+        from dura.app.transactions import Writer
+
+        return Writer(self, partial(self.engine.database.write_on, connection))
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 

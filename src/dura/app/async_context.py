@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable,
 from contextlib import suppress
 from contextvars import copy_context
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, overload
 
 from dura.app.async_run import AsyncRun, in_step, without_exit
 from dura.app.base_context import (
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from dura.app.children import Outcomes
     from dura.app.handle import Handle
     from dura.app.task import Task
+    from dura.app.transactions import Transaction
 
 P = ParamSpec("P")
 F = ParamSpec("F")
@@ -114,6 +115,20 @@ class AsyncContext(BaseContext):
                 loop.unfit = error
                 raise run.stop() from error
 
+    async def transaction(
+        self,
+        step: str | Step,
+        fn: Callable[Concatenate[Transaction, P], R],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> R:
+        """A step whose changes are committed with its result. The function is an ordinary one, and runs on a thread."""
+        from dura.app.transactions import as_step
+
+        options, name, _, codec = self._read_step(step, fn)
+        return await self.step(step, as_step(self._run, options, name, codec, fn), *args, **kwargs)
+
     async def _attempt(
         self,
         options: Step | None,
@@ -134,7 +149,9 @@ class AsyncContext(BaseContext):
         try:
             result, cancelled = await _called(name, timeout, fn, args, kwargs)
             stored: Stored | None = None
-            if asked_at is None or is_answer(result):
+            if isinstance(result, Stored):  # By the step's own transaction.
+                stored = result
+            elif asked_at is None or is_answer(result):
                 stored = await loop.call(run.keep, name, codec.dump(result, name))
         except Exception as error:
             raise await loop.call(run.step_failed, options, name, error, asked_at or "") from error
@@ -405,7 +422,7 @@ def _on_thread(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, 
         try:
             outcome = future.set_result, context.run(fn, *args, **kwargs)
         except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
-            if isinstance(error, StopIteration) or not isinstance(error, Exception):
+            if isinstance(error, StopIteration) or not isinstance(error, Exception | Stop):
                 # The event loop does not take it, or would end.
                 error = RuntimeError(f"it raised {error!r}")
             outcome = future.set_exception, error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, overload
 
 from dura.app.base_context import (
     BaseContext,
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from dura.app.children import Outcomes
     from dura.app.handle import Handle
     from dura.app.task import Task
+    from dura.app.transactions import Transaction
 
 P = ParamSpec("P")
 F = ParamSpec("F")
@@ -83,8 +84,11 @@ class Context(BaseContext):
                     value = fn(*args, **kwargs)
                 else:
                     value = limited(run, options, name, fn, args, kwargs)
-                dumped = codec.dump(value, name)
-                stored = run.keep(name, dumped)
+                if isinstance(value, Stored):  # By the step's own transaction.
+                    dumped, stored = None, value
+                else:
+                    dumped = codec.dump(value, name)
+                    stored = run.keep(name, dumped)
             except BaseException as error:
                 if not run.is_failure(error):
                     raise
@@ -96,6 +100,23 @@ class Context(BaseContext):
         if (failure := failure_in(name, stored)) is not None:
             raise failure
         return run.load(codec, stored)  # type: ignore[no-any-return]
+
+    def transaction(
+        self,
+        step: str | Step,
+        fn: Callable[Concatenate[Transaction, P], R],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> R:
+        """A step whose function takes a `Transaction` first. Its changes are committed with its result, so they happen exactly once.
+
+        It holds SQLite's only write lock while the function runs. Otherwise it is like `step`, but cannot have a timeout.
+        """
+        from dura.app.transactions import as_step
+
+        options, name, _, codec = self._read_step(step, fn)
+        return self.step(step, as_step(self._run, options, name, codec, fn), *args, **kwargs)
 
     def on_failure(self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Call a function if the task fails or is cancelled, for example to give back money.

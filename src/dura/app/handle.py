@@ -12,7 +12,7 @@ from dura.app.base_context import current_run
 from dura.app.definition import Definition
 from dura.app.run import TaskRun
 from dura.app.steps import Duration, timeout_of
-from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound
+from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of
 from dura.states import TERMINAL
 from dura.store.lookup import task_end
@@ -59,6 +59,10 @@ class Handle(Generic[R]):
         run = current_run.get()
         if run is not None and run.app is self._definition.app:
             return self._join(run, seconds)
+        if self._definition.app.engine.database.in_transaction():
+            raise TransactionError(
+                f"no worker can run task {self.task_id} while this transaction is open. Wait for its result after the block."
+            )
         self._wait(seconds)
         return self._outcome()
 

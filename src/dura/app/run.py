@@ -33,6 +33,7 @@ from dura.errors import (
     StoreError,
     TaskCancelledError,
     TaskFailed,
+    TransactionError,
     Unfit,
     WorkflowSuspended,
 )
@@ -126,6 +127,12 @@ class TaskRun:
             raise Stop
         if get_ident() in self.busy:
             raise self.asked_in_step(name, what)
+        if self.store.engine.database.in_transaction():
+            self._misused = True
+            raise TransactionError(
+                f"{what} {name!r} was called inside a transaction, whose rollback would undo it. Call it after the block, or "
+                "use ctx.transaction(...) and tx.spawn(...)."
+            )
         if name in self.asked and not again:
             self._misused = True
             raise InvalidValue(

@@ -293,17 +293,18 @@ class WriteQueue:
             self.requests.append(request)
             return self.requests[0] is request
 
-    def wait(self, request: WriteRequest[Any], timeout: float) -> bool:
+    def wait(self, request: WriteRequest[Any], timeout: float, hopeless: Callable[[], bool] = bool) -> bool:
         """Wait until the request leads. Returns False if a leader has served it, or if it has timed out.
 
         `timeout` is the longest wait for the operation to begin, in seconds. One that a leader is running will end soon.
+        `hopeless` is asked once a second; if it is true, the request times out early.
         """
         deadline = monotonic() + timeout
         while True:
-            request.woken.acquire(timeout=min(max(deadline - monotonic(), 0), _LOOK_SECONDS))
+            woken = request.woken.acquire(timeout=min(max(deadline - monotonic(), 0), _LOOK_SECONDS))
             if request.served():
                 return False
-            late = monotonic() >= deadline
+            late = monotonic() >= deadline or (not woken and hopeless())
             with self._mutex:
                 self._drop_gone()
                 if self.requests[:1] == [request]:
@@ -356,3 +357,11 @@ class WriteQueue:
 
     def _drop_gone(self) -> None:
         self.requests = list(filterfalse(WriteRequest.gone, self.requests))
+
+
+def by_operation(requests: Sequence[WriteRequest[Any]]) -> list[list[WriteRequest[Any]]]:
+    """Group the requests that one call of their operation can serve."""
+    groups: dict[object, list[WriteRequest[Any]]] = {}
+    for request in requests:
+        groups.setdefault(request.operation if request.together else request, []).append(request)
+    return list(groups.values())

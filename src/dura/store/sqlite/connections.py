@@ -10,7 +10,7 @@ import os
 import sqlite3
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import monotonic, sleep
 from typing import Final
@@ -29,6 +29,9 @@ _SHORTEST_PAUSE: Final = 0.0002
 _LONGEST_PAUSE: Final = 0.002
 """Seconds between two attempts to get the lock: half of the wait so far, within these bounds. Longer pauses let a busy process commit
 more at once, while its page cache is valid."""
+
+_STALLED_SECONDS: Final = 0.1
+"""A wait for the lock that is longer than other writers usually cause."""
 
 _WRITERS_CACHE_KIB: Final = 16 * 1024
 """Page cache of the writer; it stays valid as long as no other process writes."""
@@ -85,11 +88,15 @@ def connect(path: str, mode: str, timeout: float) -> sqlite3.Connection:
     return connection
 
 
-def execute_when_free(connection: sqlite3.Connection, sql: str, timeout: float) -> sqlite3.Cursor:
+def execute_when_free(
+    connection: sqlite3.Connection, sql: str, timeout: float, stalled: Callable[[], None] | None = None
+) -> sqlite3.Cursor:
     """Execute a statement in autocommit mode, waiting up to `timeout` seconds while other processes use the file.
 
     SQLite's own busy handler would try again after 1, 2, 5, 10, 15, 20 and 25 ms, while most transactions last less than 1 ms. And Ctrl-C
     could not end it.
+
+    `stalled` is called once if the wait gets long. It may raise an exception to end it.
     """
     began = monotonic()
     (before,) = connection.execute("PRAGMA busy_timeout").fetchone()
@@ -102,6 +109,9 @@ def execute_when_free(connection: sqlite3.Connection, sql: str, timeout: float) 
                 waited = monotonic() - began
                 if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY or waited >= timeout:
                     raise
+                if stalled is not None and waited >= _STALLED_SECONDS:
+                    stalled()
+                    stalled = None
                 sleep(min(max(_SHORTEST_PAUSE, waited / 2), _LONGEST_PAUSE, timeout - waited))
     finally:
         connection.execute(f"PRAGMA busy_timeout={before}")
@@ -129,6 +139,14 @@ def use_wal(connection: sqlite3.Connection, path: str, timeout: float) -> None:
             "Keep the store on a local disk.",
             path=path,
         )
+
+
+def with_foreign_keys(connection: sqlite3.Connection) -> sqlite3.Connection:
+    """Let a connection enforce the foreign keys of the application's tables. The store has none."""
+    # Setting it again would discard the prepared statements.
+    if not connection.execute("PRAGMA foreign_keys").fetchone()[0]:
+        connection.execute("PRAGMA foreign_keys=ON")
+    return connection
 
 
 def _disconnect_all(slots: list[ConnectionSlot]) -> None:

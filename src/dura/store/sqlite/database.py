@@ -4,7 +4,7 @@ Every change is an operation: a function of a `Transaction` that runs between BE
 the commit. The first thread in the write queue (see `transaction`) runs all waiting operations in one transaction. If one of them
 fails, the transaction is rolled back, and each operation gets a transaction of its own. So an error reaches only its own caller.
 
-Engine calls in the function of `update_state` join its transaction, in a savepoint.
+Engine calls in the function of `update_state`, or in the block of `Database.transaction`, join that transaction, in a savepoint.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ import math
 import os
 import sqlite3
 from _thread import start_new_thread
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from operator import attrgetter
 from time import monotonic
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from dura.clock import Clock, present
 from dura.errors import (
@@ -27,13 +27,15 @@ from dura.errors import (
     EngineError,
     StoreBusy,
     StoreError,
+    TransactionError,
     from_callers_code,
     raised_by_dura,
 )
-from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free
-from dura.store.sqlite.faults import translate_error
+from dura.store.counts import has_triggers
+from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
+from dura.store.sqlite.faults import translate_error, translating_errors
 from dura.store.sqlite.forks import opening_and_closing, owners
-from dura.store.sqlite.versions import NEWER_THAN, VERSION, refuse_newer
+from dura.store.sqlite.versions import NEWER_THAN, VERSION, has_application_tables, refuse_newer
 from dura.store.transaction import (
     Batch,
     DueCheckTimer,
@@ -41,6 +43,7 @@ from dura.store.transaction import (
     Transaction,
     WriteQueue,
     WriteRequest,
+    by_operation,
     claims_version,
 )
 from dura.store.work_signal import WorkSignal
@@ -127,7 +130,7 @@ class Database:
             return self._join(outer, request)
         try:
             timeout = min(self.busy_seconds, request.give_up_at - monotonic())
-            if self._queue.join(request) or self._queue.wait(request, timeout):
+            if self._queue.join(request) or self._queue.wait(request, timeout, self._waits_for_itself):
                 self._lead(request)
                 self._queue.leave(request)
         except BaseException:
@@ -143,15 +146,35 @@ class Database:
         # The two refer to each other, and what the request holds must not wait for the garbage collector.
         request.batch = None
         if request.timed_out:
-            raise StoreBusy(
-                f"{self.path}: other threads of this process kept the write lock for {self._busy_timeout_ms} ms. "
-                "Nothing was written; try again, or raise busy_timeout_ms.",
-                path=self.path,
-            )
+            self._give_up()
         if request.error is not None:
             raise request.error
         # Without a call from here on, no interrupt can keep the result from the caller.
         return request.result  # type: ignore[return-value]  # the operation returned it
+
+    def _give_up(self) -> NoReturn:
+        self._refuse_deadlock()
+        raise StoreBusy(
+            f"{self.path}: other threads of this process kept the write lock for {self._busy_timeout_ms} ms. "
+            "Nothing was written; try again, or raise busy_timeout_ms.",
+            path=self.path,
+        )
+
+    def _refuse_deadlock(self) -> None:
+        if self._waits_for_itself():
+            raise TransactionError(
+                f"{self.path}: this thread holds the write lock in a transaction of the application, so this call would wait "
+                "for itself. Nothing was written. Join that transaction with app.using(connection).spawn(task, ...) or "
+                ".emit(...), or make the call after the commit."
+            )
+
+    def _waits_for_itself(self) -> bool:
+        with suppress(StoreError, sqlite3.Error):
+            if self.read(has_application_tables):
+                from dura.store.sqlite.deadlock import holds_write_lock
+
+                return holds_write_lock(self.path)
+        return False
 
     def _lead(self, request: WriteRequest[Any]) -> None:
         """Run the request and its followers in one transaction, or each in its own if that fails."""
@@ -183,11 +206,7 @@ class Database:
         connections, slot = self._connections, batch.slot
         connection = slot.connection or connections.open(slot)
         try:
-            self._begin(connection, batch)
-            # The time is read with the lock held: a lease must not run while its claim waits in the queue.
-            slot.transaction = transaction = Transaction(
-                connection, self.now(), self.due_timer, counted_by_triggers=connections.counted_by_triggers
-            )
+            slot.transaction = transaction = self._begin(connection, batch)
             self._run_operations(transaction, batch)
             if connections.inherited:
                 raise StoreError(
@@ -206,7 +225,7 @@ class Database:
                 if not connections.inherited:
                     connection.execute("ROLLBACK")
 
-    def _begin(self, connection: sqlite3.Connection, batch: Batch) -> None:
+    def _begin(self, connection: sqlite3.Connection, batch: Batch) -> Transaction:
         """Begin a write transaction once no other process has one, and check that the file is still at its path."""
         leader = batch.leader
         if connection.in_transaction:
@@ -214,12 +233,12 @@ class Database:
             connection.execute("ROLLBACK")
         timeout = min(self.busy_seconds, leader.give_up_at - monotonic())
         if leader.alone:
-            execute_when_free(connection, "BEGIN IMMEDIATE", timeout)
+            execute_when_free(connection, "BEGIN IMMEDIATE", timeout, self._refuse_deadlock)
         else:
             try:
                 connection.execute("BEGIN IMMEDIATE")
             except sqlite3.OperationalError:
-                execute_when_free(connection, "BEGIN IMMEDIATE", timeout)
+                execute_when_free(connection, "BEGIN IMMEDIATE", timeout, self._refuse_deadlock)
         try:
             replaced = os.stat(self.path)[1:3] != batch.slot.identity
         except raised_by_dura(OSError):
@@ -228,6 +247,9 @@ class Database:
             self._connections.check_identity(batch.slot)
         if connection.execute(NEWER_THAN, (VERSION,)).fetchone():
             refuse_newer(connection, self.path)
+        # The time is read with the lock held: a lease must not run while its claim waits in the queue.
+        by_triggers = self._connections.counted_by_triggers
+        return Transaction(connection, self.now(), self.due_timer, counted_by_triggers=by_triggers)
 
     def _run_operations(self, transaction: Transaction, batch: Batch) -> None:
         """Run the leader's operation and those of its followers, also of those that join the queue meanwhile."""
@@ -238,7 +260,7 @@ class Database:
                 requests += queue.take_followers(batch)
             if not requests:
                 return
-            for group in _by_operation(requests) if len(requests) > 1 else [requests]:
+            for group in by_operation(requests) if len(requests) > 1 else [requests]:
                 if group[0] is not leader:
                     transaction.now = self.now()
                 _run(transaction, group)
@@ -317,6 +339,64 @@ class Database:
         outer.workers_to_wake += transaction.workers_to_wake
         return request.result  # type: ignore[return-value]  # the operation returned it
 
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        """A write transaction for the block, on the calling thread's connection. The thread's reads and writes join it.
+
+        It waits in the queue and raises as `write` does. Exceptions of the block roll it back, and are not translated.
+        """
+        if self.in_transaction():
+            raise TransactionError(f"{self.path}: this thread has a transaction open already. Use that one.")
+        connections = self._connections
+        slot = connections.calling_thread.slot or connections.add_slot()
+        request: WriteRequest[None] = WriteRequest(lambda _: None, alone=True)
+        try:
+            if not (
+                self._queue.join(request)
+                or self._queue.wait(request, self.busy_seconds, self._waits_for_itself)
+            ):
+                self._give_up()
+            batch = Batch(request, slot)
+            with slot.busy:
+                connection = self.read(with_foreign_keys)
+                try:
+                    with translating_errors(self.path):
+                        slot.transaction = transaction = self._begin(connection, batch)
+                    transaction.invalidates_claims = True
+                    yield transaction
+                    self.require_open(transaction)
+                    # Only the application's tables have constraints that are checked at the commit.
+                    with translating_errors(self.path, but=sqlite3.IntegrityError):
+                        self._commit(transaction, batch)
+                finally:
+                    slot.transaction = None
+                    if connection.in_transaction and not connections.inherited:
+                        connection.execute("ROLLBACK")
+                    batch.end()
+                    self._queue.leave(request)
+        except BaseException:
+            if not request.finished:
+                start_new_thread(self._clean_up, (request,))
+            raise
+
+    def require_open(self, transaction: Transaction) -> None:
+        """Raise `TransactionError` unless this is the calling thread's open transaction."""
+        slot = self._connections.calling_thread.slot
+        if slot is None or slot.open_transaction() is not transaction:
+            raise TransactionError(
+                f"{self.path}: the transaction has ended, was rolled back by an error, or belongs to another thread. Begin a new one."
+            )
+
+    def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
+        """Run an operation in the transaction of a connection of the application, which commits it; see `borrowed`."""
+        from dura.store.sqlite.borrowed import borrow
+
+        with borrow(connection, self.path) as own:
+            transaction = Transaction(own, self.now(), self.due_timer, counted_by_triggers=has_triggers(own))
+            result = operation(transaction)
+            transaction.write_counters()
+            return result
+
     def in_transaction(self) -> bool:
         """Whether the calling thread has an open transaction, which may still be rolled back."""
         slot = self._connections.calling_thread.slot
@@ -387,14 +467,6 @@ class Database:
 
 
 _argument: Final = attrgetter("argument")
-
-
-def _by_operation(requests: Sequence[WriteRequest[Any]]) -> list[list[WriteRequest[Any]]]:
-    """Group the requests that one call of their operation can serve."""
-    groups: dict[object, list[WriteRequest[Any]]] = {}
-    for request in requests:
-        groups.setdefault(request.operation if request.together else request, []).append(request)
-    return list(groups.values())
 
 
 def _run(transaction: Transaction, group: Sequence[WriteRequest[Any]]) -> None:

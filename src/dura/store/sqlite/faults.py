@@ -130,12 +130,12 @@ def _descriptors_are_used_up() -> bool:
 
 
 @contextmanager
-def translating_errors(path: str) -> Iterator[None]:
-    """Translate errors that are raised inside the block; see `translate_error`."""
+def translating_errors(path: str, *, but: type[Exception] = EngineError) -> Iterator[None]:
+    """Translate errors that are raised inside the block, `but` not those of one class; see `translate_error`."""
     try:
         yield
     except (sqlite3.Error, *UNREADABLE) as error:
-        if (meant := translate_error(error, path)) is error:
+        if isinstance(error, but) or (meant := translate_error(error, path)) is error:
             raise
         raise meant from error
 

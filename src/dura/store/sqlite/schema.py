@@ -8,7 +8,14 @@ import sqlite3
 from contextlib import closing
 from typing import Final
 
-from dura.errors import NotADuraStore, StoreError, StoreNeedsUpgrade, StoreNotFound, raised_by_dura
+from dura.errors import (
+    NotADuraStore,
+    StoreError,
+    StoreNeedsUpgrade,
+    StoreNotFound,
+    TransactionError,
+    raised_by_dura,
+)
 from dura.store.counts import rebuild
 from dura.store.sqlite import versions
 from dura.store.sqlite.compat_1_3_0.upgrade import upgrade_1_3_0
@@ -66,6 +73,8 @@ def prepare(
                 f"`dura upgrade {shlex.quote(path)}`, or open it with DurableEngine(path).",
                 path=path,
             )
+        if not empty and version < versions.VERSION and versions.has_application_tables(connection):
+            _refuse_open_transaction(path)
         use_wal(connection, path, database.busy_seconds)
         if version == versions.VERSION:
             return ()
@@ -90,6 +99,17 @@ def _usable_version(connection: sqlite3.Connection, path: str, *, adopt: bool) -
             raise
     _refuse_taken_names(connection, path)
     return 0
+
+
+def _refuse_open_transaction(path: str) -> None:
+    from dura.store.sqlite.deadlock import open_transactions
+
+    if any(open_transactions(path)):
+        raise TransactionError(
+            f"{path}: dura cannot add or upgrade its tables while this thread has a transaction open on the database. "
+            f"Nothing was written. Run `dura upgrade --adopt {shlex.quote(path)}` first, or open the store when the program "
+            "starts, by reading `app.engine`."
+        )
 
 
 def _refuse_taken_names(connection: sqlite3.Connection, path: str) -> None:

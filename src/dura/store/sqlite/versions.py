@@ -103,6 +103,12 @@ def own_tables(connection: sqlite3.Connection) -> set[str]:
     return {name for (name,) in found if not name.startswith(("sqlite_", "_litestream_"))}
 
 
+def has_application_tables(connection: sqlite3.Connection) -> bool:
+    """Whether the file has other tables than those of a store."""
+    views = {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'view'")}
+    return bool(own_tables(connection) - views - {*COLUMNS_1_3_0, "failure_counts"})
+
+
 def _missing(connection: sqlite3.Connection, table: str, columns: list[str]) -> str | None:
     """Return SQLite's message if the table, or one of these columns, does not exist."""
     try:

@@ -1,0 +1,110 @@
+"""Writing on a connection of the application: one of `sqlite3`, or the one that Django or SQLAlchemy wraps.
+
+Neither framework is imported here. If the program has not loaded one, it has no connection of it.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from dura.errors import InvalidValue, StoreBusy, raised_by_dura
+from dura.store.sqlite.faults import translating_errors
+from dura.store.sqlite.versions import refuse_newer
+
+
+@contextmanager
+def borrow(given: object, path: str) -> Iterator[sqlite3.Connection]:
+    """The application's connection, with the write lock. The block counts as one of the application's own statements.
+
+    So it joins an open transaction, or begins one, or is committed at once if the connection is in autocommit mode.
+
+    Raises:
+        InvalidValue: It is not a connection to the file at `path`.
+        StoreError: The file cannot be written.
+    """
+    connection = _unwrap(given)
+    with _plain_rows(connection), translating_errors(path):
+        if not is_connected_to(connection, path):
+            raise InvalidValue(
+                f"the connection is to another database than {path}, so they cannot share a transaction. Keep the tasks in "
+                "the application's database: Dura(path, adopt=True)."
+            )
+        autocommit = connection.isolation_level is None or getattr(connection, "autocommit", None) is True
+        if not connection.in_transaction and not autocommit:
+            connection.execute("BEGIN")
+        connection.execute("SAVEPOINT dura")
+        try:
+            _lock(connection, path)
+            refuse_newer(connection, path)
+            yield connection
+        except BaseException:
+            if connection.in_transaction:
+                connection.execute("ROLLBACK TO dura")
+            raise
+        finally:
+            if connection.in_transaction:
+                connection.execute("RELEASE dura")
+
+
+def is_connected_to(connection: sqlite3.Connection, path: str) -> bool:
+    """Whether the connection's main database is this file."""
+    with _plain_rows(connection):
+        _, _, file = connection.execute("PRAGMA database_list").fetchall()[0]
+    try:
+        return os.path.samefile(file, path)
+    except raised_by_dura(OSError):
+        return False
+
+
+def is_a(value: object, module: str, name: str) -> bool:
+    """`isinstance` that neither imports the class nor evaluates a lazy object."""
+    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
+
+
+def _unwrap(given: Any) -> sqlite3.Connection:
+    found = given
+    if is_a(found, "sqlalchemy.orm", "Session") or is_a(found, "sqlalchemy.orm", "scoped_session"):
+        found = found.connection()
+    if is_a(found, "sqlalchemy.engine", "Connection"):
+        if not found.in_transaction():
+            found.begin()  # Otherwise its `commit` would do nothing.
+        found = found.connection.driver_connection
+    elif hasattr(found, "ensure_connection"):  # Django's, or the proxy for it.
+        found.ensure_connection()
+        found = found.connection
+    if not isinstance(found, sqlite3.Connection):
+        raise InvalidValue(
+            "using() takes a connection to SQLite: one of sqlite3 or Django, or a Connection or Session of SQLAlchemy, "
+            f"not {type(found).__module__}.{type(found).__name__}"
+        )
+    return found
+
+
+@contextmanager
+def _plain_rows(connection: sqlite3.Connection) -> Iterator[None]:
+    before = connection.row_factory, connection.text_factory
+    try:
+        connection.row_factory, connection.text_factory = None, str
+        yield
+    finally:
+        connection.row_factory, connection.text_factory = before
+
+
+def _lock(connection: sqlite3.Connection, path: str) -> None:
+    """Take the write lock before anything is read: SQLite does not let a transaction that has read wait for it."""
+    try:
+        connection.execute("DELETE FROM state WHERE false")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+            raise
+        raise StoreBusy(
+            f"{path}: the application's connection did not get the write lock. Nothing was written; roll back and try again. "
+            "A transaction that reads before it writes must start with BEGIN IMMEDIATE (in Django: the option "
+            '"transaction_mode": "IMMEDIATE").',
+            path=path,
+        ) from error

@@ -1,0 +1,116 @@
+"""Noticing that a thread waits for a write lock which it holds itself, on a connection of the application.
+
+SQLite does not say who holds the lock. So a thread that has waited for a while looks for connections that are its own:
+
+- Django's, which belong to one thread each;
+- SQLAlchemy's connections and sessions in local variables of its callers, and its own scoped sessions;
+- those of `sqlite3` that no other thread may use, in variables of its callers or in attributes of those.
+
+If it finds none, it goes on waiting until the busy timeout.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sqlite3
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from typing import Any
+
+from dura.store.sqlite.borrowed import is_a, is_connected_to
+
+
+def open_transactions(path: str) -> Iterator[sqlite3.Connection]:
+    """The calling thread's connections to the file on which the application has begun a transaction."""
+    for connection in _own_connections():
+        if _in_transaction(connection) and is_connected_to(connection, path):
+            yield connection
+
+
+def holds_write_lock(path: str) -> bool:
+    """Whether the calling thread holds the file's write lock on a connection of the application."""
+    return any(map(_is_writing, open_transactions(path)))
+
+
+def _own_connections() -> Iterator[Any]:
+    if (django := getattr(sys.modules.get("django.db"), "connections", None)) and "settings" in vars(django):
+        yield from (each.connection for each in django.all(initialized_only=True))
+    local, reachable = _variables()
+    for value in local:
+        yield from _of_sqlalchemy(value)
+    for value in reachable:
+        if _in_transaction(value) and _is_bound_to_this_thread(value):
+            yield value
+        elif is_a(value, "sqlalchemy.orm", "scoped_session"):
+            with suppress(RuntimeError):  # Flask's has no scope outside of a request.
+                if value.registry.has():
+                    yield from _of_sqlalchemy(value())
+
+
+def _variables() -> tuple[list[Any], list[Any]]:
+    """The values of the callers' local variables; and these with the global ones and the attributes of both."""
+    local: list[Any] = []
+    shared: list[Any] = []
+    frame = inspect.currentframe()
+    while frame is not None:
+        if str(frame.f_globals.get("__name__")).partition(".")[0] not in ("dura", "threading"):
+            local += frame.f_locals.values()
+            shared += frame.f_globals.values()
+        frame = frame.f_back
+    reachable = list({id(value): value for value in local + shared}.values())
+    for value in reachable[:]:
+        with suppress(AttributeError, TypeError):
+            # Proxies have a property of this name, which would run their code.
+            if not isinstance(inspect.getattr_static(value, "__dict__", None), property):
+                reachable += object.__getattribute__(value, "__dict__").values()
+    return local, reachable
+
+
+def _of_sqlalchemy(value: Any) -> Iterator[Any]:
+    if is_a(value, "sqlalchemy.orm", "Session"):
+        # The public `connection()` would open one.
+        for connection, *_ in list(getattr(value.get_transaction(), "_connections", {}).values()):
+            yield from _of_sqlalchemy(connection)
+    elif is_a(value, "sqlalchemy.engine", "Connection") and not (value.closed or value.invalidated):
+        yield value.connection.driver_connection
+
+
+def _in_transaction(value: Any) -> bool:
+    try:
+        return issubclass(type(value), sqlite3.Connection) and value.in_transaction
+    except sqlite3.ProgrammingError:  # It is closed.
+        return False
+
+
+def _is_bound_to_this_thread(connection: sqlite3.Connection) -> bool:
+    """Whether this thread may use it, and another one may not. `check_same_thread` cannot be read."""
+    allowed = []
+
+    def use() -> None:
+        with suppress(sqlite3.ProgrammingError):
+            connection.cursor()
+            allowed.append(threading.get_ident())
+
+    use()
+    other = threading.Thread(target=use)
+    other.start()
+    other.join()
+    return allowed == [threading.get_ident()]
+
+
+def _is_writing(connection: sqlite3.Connection) -> bool:
+    """Whether its transaction has the write lock.
+
+    Python lacks `sqlite3_txn_state`, and trying to write would take the lock. But SQLite refuses to back up a connection that writes.
+    """
+    statuses = []
+
+    def stop(status: int, *_: int) -> None:
+        statuses.append(status)
+        raise StopIteration
+
+    with closing(sqlite3.connect(":memory:")) as target, suppress(StopIteration):
+        connection.backup(target, pages=1, progress=stop)
+    return statuses[0] in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)

@@ -1,0 +1,209 @@
+"""Transactions that change the application's tables together with the store."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import date, timedelta
+from itertools import count
+from typing import Any
+
+import pytest
+
+from app.conftest import stored
+from dura import AsyncContext, Context, Dura, Step, TaskFailed, Transaction, TransactionError
+from dura.app.task import Task
+from dura.testing import Sandbox
+from interrupting import Interrupted
+
+AnyTask = Task[..., ..., Any]
+MakeTask = Callable[..., AnyTask]
+
+
+@pytest.fixture(autouse=True)
+def ship(app: Dura) -> AnyTask:
+    with app.transaction() as tx:
+        tx.execute(
+            "CREATE TABLE orders (id TEXT UNIQUE, after REFERENCES orders (id) DEFERRABLE INITIALLY DEFERRED)"
+        )
+    return app.task(name="ship")(lambda: "shipped")
+
+
+def insert(tx: Transaction) -> date:
+    tx.execute("INSERT INTO orders (id) VALUES (?)", ["o1"])
+    return date(2026, 1, 2)
+
+
+def orders(app: Dura) -> int:
+    return len(stored(app, "SELECT id FROM orders"))
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_rows_tasks_and_events_are_kept_together_or_not_at_all(
+    app: Dura, ship: AnyTask, commits: bool
+) -> None:
+    with suppress(KeyError), app.transaction() as tx:
+        insert(tx)
+        tx.spawn(ship)
+        ship.spawn()
+        tx.emit("paid")
+        assert tx.execute("SELECT id FROM orders") == [("o1",)]
+        assert stored(app, "SELECT 1 FROM tasks") == []
+        if not commits:
+            raise KeyError
+    found = [len(stored(app, f"SELECT 1 FROM {table}")) for table in ("orders", "tasks", "events")]
+    assert found == ([1, 2, 1] if commits else [0, 0, 0])
+
+
+def test_an_event_wakes_all_who_wait(app: Dura, sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    @app.task
+    def wait(ctx: Context) -> int:
+        return ctx.wait_for_event("paid", int)
+
+    monkeypatch.setattr("dura.store.events._WAKE_BATCH", 2)
+    handles = [wait.spawn() for _ in range(5)]
+    sandbox.drain()
+    with app.transaction() as tx:
+        tx.emit("paid", 7)
+    assert {each.status() for each in handles} == {"pending"}
+    assert {each.result() for each in handles} == {7}
+
+
+@pytest.mark.parametrize("rows", ["('a', 'missing')", "('a', NULL), ('a', NULL)"])
+def test_a_broken_constraint_is_the_driver_s_error(app: Dura, rows: str) -> None:
+    with pytest.raises(sqlite3.IntegrityError), app.transaction() as tx:
+        tx.execute(f"INSERT INTO orders VALUES {rows}")
+    assert orders(app) == 0
+
+
+@pytest.mark.parametrize("sql", ["COMMIT", " /* now */ end", "-- no\nrollback;"])
+def test_a_statement_cannot_end_the_transaction(app: Dura, sql: str) -> None:
+    with app.transaction() as tx:
+        tx.execute("SAVEPOINT mine")
+        insert(tx)
+        with pytest.raises(TransactionError, match="cannot end"):
+            tx.execute(sql)
+        tx.execute("ROLLBACK TO mine")
+    assert orders(app) == 0
+
+
+def test_a_transaction_that_sqlite_has_rolled_back_does_not_seem_to_commit(app: Dura) -> None:
+    with (
+        pytest.raises(TransactionError, match="rolled back"),
+        app.transaction() as tx,
+        suppress(sqlite3.IntegrityError),
+    ):
+        tx.execute("INSERT OR ROLLBACK INTO orders (id) VALUES ('a'), ('a')")
+
+
+def test_a_transaction_belongs_to_its_block_and_its_thread(app: Dura, ship: AnyTask) -> None:
+    with app.transaction() as tx, ThreadPoolExecutor() as other:
+        assert isinstance(other.submit(insert, tx).exception(), TransactionError)
+        with pytest.raises(TransactionError, match="open already"), app.transaction():
+            pass
+        with pytest.raises(TransactionError, match="after the block"):
+            tx.spawn(ship).result()
+    with pytest.raises(TransactionError, match="has ended"):
+        tx.spawn(ship)
+
+
+def test_a_task_cannot_sleep_in_a_transaction(app: Dura) -> None:
+    @app.task
+    def sleeper(ctx: Context) -> None:
+        with app.transaction():
+            ctx.sleep("nap", 1)
+
+    with pytest.raises(TaskFailed, match="inside a transaction"):
+        sleeper.spawn().result()
+
+
+@pytest.fixture(params=["sync", "async"])
+def task_with(app: Dura, request: pytest.FixtureRequest) -> MakeTask:
+    """Makes a task that has a transaction as a step, and starts from the top once more."""
+
+    def make(fn: Any, step: str | Step = "book", before: Callable[[str], object] = str) -> AnyTask:
+        def book(ctx: Context) -> str:
+            before(ctx.task_id)
+            result = ctx.transaction(step, fn)
+            ctx.sleep("nap", 1)
+            return repr(result)
+
+        async def abook(ctx: AsyncContext) -> str:
+            before(ctx.task_id)
+            result = await ctx.transaction(step, fn)
+            await ctx.sleep("nap", 1)
+            return repr(result)
+
+        return app.task(book) if request.param == "sync" else app.task(abook)
+
+    return make
+
+
+def test_only_the_successful_attempt_of_a_step_leaves_rows_and_children(
+    app: Dura, sandbox: Sandbox, task_with: MakeTask, ship: AnyTask, done: list[object]
+) -> None:
+    def flaky(tx: Transaction) -> date:
+        day = insert(tx)
+        done.append(tx.spawn(ship).task_id)
+        if len(done) < 3:
+            raise ValueError("not yet")
+        return day
+
+    handle = task_with(flaky).spawn()
+    sandbox.advance(minutes=1)
+    assert handle.result() == "datetime.date(2026, 1, 2)"
+    assert (orders(app), len(done)) == (1, 3)
+    assert stored(app, "SELECT task_id, parent_id FROM tasks WHERE task_name = 'ship'") == [
+        (done[-1], handle.task_id)
+    ]
+
+
+def test_a_result_that_cannot_be_stored_rolls_the_step_back(app: Dura, task_with: MakeTask) -> None:
+    with pytest.raises(TaskFailed, match="NotStorable"):
+        task_with(lambda tx: [insert(tx), object()]).spawn().result()
+    assert orders(app) == 0
+
+
+@pytest.mark.parametrize("loss", ["reclaimed", "cancelled"])
+def test_a_worker_that_has_lost_its_run_writes_nothing(
+    app: Dura, sandbox: Sandbox, task_with: MakeTask, loss: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose(task_id: str) -> None:
+        if loss == "cancelled":
+            app.engine.cancel_task(task_id)
+        else:
+            sandbox.now += timedelta(hours=1)
+            assert app.engine.claim_task(worker_id="other")
+
+    # As if another process did it, so that only the check in the transaction notices.
+    monkeypatch.setattr("dura.store.claim.ClaimNotes.knows_unused", lambda *_: True)
+    handle = task_with(insert, Step("book", attempts=1), before=lose).spawn()
+    sandbox.drain()
+    assert handle.status() == ("cancelled" if loss == "cancelled" else "running")
+    assert (orders(app), stored(app, "SELECT 1 FROM checkpoints")) == (0, [])
+
+
+def test_a_step_in_a_transaction_has_no_timeout(task_with: MakeTask) -> None:
+    with pytest.raises(TaskFailed, match="holds the write lock"):
+        task_with(insert, Step("book", timeout=1)).spawn().result()
+
+
+def test_ctrl_c_anywhere_leaves_neither_half_a_transaction_nor_the_lock(app: Dura, ship: AnyTask) -> None:
+    def place() -> None:
+        with app.transaction() as tx:
+            tx.execute("INSERT INTO orders DEFAULT VALUES")
+            tx.spawn(ship)
+
+    place()
+    for point in count(1):
+        call = Interrupted(place, point)
+        if call.points_left:
+            break
+        assert isinstance(call.error, KeyboardInterrupt), call.where
+        call.error = None  # Its traceback keeps a block open that was just being entered or left.
+        with app.transaction() as tx:
+            assert tx.execute("SELECT count(*) FROM orders") == tx.execute("SELECT count(*) FROM tasks"), (
+                call.where
+            )

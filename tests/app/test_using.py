@@ -1,0 +1,197 @@
+"""Spawning on the application's own connection: of sqlite3, Django and SQLAlchemy."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from conftest import plain, rows, wait_until
+from dura import (
+    Dura,
+    DurableEngine,
+    InvalidValue,
+    KeyConflict,
+    NotADuraStore,
+    StoreBusy,
+    TransactionError,
+    run_workers,
+)
+
+INSERT = "INSERT INTO orders VALUES ('o1')"
+
+Opened = tuple[Any, Callable[[str], Any]]
+"""A connection, and what executes a statement on it."""
+Atomic = Callable[[], AbstractContextManager[Opened]]
+
+
+@pytest.fixture
+def shop(path: Path) -> Iterator[Dura]:
+    with plain(path) as connection:
+        connection.execute("CREATE TABLE orders (id TEXT)")
+    shop = Dura(path, adopt=True)
+    shop.task(name="ship")(lambda: "shipped")
+    assert shop.engine.upgrade_report
+    yield shop
+    assert shop.engine.check() == ()
+    shop.engine.close()
+
+
+@pytest.fixture(params=["sqlite3", "django", "connection", "session", "scoped session"])
+def atomic(request: pytest.FixtureRequest, path: Path) -> Atomic:
+    """Opens a transaction as each library does."""
+
+    def of_sqlite3() -> Iterator[Opened]:
+        with closing(sqlite3.connect(path)) as connection, connection:
+            connection.row_factory, connection.text_factory = lambda _, row: {"row": row}, bytes
+            yield connection, connection.execute
+            assert connection.execute("SELECT 'a'").fetchone() == {"row": (b"a",)}
+
+    def of_django() -> Iterator[Opened]:
+        import django
+        from django.conf import settings
+        from django.db import connection, transaction
+
+        if not settings.configured:
+            settings.configure(
+                DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}}, LOGGING_CONFIG=None
+            )
+            django.setup()
+        connection.settings_dict["NAME"] = path
+        with closing(connection), transaction.atomic():
+            yield connection, lambda sql: connection.cursor().execute(sql)
+
+    def of_sqlalchemy() -> Iterator[Opened]:
+        from sqlalchemy import NullPool, create_engine, orm, text
+
+        engine = create_engine(
+            f"sqlite:///{path}", poolclass=NullPool, connect_args={"check_same_thread": False}
+        )
+        sessions = orm.sessionmaker(engine)
+        makers: Any = {
+            "connection": engine.connect,
+            "session": sessions,
+            "scoped session": lambda: orm.scoped_session(sessions),
+        }
+        with closing(makers[request.param]()) as connection:
+            yield connection, lambda sql: connection.execute(text(sql))
+            connection.commit()
+
+    return contextmanager({"sqlite3": of_sqlite3, "django": of_django}.get(request.param, of_sqlalchemy))
+
+
+def counts(path: Path) -> list[int]:
+    return [len(rows(path, f"SELECT 1 FROM {table}")) for table in ("orders", "tasks", "events")]
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_the_application_decides_whether_all_is_kept(
+    shop: Dura, path: Path, atomic: Atomic, commits: bool
+) -> None:
+    with suppress(ZeroDivisionError), atomic() as (connection, execute):
+        keyed = shop.tasks["ship"].options(key="o1")
+        assert shop.using(connection).spawn(keyed).created
+        execute(INSERT)
+        assert not shop.using(connection).spawn(keyed).created
+        shop.using(connection).emit("paid")
+        assert counts(path) == [0, 0, 0]
+        if not commits:
+            raise ZeroDivisionError
+    assert counts(path) == [int(commits)] * 3
+
+
+def test_an_idle_worker_notices_the_commit_without_polling(shop: Dura, atomic: Atomic) -> None:
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(
+            run_workers,
+            shop.engine,
+            handlers=shop.handlers(),
+            worker_count=1,
+            stop_event=stop,
+            poll_interval=3600,
+            handle_signals=False,
+        )
+        try:
+            wait_until(lambda: any(shop.engine.database.work_signals))
+            with atomic() as (connection, _):
+                handle = shop.using(connection).spawn(shop.tasks["ship"])
+            assert handle.result(60) == "shipped"
+        finally:
+            stop.set()
+
+
+def test_a_write_that_would_wait_for_its_own_thread_names_the_remedy(
+    shop: Dura, path: Path, atomic: Atomic
+) -> None:
+    with atomic() as (_connection, execute):
+        execute(INSERT)
+        with pytest.raises(TransactionError, match=r"app\.using\(connection\)"):
+            shop.tasks["ship"].spawn()
+    assert counts(path) == [1, 0, 0]
+
+
+def test_only_the_thread_with_the_lock_is_refused_if_several_wait(shop: Dura, path: Path) -> None:
+    with ThreadPoolExecutor() as pool, plain(path) as connection:
+        connection.execute("BEGIN IMMEDIATE")
+        other = pool.submit(lambda _: shop.emit("paid"), connection)
+        wait_until(lambda: len(shop.engine.database._queue))
+        with pytest.raises(TransactionError):
+            shop.tasks["ship"].spawn()
+    other.result()
+    assert counts(path) == [0, 0, 1]
+
+
+def test_a_thread_that_only_reads_waits_for_the_lock_of_another(
+    shop: Dura, path: Path, atomic: Atomic
+) -> None:
+    with (
+        closing(DurableEngine(path, busy_timeout_ms=150)) as engine,
+        closing(sqlite3.connect(path, check_same_thread=False)) as shared,
+        atomic() as (_connection, execute),
+    ):
+        shared.execute("BEGIN IMMEDIATE")
+        execute("SAVEPOINT reading")
+        execute("SELECT * FROM orders").fetchall()
+        with pytest.raises(StoreBusy):
+            engine.emit_event(event_name="paid")
+
+
+def test_in_autocommit_mode_each_call_is_a_transaction(shop: Dura, path: Path) -> None:
+    other = shop.task(name="other")(lambda: None)
+    with plain(path) as connection:
+        shop.using(connection).spawn(shop.tasks["ship"].options(key="k"))
+        with pytest.raises(KeyConflict):
+            shop.using(connection).spawn(other.options(key="k"))
+        assert not connection.in_transaction
+    assert counts(path) == [0, 1, 0]
+
+
+def test_a_transaction_that_has_read_an_old_state_is_told_how_to_begin(shop: Dura, path: Path) -> None:
+    with plain(path) as connection:
+        connection.executescript("BEGIN; SELECT * FROM orders")
+        shop.emit("meanwhile")
+        with pytest.raises(StoreBusy, match="BEGIN IMMEDIATE"):
+            shop.using(connection).emit("paid")
+
+
+def test_only_a_connection_to_the_store_is_accepted(shop: Dura) -> None:
+    with closing(sqlite3.connect(":memory:")) as other, pytest.raises(InvalidValue, match="another database"):
+        shop.using(other).emit("paid")
+    with pytest.raises(InvalidValue, match="takes a connection"):
+        shop.using("shop.db").emit("paid")
+
+
+def test_a_database_is_adopted_only_on_request_and_outside_of_transactions(path: Path) -> None:
+    with plain(path) as connection:
+        connection.executescript(f"CREATE TABLE orders (id TEXT); BEGIN; {INSERT}")
+        with pytest.raises(NotADuraStore, match="adopt=True"):
+            Dura(path).using(connection)
+        with pytest.raises(TransactionError, match="upgrade --adopt"):
+            Dura(path, adopt=True).using(connection)
