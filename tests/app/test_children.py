@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from app.conftest import stored
-from dura import AsyncContext, Context, Dura, GiveUp, TaskFailed
+from dura import ActionRefused, AsyncContext, Context, Dura, GiveUp, Question, TaskFailed
 from dura.testing import Sandbox
 
 
@@ -294,8 +296,6 @@ def test_children_go_on_if_the_caller_says_so_or_their_parent_fails(app: Dura, s
 
 
 def test_a_cleanup_keeps_what_a_live_task_may_still_read(app: Dura, sandbox: Sandbox) -> None:
-    from datetime import timedelta
-
     @app.task
     def whole(ctx: Context) -> int:
         found = ctx.map("part", part, range(250))
@@ -337,3 +337,127 @@ def test_a_step_that_was_something_else_before_is_not_taken_for_tasks(app: Dura,
     assert handle.status() == "sleeping"
     [(unfit,)] = stored(app, "SELECT unfit FROM runs WHERE unfit IS NOT NULL")
     assert "step 'part' has an outcome that is no group of tasks" in unfit
+
+
+def requeue_failed(app: Dura, name: str) -> None:
+    [(failed,)] = stored(app, f"SELECT task_id FROM tasks WHERE task_name = '{name}' AND state = 'failed'")
+    app.engine.requeue_task(failed)
+
+
+def test_a_child_that_was_undone_and_requeued_keeps_the_place_of_its_item(
+    app: Dura, sandbox: Sandbox, done: list[object]
+) -> None:
+    @app.task
+    def whole(ctx: Context) -> list[int]:
+        return list(ctx.map("part", part, [1, 2, 3]))
+
+    @app.task
+    def part(ctx: Context, number: int) -> int:
+        ctx.on_failure("undo", done.append, number)
+        if number == 2 and not done:
+            raise GiveUp("not yet")
+        return number
+
+    handle = whole.spawn()
+    sandbox.drain()
+    requeue_failed(app, "part")
+    with pytest.raises(ActionRefused, match="has taken its place"):
+        requeue_failed(app, "part")
+    requeue_failed(app, "whole")
+    assert handle.result() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("gathers", [False, True])
+def test_a_failed_parent_can_be_requeued_after_a_cleanup(
+    gathers: bool, app: Dura, sandbox: Sandbox, done: list[object]
+) -> None:
+    @app.task
+    def whole(ctx: Context) -> list[int]:
+        if gathers:
+            return list(ctx.gather(*(ctx.scope(str(days)).spawn(part, days) for days in (1, 2, 40))))
+        return list(ctx.map("part", part, [1, 2, 40]))
+
+    @app.task
+    def part(ctx: Context, days: int) -> int:
+        ctx.sleep("long", timedelta(days=days))
+        done.append(days)
+        if done == [1, 2]:
+            raise GiveUp("not yet")
+        return days
+
+    handle = whole.spawn()
+    sandbox.advance(days=41)
+    assert app.engine.cleanup() == 0
+    requeue_failed(app, "part")
+    requeue_failed(app, "whole")
+    assert handle.result() == [1, 2, 40]
+
+
+def test_a_question_that_the_code_no_longer_asks_does_not_hold_up_the_others(
+    app: Dura, sandbox: Sandbox
+) -> None:
+    names = ["old"]
+
+    @app.task
+    def contract(ctx: Context) -> list[object]:
+        return ctx.ask_all(*(Question(name, "Agreed?") for name in names), timeout=60)
+
+    handle = contract.spawn()
+    sandbox.drain()
+    names[:] = ["legal", "finance"]
+    sandbox.advance(seconds=61)
+    for name in names:
+        app.answer(handle, True, question=name)
+    assert handle.result() == [True, True]
+
+
+def test_cancelling_at_once_also_ends_children_that_were_to_undo_their_steps(
+    app: Dura, sandbox: Sandbox
+) -> None:
+    @app.task
+    def whole(ctx: Context, depth: int) -> None:
+        ctx.map("part", whole, [0] * depth)
+        ctx.sleep("long", 3600)
+
+    handle = whole.spawn(2)
+    sandbox.drain()
+    handle.cancel()
+    app.engine.cancel_task(handle.task_id, undo=False)
+    assert stored(app, "SELECT state FROM tasks") == [("cancelled",)] * 3
+
+
+def test_each_life_of_a_task_that_restarts_has_children_of_its_own(
+    app: Dura, sandbox: Sandbox, done: list[object]
+) -> None:
+    @app.task
+    def whole(ctx: Context, turn: int) -> None:
+        done.append(list(ctx.map("part", part, [turn])))
+        if turn < 3:
+            ctx.restart(turn + 1)
+
+    @app.task
+    def part(number: int) -> int:
+        return number
+
+    whole.spawn(0).result()
+    assert done == [[0], [1], [2], [3]]
+
+
+def test_a_branch_that_gathers_does_not_wait_for_what_another_one_gathers(
+    app: Dura, sandbox: Sandbox, done: list[object]
+) -> None:
+    @app.task
+    async def whole(ctx: AsyncContext) -> None:
+        await asyncio.gather(branch(ctx.scope("quick"), 1), branch(ctx.scope("slow"), 3600))
+
+    async def branch(ctx: AsyncContext, seconds: int) -> None:
+        await ctx.gather(await ctx.spawn(part, seconds))
+        await ctx.step("tell", done.append, seconds)
+
+    @app.task
+    def part(ctx: Context, seconds: int) -> None:
+        ctx.sleep("pause", seconds)
+
+    whole.spawn()
+    sandbox.advance(minutes=1)
+    assert done == [1]

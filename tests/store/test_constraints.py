@@ -132,6 +132,15 @@ BREACHES = {
     "no run sleeps on an event that was emitted in time": [
         "INSERT INTO events (event_name, emitted_at) VALUES ('e', '2026-01-01T00:00:00.000000+00:00')",
     ],
+    "no run sleeps on children that have all ended": [
+        "UPDATE waits SET event_name = 'dura.children:' || task_id || '/s'; "
+        f"UPDATE runs SET wake_event = 'dura.all' {of('waiting')}",
+    ],
+    "a task whose end a run sleeps on will wake it": [
+        f"UPDATE waits SET event_name = 'dura.ended:ghost'; UPDATE runs SET wake_event = 'dura.all' {of('waiting')}",
+    ],
+    "a child names its parent and the step that spawned it": ["UPDATE tasks SET parent_id = 'ghost'"],
+    "a poll knows when it has asked, and when it asks again": ["UPDATE waits SET event_name = 'dura.poll'"],
     "every wait belongs to its task's latest run": ["UPDATE waits SET run_id = 'other'"],
     "no wait outlives its task's end": [
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) SELECT last_attempt_run, 's', task_id, 'e', NULL FROM tasks WHERE task_name = 'failed'",
@@ -153,7 +162,7 @@ BREACHES = {
 def test_check_finds_what_no_constraint_can_see(
     store: sqlite3.Connection, path: Path, rule: str, statement: str
 ) -> None:
-    store.execute(statement)
+    store.executescript(statement)
     engine = DurableEngine(path)
     findings = {finding.rule: finding.breaches for finding in engine.check()}
     engine.close()

@@ -262,7 +262,9 @@ class AsyncContext(BaseContext):
         """
         seconds = timeout_of(timeout)
         waits = [
-            self._loop.wait(step, "question", event, seconds, question=asked, together="questions")
+            self._loop.wait(
+                step, "question", event, seconds, question=asked, together=self._name(questions[0].name)
+            )
             for step, event, asked in self._new_questions(questions)
         ]
         return self._answers(questions, await asyncio.gather(*waits))
@@ -346,7 +348,7 @@ class AsyncContext(BaseContext):
         run, loop = self._run, self._loop
         events = dict(handle.awaited(run) for handle in handles)
         waits = [
-            loop.wait(step, "step", event, None, again=True, together="results")
+            loop.wait(step, "step", event, None, again=True, together=handles[0].task_id)
             for step, event in events.items()
         ]
         ends = dict(zip(events, await asyncio.gather(*waits), strict=True))

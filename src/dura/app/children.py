@@ -76,9 +76,10 @@ def spawn_group(
                     f"{step!r} has spawned {group.size} tasks, and was called with {len(arguments)} items now. Compute the items in a "
                     "step, so that they are the same each time."
                 )
-            if result_step(step) in run.kept():
+            # A run that only finds out what to undo spawns nothing.
+            if run.replaying or result_step(step) in run.kept():
                 return group
-            done = run.engine.database.read(partial(children.count, group=group))
+            done = len(run.engine.database.read(partial(children.members, group=group)))
             rest = [task.new((item,), {}) for item in arguments[done:]]
         for start in range(0, len(rest), BATCH):
             store.continue_group(group, rest[start : start + BATCH])
@@ -95,8 +96,8 @@ def result_step(step: str) -> str:
 def outcomes_of(run: TaskRun, task: Task[..., ..., R], group: Group, end: Stored) -> Outcomes[R]:
     """What has become of a group. `end` names the tasks that did not complete."""
     database, returns = run.engine.database, task.definition.returns
-    members = database.read(partial(children.members, group=group))
     failed = set(json.loads(end.value or "")["failed"])
+    members = database.read(partial(children.members, group=group, failed=failed))
     places = {task_id: index for index, task_id in enumerate(members) if task_id in failed}
 
     def results(task_ids: Sequence[str]) -> list[R]:

@@ -93,9 +93,9 @@ class Handle(Generic[R]):
         """The task's state: `pending`, `running`, `sleeping`, `completed`, `failed` or `cancelled`."""
         return self._definition.app.engine.get_task(self.task_id).state
 
-    def cancel(self) -> None:
-        """Cancel the task. If it has registered steps with `on_failure`, they run first."""
-        self._definition.app.engine.cancel_task(self.task_id)
+    def cancel(self, *, children: bool = True) -> None:
+        """Cancel the task, and its children unless `children` is False. If it has registered steps with `on_failure`, they run first."""
+        self._definition.app.engine.cancel_task(self.task_id, children=children)
 
     async def astatus(self) -> str:
         """`status`, for async code."""
@@ -103,11 +103,11 @@ class Handle(Generic[R]):
 
         return await asyncio.to_thread(self.status)
 
-    async def acancel(self) -> None:
+    async def acancel(self, *, children: bool = True) -> None:
         """`cancel`, for async code."""
         import asyncio
 
-        await asyncio.to_thread(self.cancel)
+        await asyncio.to_thread(self.cancel, children=children)
 
     def awaited(self, run: TaskRun) -> tuple[str, str]:
         """The step and the event by which another task's run waits for its end."""

@@ -133,7 +133,8 @@ class Task(Generic[F, P, R]):
             )
         name = self._step_name()
         run.begin(name, "task")
-        return self._child(name, run.find(name) or self._new_child(run, name, args, kwargs))
+        # The transaction looks for the step again. `find` would read the names of all steps after each spawn.
+        return self._child(name, run.find_kept(name) or self._new_child(run, name, args, kwargs))
 
     def _step_name(self) -> str:
         """The name of the step that spawns it."""

@@ -120,18 +120,24 @@ def _cancel(tx: Transaction, task: Task, *, undo: bool) -> str:
     return "undoing its steps, then cancelled"
 
 
-_LIVE_CHILDREN: Final = """
-    FROM tasks t INDEXED BY tasks_children WHERE t.parent_id = ? AND t.terminal_at IS NULL AND t.ending IS NULL
-"""
-"""Those that are not being cancelled already."""
+def _live_children(tx: Transaction, parent_id: str, most: int, *, undo: bool) -> list[str]:
+    """Children that have to be cancelled. With `undo`, those that are undoing their steps already go on."""
+    rows = tx.execute(
+        f"""
+        SELECT task_id FROM tasks INDEXED BY tasks_children
+        WHERE parent_id = ? AND terminal_at IS NULL {"AND ending IS NULL" if undo else ""} LIMIT ?
+        """,  # noqa: S608 - constants
+        (parent_id, most),
+    )
+    return [task_id for (task_id,) in rows]
 
 
 def _cancel_children(tx: Transaction, parent_id: str, *, undo: bool) -> bool:
     """Cancel the first tasks that a task has spawned, and note if more are to follow. Returns whether there were any."""
-    live = tx.execute(f"SELECT t.task_id {_LIVE_CHILDREN} LIMIT ?", (parent_id, _BATCH)).fetchall()
-    for (task_id,) in live:
+    live = _live_children(tx, parent_id, _BATCH, undo=undo)
+    for task_id in live:
         _cancel(tx, find_task(tx, task_id), undo=undo)
-        if tx.execute(f"SELECT 1 {_LIVE_CHILDREN} LIMIT 1", (task_id,)).fetchone():
+        if _live_children(tx, task_id, 1, undo=undo):
             _note(tx, task_id, undo=undo)
     if len(live) == _BATCH:
         _note(tx, parent_id, undo=undo)

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from dura.errors import Unfit
 from dura.store import checkpoints
 from dura.store.checkpoints import Holder
-from dura.store.lookup import refuse_ending
+from dura.store.lookup import group_members, refuse_ending
 from dura.store.outcomes import Stored, write
 from dura.store.spawn import NewTask, spawn
 from dura.store.transaction import Transaction
@@ -67,13 +67,13 @@ def begin_group(
     tx: Transaction, parent_id: str, step: str, holder: Holder, size: int, first: Sequence[NewTask]
 ) -> Stored:
     """Spawn the first tasks of a group. Returns the step's outcome (see `Group.read`)."""
-    require_held(tx, holder.run_id, holder.token)
+    run = require_held(tx, holder.run_id, holder.token)
     known = checkpoints.look(tx.connection, parent_id, step, holder)
     if known is None:
         # A task that was requeued from scratch, or that restarts itself, has spawned others in this step before.
         group = Group(parent_id, step, size)
-        if count(tx.connection, group):
-            group = group._replace(step=f"{step} ({tx.now})")
+        if members(tx.connection, group):
+            group = group._replace(step=f"{step} (attempt {run.attempt})")
         _add(tx, group, first)
         outcome = json.dumps({"dura.group": {"step": group.step, "size": size}})
         known = _keep(tx, parent_id, step, holder, outcome)
@@ -97,22 +97,9 @@ def _keep(tx: Transaction, parent_id: str, step: str, holder: Holder, outcome: s
     return Stored(outcome)
 
 
-def count(connection: sqlite3.Connection, group: Group) -> int:
-    """How many tasks of a group were spawned."""
-    found = connection.execute(
-        "SELECT count(*) FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ?",
-        group[:2],
-    )
-    return int(found.fetchone()[0])
-
-
-def members(connection: sqlite3.Connection, group: Group) -> list[str]:
-    """The ids of a group's tasks, in order."""
-    rows = connection.execute(
-        "SELECT task_id FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ? ORDER BY rowid",
-        group[:2],
-    )
-    return [task_id for (task_id,) in rows]
+def members(connection: sqlite3.Connection, group: Group, failed: Container[str] = ()) -> list[str]:
+    """The ids of the tasks that a group has so far, in order. `failed`: those whose failure the parent has seen."""
+    return list(group_members(connection, group.parent_id, group.step, failed))
 
 
 def results(connection: sqlite3.Connection, task_ids: Sequence[str]) -> list[str]:

@@ -15,7 +15,7 @@ from dura.states import State
 from dura.store.counts import rebuild
 from dura.store.damage import Column, any_text, columns_of
 from dura.store.transaction import Transaction
-from dura.store.waking import ENDED
+from dura.store.waking import CHILDREN_ENDED, ENDED
 
 _CHUNK: Final = 1_000
 """Rows that are searched together."""
@@ -138,6 +138,14 @@ def _fail(tx: Transaction, run: DamagedRun) -> bool:
         f"""
         UPDATE runs SET available_at = ? WHERE state = 'sleeping' AND run_id IN (
             SELECT run_id FROM waits WHERE event_name = '{ENDED}' || (SELECT task_id FROM tasks WHERE rowid = ?))
+        """,  # noqa: S608 - a constant
+        (tx.now, task),
+    )
+    tx.execute(
+        f"""
+        UPDATE runs SET available_at = ? WHERE state = 'sleeping' AND run_id IN (
+            SELECT run_id FROM waits
+            WHERE event_name = (SELECT '{CHILDREN_ENDED}' || parent_id || '/' || parent_step FROM tasks WHERE rowid = ?))
         """,  # noqa: S608 - a constant
         (tx.now, task),
     )

@@ -111,11 +111,17 @@ def wait_for_any(
             deadlines.append(deadline or FOREVER)
     if not parks or (all(outcomes) if together else any(outcomes)):
         return outcomes
-    several = ALL_EVENTS if together else ANY_EVENT
+    # A wait that changed code has left behind may never end, so the last of these would not be recognised.
+    several = ALL_EVENTS if together and _count_waits(tx, run.task_id) == outcomes.count(None) else ANY_EVENT
     wake_event = several if len(events) > 1 else events.pop()
     cause = SleepCause.SLEEP if wake_event in (SLEEP_EVENT, POLL_EVENT) else SleepCause.EVENT
     put_to_sleep(tx, run, cause, min(deadlines), wake_event=wake_event)
     return None
+
+
+def _count_waits(tx: Transaction, task_id: str) -> int:
+    found = tx.execute("SELECT count(*) FROM waits WHERE task_id = ? AND step_name != ?", (task_id, AWAITED))
+    return int(found.fetchone()[0])
 
 
 def _outcome(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str | None]:

@@ -51,6 +51,19 @@ _EXCEPTIONS: Final = {
         JOIN events e ON e.event_name = w.event_name
         WHERE r.state = 'sleeping' AND (w.timeout_at IS NULL OR e.emitted_at <= w.timeout_at)
           AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = 'dura.wakes' AND s.key = e.event_name)""",
+    "no run sleeps on children that have all ended": """
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, 'dura.any', 'dura.all')
+        WHERE w.event_name LIKE 'dura.children:%' AND r.available_at >= '9999' AND NOT EXISTS (
+            SELECT 1 FROM tasks c WHERE c.parent_id = w.task_id AND c.terminal_at IS NULL
+            AND w.event_name = 'dura.children:' || c.parent_id || '/' || c.parent_step)""",
+    "a task whose end a run sleeps on will wake it": """
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, 'dura.any', 'dura.all')
+        WHERE w.event_name LIKE 'dura.ended:%' AND r.available_at >= '9999' AND NOT EXISTS (
+            SELECT 1 FROM waits o WHERE o.task_id = substr(w.event_name, length('dura.ended:') + 1) AND o.step_name = 'dura.awaited')""",
+    "a child names its parent and the step that spawned it": """
+        SELECT task_id FROM tasks WHERE (parent_id IS NULL) != (parent_step IS NULL) OR parent_id = task_id""",
+    "a poll knows when it has asked, and when it asks again": """
+        SELECT task_id || '/' || step_name FROM waits WHERE event_name = 'dura.poll' AND (asked_at IS NULL OR timeout_at IS NULL)""",
     "every wait belongs to its task's latest run": """
         SELECT w.task_id || '/' || w.step_name FROM waits w LEFT JOIN tasks t ON t.task_id = w.task_id
         WHERE t.task_id IS NULL OR t.last_attempt_run != w.run_id""",

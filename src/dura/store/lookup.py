@@ -5,8 +5,9 @@ The monitor has queries of its own (`queries`), which also read files of dura 1.
 
 from __future__ import annotations
 
+import json
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, Final
 
 from dura.codec import decode
@@ -91,17 +92,42 @@ def has_live_children(connection: sqlite3.Connection, parent_id: str, step: str)
     )
 
 
+def group_members(
+    connection: sqlite3.Connection, parent_id: str, step: str, seen: Container[str] = ()
+) -> dict[str, str]:
+    """The states of the tasks that a step has spawned, by id, in the order of their items.
+
+    A task that a requeue has replaced gives its place to the new one, unless the parent has `seen` its failure.
+    """
+    rows = connection.execute(
+        "SELECT task_id, state, ending FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ? ORDER BY rowid",
+        (parent_id, step),
+    ).fetchall()
+    states = {task_id: state for task_id, state, _ in rows}
+    replaced = {task_id: new for task_id, _, ending in rows if (new := replacement(ending)) in states}
+    replacements, members = set(replaced.values()), {}
+    for first in states:
+        if first not in replacements:
+            task_id = first
+            while task_id in replaced and task_id not in seen:
+                task_id = replaced.pop(task_id)
+            members[task_id] = states[task_id]
+    return members
+
+
+def replacement(ending: str | None) -> str:
+    """The id of the task that has replaced a child with this `ending`; empty if none has."""
+    try:
+        found = decode(ending)
+    except raised_by_dura(*UNREADABLE):
+        return ""
+    return str(found.get("replaced_by", "")) if isinstance(found, dict) else ""
+
+
 def failed_children(connection: sqlite3.Connection, parent_id: str, step: str) -> str:
     """JSON: which of the tasks that a step has spawned did not complete, in order. A task that waits for all of them gets this."""
-    (failed,) = connection.execute(
-        """
-        SELECT json_group_array(task_id) FROM (
-            SELECT task_id FROM tasks INDEXED BY tasks_children
-            WHERE parent_id = ? AND parent_step = ? AND state != 'completed' ORDER BY rowid)
-        """,
-        (parent_id, step),
-    ).fetchone()
-    return f'{{"failed": {failed}}}'
+    members = group_members(connection, parent_id, step)
+    return json.dumps({"failed": [task_id for task_id, state in members.items() if state != State.COMPLETED]})
 
 
 def refuse_ending(connection: sqlite3.Connection, task_id: str) -> None:

@@ -20,6 +20,7 @@ from dura.store.cancelling import Seen, Task, find_task, other_claim
 from dura.store.checkpoints import FAILED_STEP
 from dura.store.counts import count_failure, uncount_failure
 from dura.store.due import count_reclaim
+from dura.store.lookup import replacement
 from dura.store.outcomes import LIMIT_EVENT
 from dura.store.spawn import NewTask, spawn
 from dura.store.state import delete, put
@@ -113,6 +114,8 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     would return the refunded charge instead of making a new one.
     """
     task_id, run = task.run.task_id, task.run
+    if other := replacement(task.ending):
+        raise task.refused("requeue", f"task {other} has taken its place. Requeue that one")
     columns = (
         "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
         "parent_id, parent_step, limit_key, limit_count"
@@ -121,6 +124,9 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
     new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority)
     [[ref]] = spawn(tx, [[new]])
+    if new.parent_id is not None:
+        ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}
+        tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
     after = f"task {ref.task_id}, from scratch, since the steps were undone"
     record(tx, by, "requeue", task_id, run_id=ref.run_id, before=task.state, after=after)
     return ref
@@ -141,19 +147,19 @@ def _drop_last_failures(tx: Transaction, run: Run) -> None:
     """Delete the stored failures that ended the task: of steps, of other tasks, and waits that timed out.
 
     A failure that was followed by a success stays, because the function has handled it, for example by cancelling a flight when there was
-    no hotel.
+    no hotel. The result of another task is no such success: `gather` stores results in the order in which the tasks end.
     """
     tx.execute(
         """
         WITH ends AS (
-            SELECT rowid, checkpoint_name AS step, state IS NULL OR state LIKE :failed OR (
+            SELECT rowid, checkpoint_name AS step, step_is_result, state IS NULL OR state LIKE :failed OR (
                 step_is_result AND (state LIKE '{"state": "failed"%' OR state LIKE '{"state": "cancelled"%'
                                     OR state LIKE '{"failed": ["%')) AS failed
             FROM (SELECT rowid, *, checkpoint_name LIKE 'result of %' AS step_is_result FROM checkpoints WHERE task_id = :task)
         )
         DELETE FROM checkpoints WHERE task_id = :task AND rowid IN (
             SELECT rowid FROM ends WHERE failed AND (
-                rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed), 0)
+                rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT step_is_result), 0)
                 OR step = (SELECT json_extract(failure_reason, '$.step') FROM runs WHERE run_id = :run)))
         """,
         {"task": run.task_id, "run": run.run_id, "failed": f"{FAILED_STEP}%"},

@@ -3,7 +3,9 @@
 The pages that they occupied are returned to the file system a few at a time. VACUUM is never used, because it rewrites the whole
 file while it holds the write lock.
 
-A task stays as long as the one that spawned it lives. It is removed together with its runs, checkpoints and waits. If there are very many, the task itself is removed first, so that
+A child stays as long as its parent may read its result: until the parent has completed, or is removed and cannot be requeued any more.
+
+A task is removed together with its runs, checkpoints and waits. If there are very many, the task itself is removed first, so that
 nobody can requeue half of it. A row in the state namespace `dura.removals` names it until the rest is gone too.
 
 An event is removed if no wait names it, and it is older than the retention and than every live task, which might still ask for it.
@@ -57,17 +59,17 @@ START: Final = Place()
 
 _STATES: Final = tuple(TERMINAL)
 
-_IS_KEPT: Final = """
+IS_KEPT: Final = """
     t.parent_id IS NOT NULL AND EXISTS (
-        SELECT 1 FROM tasks p WHERE p.task_id = t.parent_id AND p.terminal_at IS NULL AND p.enqueue_at <= t.enqueue_at)
+        SELECT 1 FROM tasks p WHERE p.task_id = t.parent_id AND p.state != 'completed' AND p.enqueue_at <= t.enqueue_at)
 """
-"""Whether a live task may still read the result of the task `t`, which it has spawned since it began or was restarted."""
+"""Whether a task may still read the result of the task `t`, which it has spawned since it began or was restarted."""
 
 
 def remove_tasks(
     tx: Transaction, most: int, *, cutoff: str, after: Place = START
 ) -> tuple[int, Place | None]:
-    """Look at up to `most` tasks that ended before `cutoff`, the oldest first, and remove them unless a live parent may need them.
+    """Look at up to `most` tasks that ended before `cutoff`, the oldest first, and remove them unless their parent may need them.
 
     Returns:
         How many were removed, and where to continue; None if there are no more.
@@ -131,7 +133,7 @@ def _ended(tx: Transaction, cutoff: str, most: int, place: Place) -> tuple[list[
         start = place if number == place.state else Place(number)
         found = tx.execute(
             f"""
-            SELECT t.rowid, t.terminal_at, {_IS_KEPT} FROM tasks t INDEXED BY tasks_terminal
+            SELECT t.rowid, t.terminal_at, {IS_KEPT} FROM tasks t INDEXED BY tasks_terminal
             WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled') AND t.terminal_at < ?
             AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
             """,  # noqa: S608 - constants

@@ -34,9 +34,10 @@ class LazyList(Sequence[T]):
             return LazyList(self._keys[index], self._read)
         place = range(len(self._keys))[index]
         start = place - place % _PAGE
-        if self._page is None or self._page[0] != start:
-            self._page = start, self._read(self._keys[start : start + _PAGE])
-        return self._page[1][place - start]
+        page = self._page  # Another thread may replace it.
+        if page is None or page[0] != start:
+            page = self._page = start, self._read(self._keys[start : start + _PAGE])
+        return page[1][place - start]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, list | LazyList) and list(self) == list(other)

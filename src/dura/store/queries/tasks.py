@@ -30,6 +30,7 @@ from dura.store.queries.read_transaction import (
 )
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import awaited_event, loss_of
+from dura.store.retention import IS_KEPT
 from dura.store.transitions import LONGEST_LOG
 from dura.store.waking import AWAITED
 
@@ -321,7 +322,7 @@ _MOST_COUNTED: Final = 100_000
 """Maximum number of removable tasks of one state, and of events, that are counted."""
 
 _ENDED: Final = """
-    SELECT 1 FROM main.tasks INDEXED BY tasks_terminal
+    SELECT 1 FROM main.tasks t INDEXED BY tasks_terminal
     WHERE state = ? AND terminal_at IS NOT NULL AND terminal_at < ?
 """
 
@@ -368,7 +369,8 @@ def removable(tx: ReadTransaction, before: datetime) -> Removable:
     def count(rows: str, *values: str) -> int:
         return tx.count(f"SELECT COUNT(*) FROM ({rows} LIMIT {_MOST_COUNTED}) t", values)  # noqa: S608 - constants
 
-    tasks = {state.value: count(_ENDED, state, cutoff) for state in TERMINAL}
+    ended = f"{_ENDED} AND NOT ({IS_KEPT})" if "tasks_children" in tx.indexes else _ENDED
+    tasks = {state.value: count(ended, state, cutoff) for state in TERMINAL}
     events = count(_UNUSED_EVENTS, events_before)
     capped = tx.truncated or max(*tasks.values(), events) >= _MOST_COUNTED
     return Removable(before=before, **tasks, events=events, capped=capped)
