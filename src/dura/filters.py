@@ -74,6 +74,7 @@ FIELDS: Final[Mapping[str, Field]] = {
     "attempts": Field(Kind.COUNT, "number of attempts: attempts>2, attempts:1"),
     "worker": Field(Kind.WHOLE, "the worker that runs it, or ran it last; * matches anything"),
     "event": Field(Kind.PART, "part of the name of the event that it waits for"),
+    "parent": Field(Kind.PART, "part of the id of the task that has spawned it"),
     "audit": Field(Kind.WHOLE, "key of an audit entry: the tasks that this action on many changed"),
     "actor": Field(Kind.PART, "part of who acted"),
     "action": Field(Kind.PART, "part of the action"),

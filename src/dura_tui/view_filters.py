@@ -18,7 +18,7 @@ Words = Mapping[str, Sequence[str]]
 
 _MOST_CANDIDATES: Final = 50
 _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
-_RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts")
+_RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts", "parent")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ VIEW_FILTERS: Final = {
         (*_RUN_FIELDS, "event"), "part of a question or an event's name", "name:refund_* queue:mail"
     ),
     "failures": ViewFilter(
-        ("name", "queue", "state", "id", "key", "error", "age", "attempts"),
+        ("name", "queue", "state", "id", "key", "error", "age", "attempts", "parent"),
         "part of an id, key or parameter",
         "name:import_* error:timeout -state:failed",
     ),

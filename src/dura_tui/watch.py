@@ -161,7 +161,7 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
         due = f", until {at(task.due_at, now)}" if task.due_at else ""
         asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
         on = (
-            ((f" on {awaited(task.wake_event, asked)}", "cyan"),)
+            ((f" on {awaited(task.wake_event, asked, task.remaining)}", "cyan"),)
             if task.sleep_cause == "event" and task.wake_event
             else ()
         )

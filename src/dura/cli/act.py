@@ -140,6 +140,7 @@ def cancel(args: Namespace) -> Exit:
             seen_run_id=found.run_id,
             seen_claim_token=found.claim_token,
             undo=not args.no_undo,
+            children=not args.keep_children,
             **by,
         )
         notice = "; its handler is stopped at its next call" if task.state == State.RUNNING else ""

@@ -184,6 +184,9 @@ def cancel(parser: argparse.ArgumentParser) -> None:
     """Arguments of `dura cancel`."""
     _ids(parser)
     parser.add_argument("--no-undo", action="store_true", help="cancel at once, and undo no steps")
+    parser.add_argument(
+        "--keep-children", action="store_true", help="let the tasks that it has spawned go on"
+    )
     _yes(parser)
     _operator(parser)
 

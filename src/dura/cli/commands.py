@@ -230,7 +230,7 @@ _ACT: Final = (
         summary="cancel tasks that have not ended",
         about=(
             "A running handler is stopped at its next call to the engine. Nothing that it does after that "
-            "is stored. A task that can undo its finished steps does so first."
+            "is stored. A task that can undo its finished steps does so first. Its children are cancelled too."
         ),
         takes="ID [ID ...]",
         arguments=arguments.cancel,

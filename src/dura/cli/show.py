@@ -19,6 +19,7 @@ from dura.lists.documents import document, list_document, status_document
 from dura.lists.error import error_lines
 from dura.lists.events import EVENTS
 from dura.lists.failures import FAILED_ATTEMPTS
+from dura.lists.family import family_progress
 from dura.lists.journal import latest_log, log_lines, progress_line
 from dura.lists.questions import QUESTIONS
 from dura.lists.queues import COUNTS
@@ -165,6 +166,8 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
     page.line(("task ", FAINT), (printable(found.task.task_id), ""))
     if progress := progress_line(found, now):
         page.line(*progress)
+    if family := family_progress(found.family):
+        page.line(*family)
     page.line()
     for line in (error := error_lines(found, now)):
         page.line(*line)

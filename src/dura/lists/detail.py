@@ -12,6 +12,7 @@ from dura.durations import duration
 from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.error import step_under_way
+from dura.lists.family import about, branches, group_outcome, whose
 from dura.lists.table import Column, Table
 from dura.lists.text import (
     ago,
@@ -24,6 +25,7 @@ from dura.lists.text import (
     failure,
     failure_of_step,
     is_limit,
+    is_poll,
     is_timer,
     json_line,
     stored_size,
@@ -31,10 +33,21 @@ from dura.lists.text import (
     undoing,
     unfit,
     value_line,
+    what_remains,
     who_lost,
     who_paused,
 )
-from dura.records import AttemptRow, CheckpointRow, KeyLimit, Loss, PausedQueue, Question, TaskDetail, Waiter
+from dura.records import (
+    AttemptRow,
+    CheckpointRow,
+    KeyLimit,
+    Loss,
+    PausedQueue,
+    Question,
+    TaskDetail,
+    TaskRow,
+    Waiter,
+)
 from dura.retry import MOST_CRASHES
 from dura.states import State
 
@@ -51,7 +64,7 @@ def _identity(detail: TaskDetail) -> Cell:
     queue = (("   queue ", FAINT), (printable(task.queue), "")) if task.queue != "default" else ()
     priority = (("   priority ", FAINT), (str(task.priority), "")) if task.priority else ()
     name = (("   ", ""), (printable(task.name), "bold"), (f" {short_id(task.task_id)}", FAINT))
-    return (*cells.state(task.state), *name, *queue, *priority)
+    return (*cells.state(task.state), *name, *whose(detail), *queue, *priority)
 
 
 def _progress(detail: TaskDetail, now: datetime) -> Cell:
@@ -80,6 +93,11 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
         return (("lease ", FAINT), *cells.lease_countdown(task.due_at, now), (f" {worker}", FAINT))
     if task.wake_event and is_limit(task.wake_event):
         return (("waits for ", FAINT), (awaited(task.wake_event), "cyan"))
+    if task.remaining is not None:
+        until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
+        return (("waits for ", FAINT), (what_remains(task.remaining), "cyan"), *until)
+    if is_poll(task.wake_event):
+        return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
     if task.state == State.SLEEPING:
         due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
         event: Cell = EMPTY
@@ -163,10 +181,14 @@ class Fact:
     """What an attempt has logged."""
     question: Question | None = None
     """What can be answered there."""
+    relative: TaskRow | None = None
+    """The parent or descendant that the line is about."""
+    children_of: str = ""
+    """The task whose children the line stands for."""
 
 
 def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
-    """Steps in order (done, waiting, ahead), attempts with the newest first, data."""
+    """Steps in order (done, waiting, ahead), the family, attempts with the newest first, data."""
     found = [_section("STEPS")]
     unreached = detail.attempts[-1].unreached if detail.attempts else ()
     found += [_checkpoint(checkpoint, now, checkpoint.name in unreached) for checkpoint in detail.checkpoints]
@@ -180,9 +202,10 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
     ]
     if len(found) == 1:
         found.append(_fact("no steps", "none finished", FAINT))
+    found += _relatives(detail, now)
     found.append(_section("ATTEMPTS"))
     for attempt in reversed(detail.attempts):
-        found.append(_attempt(attempt, now))
+        found.append(_attempt(attempt, now, is_latest=attempt.run_id == detail.task.run_id))
         if attempt.loss is not None:
             found.append(_loss(attempt.run_id, attempt.loss, now))
     return [*found, _section("DATA"), *_data(detail)]
@@ -216,7 +239,7 @@ def _outcome(checkpoint: CheckpointRow) -> Cell:
         return cell("timed out", "yellow")
     given = answer_in(checkpoint.value)
     if given is None:
-        return cell(json_line(checkpoint.value))
+        return group_outcome(checkpoint) or cell(json_line(checkpoint.value))
     return (
         (value_line(given["answer"]), "bold"),
         (f"  answered by {printable(str(given['by'] or 'a program'))}", FAINT),
@@ -224,9 +247,12 @@ def _outcome(checkpoint: CheckpointRow) -> Cell:
 
 
 def _wait(wait: Waiter, now: datetime) -> Fact:
-    what: Cell = (("waits for ", "magenta"), (awaited(wait.event_name), "cyan"))
+    what: Cell = (("waits for ", "magenta"), (awaited(wait.event_name, remaining=wait.remaining), "cyan"))
     if is_timer(wait.event_name):
-        what = cell("sleeps on its own timer", "magenta")
+        what = cell(
+            "polls until it has an answer" if is_poll(wait.event_name) else "sleeps on its own timer",
+            "magenta",
+        )
     elif wait.question is not None:
         what = (("asks ", "magenta"), (printable(wait.question.text), "bold"))
     name = (("  ◐ ", "magenta"), (printable(wait.step_name), ""))
@@ -237,7 +263,41 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
     return Fact(key, shown, title, told, question=question)
 
 
-def _attempt(attempt: AttemptRow, now: datetime) -> Fact:
+def _relatives(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    parent, family = detail.parent, detail.family
+    if parent is not None:
+        yield _section("PARENT")
+        waits = f", waits for {what_remains(parent.remaining)}" if parent.remaining else ""
+        yield _relative(parent, "", cell(printable(f"{parent.state}{waits}")), now)
+    if family is not None:
+        yield _section("CHILDREN")
+        for branch, member in zip(branches(family.tree), family.tree, strict=True):
+            yield _relative(member.task, branch, about(member), now)
+        if (more := family.children - sum(member.depth == 1 for member in family.tree)) > 0:
+            task_id = detail.task.task_id
+            how = cell(f"the filter parent:{short_id(task_id)} lists all", FAINT)
+            yield Fact("children", (cell(f"  and {more:,} more"), how, *[EMPTY] * 3), children_of=task_id)
+
+
+def _relative(task: TaskRow, branch: str, what: Cell, now: datetime) -> Fact:
+    glyph = (f"{cells.GLYPHS.get(task.state, '·')} ", cells.STYLES.get(task.state, ""))
+    lasted = (
+        duration((task.ended_at - task.started_at).total_seconds())
+        if task.ended_at and task.started_at
+        else ""
+    )
+    shown = (
+        ((f"  {branch}", FAINT), glyph, (printable(task.name), "")),
+        ((f"{short_id(task.task_id)} ", FAINT), *what),
+        EMPTY,
+        cell(lasted),
+        cell(at(task.ended_at or task.started_at, now), FAINT),
+    )
+    return Fact(f"task\0{task.task_id}", shown, relative=task)
+
+
+def _attempt(attempt: AttemptRow, now: datetime, *, is_latest: bool) -> Fact:
+    state = "restarted" if attempt.state == State.COMPLETED and not is_latest else attempt.state
     glyph, style = cells.GLYPHS.get(attempt.state, "·"), cells.STYLES.get(attempt.state, "")
     # The next line tells of the last time that it was reclaimed.
     reclaims = 0 if attempt.loss and attempt.reclaims == 1 else attempt.reclaims
@@ -250,7 +310,7 @@ def _attempt(attempt: AttemptRow, now: datetime) -> Fact:
     ended = attempt.ended_at or (now if attempt.state == State.RUNNING else None)
     lasted = duration((ended - attempt.started_at).total_seconds()) if ended and attempt.started_at else ""
     shown = (
-        ((f"  {glyph} ", style), (f"{attempt.attempt} ", "bold"), (printable(attempt.state), style)),
+        ((f"  {glyph} ", style), (f"{attempt.attempt} ", "bold"), (printable(state), style)),
         ((f"{remarks}  ", "yellow"), *what) if remarks else what,
         EMPTY,
         cell(lasted),

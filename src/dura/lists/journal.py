@@ -46,7 +46,10 @@ def percent(progress: Progress) -> str:
 
 
 def in_list(task: TaskRow) -> Cell:
-    """What a running task has reported; for others its finished steps."""
+    """What a running task has reported; how many children have ended that it waits for; else its finished steps."""
+    if task.remaining is not None and task.remaining.total:
+        ended, total = task.remaining.total - task.remaining.count, task.remaining.total
+        return (*_bar(ended / total, 6), (f" {100 * ended // total:>3}%", ""))
     if task.progress is None:
         return cells.progress(task)
     part = share(task.progress)

@@ -93,7 +93,10 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
     named = sleeper.step_name not in (None, "", sleeper.event_name) and not is_limit(sleeper.event_name)
     step = f"  step {printable(sleeper.step_name or '')}" if named else ""
     if sleeper.cause == "event":
-        return ((awaited(sleeper.event_name or "?", sleeper.question), "cyan"), (step, FAINT))
+        return (
+            (awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"),
+            (step, FAINT),
+        )
     if sleeper.cause == "backoff":
         return cell(f"attempt {sleeper.attempt}, after a failure")
     if sleeper.cause == "delay":
@@ -102,7 +105,7 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
         return cell(unfit(sleeper.unfit), "yellow")
     if sleeper.cause == "deferred":
         return cell(f"a worker with a handler for it; deferred {plural(sleeper.deferrals, 'time')}", "yellow")
-    return (("its own timer", ""), (step, FAINT))
+    return ((awaited(sleeper.event_name) if sleeper.event_name else "its own timer", ""), (step, FAINT))
 
 
 SLEEPING: Final[Table[Sleeper]] = Table(

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from dura.display import printable
+from dura.display import plural, printable
 from dura.lists import cells
 from dura.lists.cells import FAINT, Cell, cell
 from dura.lists.journal import in_list
 from dura.lists.table import CellContext, Column, Table, age, count, task_id, text
-from dura.lists.text import NOTHING, ago, is_limit
+from dura.lists.text import NOTHING, ago, compact, is_limit, is_poll
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import TERMINAL, SleepCause, State
 
@@ -53,8 +53,13 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
         return cell("undoing steps", "yellow")
     if is_limit(task.wake_event):
         return cell("its limit")
+    if (left := task.remaining) is not None:
+        many_children = left.total is not None and left.count != 1
+        return cell(f"{compact(left.count)} children" if many_children else plural(left.count, left.kind))
     if task.state in (State.RUNNING, State.SLEEPING):
         word = "lease" if task.state == State.RUNNING else _WAKES.get(task.sleep_cause or "", "wakes")
+        if is_poll(task.wake_event):
+            word = "polls"
         if task.due_at is None:
             return cell(f"an {word}" if word == "event" else word)
         # Once it is late there is no room for the word, and `overdue 4s` is what matters.

@@ -11,9 +11,9 @@ from datetime import datetime
 from typing import Any, Final
 
 from dura import jsontext
-from dura.display import printable, printable_lines, short_id, size
+from dura.display import number, plural, printable, printable_lines, short_id, size
 from dura.durations import duration
-from dura.records import Loss, PausedQueue, Question
+from dura.records import Loss, PausedQueue, Question, Remaining
 from dura.store.checkpoints import FAILED_STEP
 from dura.store.events import ANSWER, SLEEP_EVENT
 from dura.store.outcomes import LIMIT_EVENT, POLL_EVENT
@@ -28,7 +28,7 @@ _OWN_EVENTS: Final = {
     ANY_EVENT: "several things",
     ALL_EVENTS: "several things",
     SLEEP_EVENT: "its own timer",
-    POLL_EVENT: "the time to ask again",
+    POLL_EVENT: "its next poll",
 }
 
 
@@ -142,18 +142,32 @@ def who_lost(loss: Loss) -> str:
     return printable(f"{worker_process(loss.worker_id)}{successor}")
 
 
-def awaited(event: str, question: Question | None = None) -> str:
+def children(count: int) -> str:
+    """`1 child`, `1,000 children`."""
+    return "1 child" if count == 1 else f"{number(count)} children"
+
+
+def what_remains(remaining: Remaining) -> str:
+    """`312 of 1,000 children`, `2 answers`."""
+    if remaining.total is None:
+        return plural(remaining.count, remaining.kind)
+    return f"{number(remaining.count)} of {children(remaining.total)}"
+
+
+def awaited(event: str, question: Question | None = None, remaining: Remaining | None = None) -> str:
     """What a run waits for: an event's name, or a description if the event is one of the engine's own."""
     if question is not None:
         return printable(f"an answer: {question.text}")
     if is_limit(event):
         return printable(f"a place in {event.removeprefix(LIMIT_EVENT)}")
+    if remaining is not None:
+        return what_remains(remaining)
     if event.startswith(ANSWER):
         return "an answer"
     if event.startswith(ENDED):
         return f"the end of task {short_id(event.removeprefix(ENDED))}"
     if event.startswith(CHILDREN_ENDED):
-        return f"the tasks of {printable(event.removeprefix(CHILDREN_ENDED).partition('/')[2])}"
+        return f"the children of {printable(event.removeprefix(CHILDREN_ENDED).partition('/')[2])}"
     return _OWN_EVENTS.get(event, printable(event))
 
 
@@ -169,7 +183,12 @@ def is_limit(event: str | None) -> bool:
 
 def is_timer(event: str) -> bool:
     """Whether a step that waits for this event only sleeps."""
-    return event == SLEEP_EVENT
+    return event in (SLEEP_EVENT, POLL_EVENT)
+
+
+def is_poll(event: str | None) -> bool:
+    """Whether a step that waits for this event asks again and again."""
+    return event == POLL_EVENT
 
 
 def answer_in(value: str | None) -> dict[str, Any] | None:

@@ -11,8 +11,9 @@ from dura.records.calls import (
     TaskInfo,
     TaskRef,
 )
+from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
-from dura.records.progress import Progress
+from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit, QueueRow
 from dura.records.requests import (
     TASK_SORTS,
@@ -24,27 +25,22 @@ from dura.records.requests import (
     Want,
 )
 from dura.records.rows import (
-    ON_TASKS,
     Approval,
     AttemptRow,
-    AuditRow,
     AwaitedEvent,
     CheckpointRow,
     CountRow,
     DeferredTasks,
+    Descendant,
     EventRow,
-    KnownWords,
+    Family,
     Lease,
     Loss,
     LostRun,
-    NamespaceRow,
     PayloadTemplate,
     Question,
-    Removable,
     SeenTask,
     Sleeper,
-    StateRow,
-    StepCount,
     StoreFile,
     TaskDetail,
     TaskRow,
@@ -58,6 +54,7 @@ from dura.records.snapshot import (
     Snapshot,
     TaskPage,
 )
+from dura.records.state import ON_TASKS, AuditRow, NamespaceRow, StateRow
 
 __all__ = [
     "ON_TASKS",
@@ -74,6 +71,7 @@ __all__ = [
     "Condition",
     "CountRow",
     "DeferredTasks",
+    "Descendant",
     "Emitted",
     "EventRow",
     "FailedTasks",
@@ -82,6 +80,7 @@ __all__ = [
     "FailureGroups",
     "FailureInfo",
     "FailureKey",
+    "Family",
     "Finding",
     "KeyLimit",
     "KnownWords",
@@ -96,6 +95,7 @@ __all__ = [
     "Question",
     "QueueLimit",
     "QueueRow",
+    "Remaining",
     "Removable",
     "SeenTask",
     "Sleeper",

@@ -16,3 +16,14 @@ class Progress:
     note: str
     at: datetime | None
     """When it was reported."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Remaining:
+    """What is left of several things that a run waits for."""
+
+    kind: str
+    """`child`, `task`, `answer`, or `thing` for anything else."""
+    count: int
+    total: int | None = None
+    """Of children: how many the step has spawned."""

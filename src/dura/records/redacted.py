@@ -18,20 +18,19 @@ from dura.records.numbers import FailureGroup
 from dura.records.progress import Progress
 from dura.records.queues import PausedQueue
 from dura.records.rows import (
-    ON_TASKS,
     Approval,
     AttemptRow,
-    AuditRow,
     CheckpointRow,
     DeferredTasks,
+    Descendant,
     EventRow,
     PayloadTemplate,
     Question,
     Sleeper,
-    StateRow,
     TaskDetail,
     TaskRow,
 )
+from dura.records.state import ON_TASKS, AuditRow, StateRow
 from dura.redaction import MARK, Redaction
 
 R = TypeVar("R")
@@ -101,6 +100,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     AuditRow: {"before": _change, "after": _change, "reason": _text, "value": _audit_entry},
     CheckpointRow: {"value": lambda rules, step, value: rules.json(value, (step.name,), bare=True)},
     DeferredTasks: {"unfit": _text},
+    Descendant: {"params": _json},
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
     FailureGroup: {"latest_error": _text},
     FailureInfo: {"failure_reason": _decoded, "reason_text": _json},

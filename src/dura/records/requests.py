@@ -25,7 +25,7 @@ class Condition:
 
     field: str
     """`name`, `queue`, `state`, `step` and `worker` are compared as a whole, or with a pattern in which `*` matches anything;
-    `id`, `key`, `error` and `event` match by a part. `text` is a part of the id, the idempotency key or the parameters. `age`
+    `id`, `key`, `parent`, `error` and `event` match by a part. `text` is a part of the id, the idempotency key or the parameters. `age`
     and `attempts` are numbers."""
     values: tuple[str, ...] = ()
     """One of them has to match; empty for numbers."""

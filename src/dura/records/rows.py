@@ -8,13 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Final
 
-from dura.records.progress import Progress
+from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
-
-ON_TASKS: Final = ("extend", "requeue", "cancel", "wake", "release", "answer")
-"""Operators' actions whose target is a task."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -80,6 +76,10 @@ class TaskRow:
     """Whether its handler undoes finished steps before the task fails or is cancelled."""
     progress: Progress | None = None
     """What the running function has reported; None if it reports nothing, or does not run."""
+    parent_id: str | None = None
+    """The task that has spawned it, which cleanup may have removed."""
+    remaining: Remaining | None = None
+    """What is left, if it waits for several things."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -186,6 +186,50 @@ class Waiter:
     """Whether the run sleeps on it now; a wait is kept when its attempt fails."""
     question: Question | None = None
     """What it asks, if it waits for an answer that can still be given."""
+    remaining: Remaining | None = None
+    """What is left, if it waits for several things."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Descendant:
+    """A task in the tree below another one."""
+
+    task: TaskRow
+    depth: int
+    """1 for a child, 2 for a child's child."""
+    step_name: str
+    """The step of its parent that has spawned it."""
+    params: str
+    """JSON text, the first 2,000 characters."""
+    children: int
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Family:
+    """A task's children, their children and so on: how many have which state, and some of them."""
+
+    children: int
+    """Number of the task's own children."""
+    pending: int
+    running: int
+    sleeping: int
+    completed: int
+    failed: int
+    cancelled: int
+    capped: bool
+    """Whether there may be more than were counted by state."""
+    tree: tuple[Descendant, ...]
+    """Some children, each followed by some of its own. Failed and live ones are preferred."""
+
+    @property
+    def live(self) -> int:
+        """Number of those that have not ended."""
+        return self.pending + self.running + self.sleeping
+
+    @property
+    def total(self) -> int:
+        """Number of those in all states."""
+        return self.live + self.completed + self.failed + self.cancelled
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -205,6 +249,10 @@ class TaskDetail:
     checkpoints: tuple[CheckpointRow, ...]
     """In the order in which the steps finished."""
     waits: tuple[Waiter, ...]
+    parent: TaskRow | None = None
+    """None if no task has spawned it, or that was removed."""
+    family: Family | None = None
+    """None if it has no children."""
     paused: PausedQueue | None = None
     """Its queue, if that is paused."""
     queue_limit: QueueLimit | None = None
@@ -275,6 +323,8 @@ class Sleeper:
     """Whether its task has ended already, as dura 1.3.0 can leave it; it will wake nevertheless."""
     question: Question | None = None
     """What it asks, if it waits for an answer."""
+    remaining: Remaining | None = None
+    """What is left, if it waits for several things."""
     unfit: str | None = None
     """Why the latest worker could not run it with its version of the code."""
 
@@ -395,98 +445,3 @@ class PayloadTemplate:
     """JSON text."""
     at: datetime | None
     """When the template was stored or the earlier event emitted."""
-
-
-# --- state and the audit ----------------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class NamespaceRow:
-    """A namespace of the state."""
-
-    namespace: str
-    keys: int
-    capped: bool
-    """Whether there may be more than `keys`."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class StateRow:
-    """A key of the state."""
-
-    namespace: str
-    key: str
-    value: str
-    """JSON text."""
-    updated_at: datetime | None
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class AuditRow:
-    """An action of an operator."""
-
-    key: str
-    """Its key in the state namespace `dura.audit`."""
-    at: datetime | None
-    actor: str
-    action: str
-    """`emit`, `answer`, `extend`, `requeue`, `cancel`, `wake`, `set`, `delete` or `cleanup`."""
-    target: str
-    """The task's id, the event's name, the state's namespace and key, or what was cleaned up."""
-    run_id: str | None
-    before: str | None
-    after: str | None
-    reason: str | None
-    value: str
-    """The whole entry: JSON text."""
-    total: int | None = None
-    """Number of targets of an action on many; else None."""
-
-    @property
-    def task_id(self) -> str | None:
-        """The task that was acted on; None if the target is not a single task."""
-        return self.target or None if self.action in ON_TASKS and self.total is None else None
-
-
-# --- for filters and dialogs ------------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class KnownWords:
-    """Words with which a filter can be completed, from at most 500 recent rows of each kind, in alphabetical order."""
-
-    steps: tuple[str, ...]
-    errors: tuple[str, ...]
-    """Types of errors."""
-    workers: tuple[str, ...]
-    """Workers that hold a lease."""
-    events: tuple[str, ...]
-    """Events that runs wait for."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class StepCount:
-    """A step, and how many of the chosen tasks have finished it."""
-
-    name: str
-    tasks: int
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class Removable:
-    """What a cleanup would remove."""
-
-    before: datetime
-    """The cleanup would remove tasks that ended before this time."""
-    completed: int
-    failed: int
-    cancelled: int
-    events: int
-    """Number of events that are no longer needed."""
-    capped: bool
-    """Whether there may be more."""
-
-    @property
-    def tasks(self) -> int:
-        """Number of tasks in all states."""
-        return self.completed + self.failed + self.cancelled

@@ -6,30 +6,26 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from dura.records.calls import FailureInfo
+from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
 from dura.records.queues import PausedQueue, QueueLimit, QueueRow
 from dura.records.requests import AuditQuery, FailureKey, TaskQuery
 from dura.records.rows import (
     Approval,
-    AuditRow,
     AwaitedEvent,
     CountRow,
     DeferredTasks,
     EventRow,
-    KnownWords,
     Lease,
-    NamespaceRow,
     PayloadTemplate,
-    Removable,
     SeenTask,
     Sleeper,
-    StateRow,
-    StepCount,
     StoreFile,
     TaskDetail,
     TaskRow,
     WorkerRow,
 )
+from dura.records.state import AuditRow, NamespaceRow, StateRow
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

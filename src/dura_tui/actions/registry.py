@@ -198,6 +198,7 @@ class _Cancel(Action):
             seen_run_id=request.target.run_id,
             seen_claim_token=request.target.claim_token,
             undo=request.undo,
+            children=request.children,
         )
         one = request.undo and isinstance(actor, str)
         if one and engine.get_task(request.target.task_id or "").state not in TERMINAL:
@@ -205,7 +206,8 @@ class _Cancel(Action):
         return f"cancelled {request.target.title}"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_claim(request.target)], [] if request.undo else ["--no-undo"]
+        options = {"--no-undo": not request.undo, "--keep-children": not request.children}
+        return [_claim(request.target)], [option for option, is_given in options.items() if is_given]
 
 
 class _Wake(Action):

@@ -119,6 +119,8 @@ class ActionRequest:
     from_step: str | None = None
     undo: bool = True
     """Whether a task that is cancelled undoes its steps first, if it can."""
+    children: bool = True
+    """Whether its children are cancelled with it."""
     value: Any = None
     """The new value of the state key, or the answer."""
     merges: bool = False

@@ -56,6 +56,7 @@ class Feeder:
         self.every(75, lambda: shop.import_catalog.spawn(dice.choice(shop.SUPPLIERS)))
         self.every(20, self._question)
         self.every(90, lambda: shop.nightly_report.spawn(f"2026-02-{dice.randint(1, 28):02}"))
+        self.every(240, lambda: shop.take_stock.spawn("ABC"))
         self.every(25, self._basket)
         # No worker has a handler for it.
         app.engine.spawn_task(name="send_sms", queue="orders", params={"to": "+49 30 901820"})

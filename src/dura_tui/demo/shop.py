@@ -178,6 +178,29 @@ def import_catalog(ctx: Context, supplier: str) -> int:
     return total
 
 
+@app.task(queue="catalog")
+def take_stock(ctx: Context, aisles: str) -> int:
+    """A family: a child for each aisle, which has one for each of its shelves."""
+    return sum(ctx.map("aisles", count_aisle, aisles))
+
+
+@app.task(queue="catalog")
+def count_aisle(ctx: Context, aisle: str) -> int:
+    """Waits for all shelves."""
+    return sum(ctx.map("shelves", count_shelf, [f"{aisle}{number}" for number in (1, 2, 3)]))
+
+
+@app.task(queue="catalog")
+def count_shelf(ctx: Context, shelf: str) -> int:
+    """Asks the scanner again and again whether somebody has counted."""
+    return ctx.poll(f"scan {shelf}", read_scanner, every=30)
+
+
+def read_scanner() -> int | None:
+    """The number of products, if they were counted."""
+    return world.dice.randint(5, 80) if world.dice.random() < 0.3 else None
+
+
 @app.task(queue="photos", priority=-5)
 def resize_photo(ctx: Context, photo: str) -> str:
     """One of many, which keep all workers busy for some seconds."""

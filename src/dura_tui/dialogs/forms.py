@@ -165,7 +165,7 @@ class _RequeueDialog(ActionDialog):
 
 
 class _CancelDialog(ActionDialog):
-    """Says what stays done, and asks whether a task that can undo its steps does so first."""
+    """Says what stays done, and asks whether a task that can undo its steps does so first, and whether its children go on."""
 
     FIELD_KEYS: ClassVar[str] = "r reason · y does it · n or esc leaves"
 
@@ -174,6 +174,8 @@ class _CancelDialog(ActionDialog):
     """The steps that the task has finished."""
     _key = ""
     """Its idempotency key."""
+    _live = 0
+    """How many of its descendants have not ended."""
 
     def fields(self) -> Sequence[Widget]:
         if self.selection is not None:
@@ -187,13 +189,21 @@ class _CancelDialog(ActionDialog):
         )
         self._ways.highlighted = 0
         self._ways.display = False
-        return (self._ways,)
+        self._family = OptionList(
+            "cancel its children too", "let its children go on", id="family", compact=True, markup=False
+        )
+        self._family.highlighted = 0
+        self._family.display = False
+        return self._ways, self._family
 
     def field_wants(self, want: Want) -> Want:
         return want if self.selection is not None else replace(want, task_id=self.targets[0].task_id)
 
     def fill_in(self, snapshot: Snapshot) -> None:
-        if self.selection is None and snapshot.task is not None:
+        if self.selection is None and snapshot.task and snapshot.task.task.task_id == self.targets[0].task_id:
+            family = snapshot.task.family
+            self._live = family.live if family else 0
+            self._family.display |= self._live > 0
             task = snapshot.task.task
             self._key = task.idempotency_key or ""
             self.targets[0] = replace(self.targets[0], worker_gone=snapshot.task.worker_gone)
@@ -219,10 +229,19 @@ class _CancelDialog(ActionDialog):
                 "It runs once more to undo what it can." if self._undoes else "What is finished stays done."
             )
             found.append((("finished: ", "bright_black"), (names, "bold"), (f". {stays}", "yellow")))
+        if self._live:
+            found.append(
+                cell(
+                    f"Its family has {fmt.plural(self._live, 'live task')}; tab goes to that choice.",
+                    "yellow",
+                )
+            )
         return found
 
     def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(request, undo=not self._undoes or self._ways.highlighted != 1)
+        if self.selection is not None:
+            return request
+        return replace(request, undo=self._ways.highlighted != 1, children=self._family.highlighted != 1)
 
 
 class _ExtendDialog(ActionDialog):

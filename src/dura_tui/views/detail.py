@@ -15,10 +15,11 @@ from dura.display import printable
 from dura.lists.cells import EMPTY, Cell, cell
 from dura.lists.detail import FACTS, Fact, facts, summary
 from dura.lists.error import failed_attempt
+from dura.lists.family import family_progress
 from dura.lists.journal import latest_log, log_lines, progress_line
 from dura.lists.printing import to_text
 from dura.lists.table import Column
-from dura.records import Progress, TaskDetail, Want
+from dura.records import Condition, Progress, TaskDetail, TaskQuery, Want
 from dura_tui.actions.requests import Target
 from dura_tui.views import timeline
 from dura_tui.views.view import Hint, View
@@ -55,6 +56,8 @@ class DetailView(View):
         self._task_id: str | None = None
         self._last: TaskDetail | None = None
         """The task as it was read last."""
+        self._trail: list[str | None] = []
+        """The relatives through which the operator has come to this task, and the task itself."""
         self._way = _FACTS
         """Which of `_WAYS` is shown."""
         self._summary = (Line(id="what"), Line(id="doing"), Line(id="since"))
@@ -88,6 +91,8 @@ class DetailView(View):
     def show_task(self, task_id: str | None) -> None:
         """Show another task; None hides the view."""
         self._task_id = task_id
+        if self._trail[-1:] != [task_id]:
+            self._trail = [task_id]
         self.visible = task_id is not None
         self._last = self._earlier = None
         self.snapshot = None
@@ -136,6 +141,8 @@ class DetailView(View):
         if detail is None:
             self._draw_missing()
             return
+        if detail.task.task_id != self._task_id:
+            return  # A dialog has asked for a relative.
         first, self._last = self._last is None, detail
         for line, cells in zip(self._summary, summary(detail, now), strict=True):
             line.put(to_text(((" ", ""), *cells)))
@@ -157,6 +164,8 @@ class DetailView(View):
             self._earlier = last.run_id, last.progress
         earlier = self._earlier[1] if self._earlier else None
         line = progress_line(detail, now, earlier, width=20 if self.size.width >= _WIDE else 10)
+        if not line or detail.task.remaining is not None:
+            line = family_progress(detail.family) or line
         self._progress.display = bool(line)
         self._progress.put(to_text(((" ", ""), *line)))
 
@@ -196,6 +205,8 @@ class DetailView(View):
     # --- the operator ------------------------------------------------------------------------------------------------
 
     def target(self) -> Target | None:
+        if self._fact is not None and self._fact.relative is not None:
+            return self.target_of(self._fact.relative)
         if self._last is None or (target := self.target_of(self._last.task)) is None:
             return None
         under_cursor = self._fact.question if self._fact else None
@@ -206,6 +217,8 @@ class DetailView(View):
         fact, read = self._fact, list[Hint]()
         if self._answers:
             read = [("enter", "answer", "screen.open")]
+        elif fact and (fact.relative or fact.children_of):
+            read = [("enter", "open" if fact.relative else "list all", "screen.open")]
         elif fact and fact.title:
             read = [("enter", "traceback" if fact.failure else "read", "screen.open")]
         return [("esc", "back", "screen.back"), *read, ("t", self._next_way, "screen.other_way")]
@@ -213,7 +226,8 @@ class DetailView(View):
     def describe(self) -> str:
         if self._last is None:
             return ""
-        return printable(f"task {self._last.task.task_id}  run {self._last.task.run_id}")
+        task = (self._fact and self._fact.relative) or self._last.task
+        return printable(f"task {task.task_id}  run {task.run_id}")
 
     @property
     def _answers(self) -> bool:
@@ -221,14 +235,29 @@ class DetailView(View):
         return self._fact is not None and self.can_answer(self._fact.question)
 
     def open(self) -> None:
-        """Answer the question under the cursor, or read the line in full."""
+        """Answer the question under the cursor, go to a relative, or read the line in full."""
         fact = self._fact
         if self._answers:
             self.post_message(View.Act("answer"))
+        elif fact and fact.relative:
+            self._trail.append(fact.relative.task_id)
+            self.post_message(View.OpenTask(fact.relative.task_id))
+        elif fact and fact.children_of:
+            self.post_message(
+                View.ListTasks(TaskQuery(where=(Condition(field="parent", values=(fact.children_of,)),)))
+            )
         elif fact and fact.title:
             self.post_message(
                 View.ReadValue(fact.title, _stored(fact), fact.failure or fact.json or fact.log or "")
             )
+
+    def back(self) -> bool:
+        """Return to the relative from which this task was opened."""
+        if len(self._trail) < 2:
+            return False
+        self._trail.pop()
+        self.post_message(View.OpenTask(self._trail[-1] or ""))
+        return True
 
     @on(LiveTable.Fitted)
     def _fitted(self) -> None:

@@ -106,7 +106,7 @@ _COMPARED_WHOLE: Final = {
     "step": _STEP,
     "worker": "(SELECT x.claimed_by FROM runs x WHERE x.run_id = t.last_attempt_run)",
 }
-_SEARCHED: Final = {"id": "t.task_id", "key": "t.idempotency_key", "event": _EVENT}
+_SEARCHED: Final = {"id": "t.task_id", "key": "t.idempotency_key", "event": _EVENT, "parent": "t.parent_id"}
 
 Bind = Callable[[Any], str]
 """Adds a value to the statement and returns its placeholder."""

@@ -13,6 +13,7 @@ from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
 from dura.store.events import SLEEP_EVENT
 from dura.store.queries.conditions import matches
+from dura.store.queries.families import remaining
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, progress_of, record
 
@@ -66,7 +67,13 @@ def sleepers(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -
     )
     asked = questions_of(tx, [row["wake_event"] for row in rows])
     return tuple(
-        record(Sleeper, row, event_name=awaited_event(row), question=asked.get(row["wake_event"]))
+        record(
+            Sleeper,
+            row,
+            event_name=awaited_event(row),
+            question=asked.get(row["wake_event"]),
+            remaining=remaining(tx, row["task_id"], row["wake_event"]),
+        )
         for row in rows
     )
 

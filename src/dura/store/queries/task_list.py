@@ -13,7 +13,7 @@ most 10,000, are sorted in Python:
 
 "As spawned" is used for a live state with more than 10,000 tasks. Reversed orders (`-due`) are sorted in Python, except that
 `-newest` is `oldest`. A file of dura 1.3.0 has only an index on states: there, `newest` and `oldest` are as spawned, and everything
-else is sorted in Python.
+else is sorted in Python. The same holds for the children of one task.
 """
 
 from __future__ import annotations
@@ -44,6 +44,8 @@ _MOST_SORTED: Final = 10_000
 
 _MOST_COUNTED: Final = 1_000
 """Maximum number of matching tasks that `count_tasks` counts."""
+
+_ID_LENGTH: Final = 32
 
 _MOST_QUEUES: Final = 500
 """Maximum number of queues whose pending tasks are merged."""
@@ -109,6 +111,8 @@ class _Search(NamedTuple):
     matching: str
     """The conditions in SQL."""
     values: dict[str, Any]
+    parent: str | None
+    """The task whose children alone can match, if its whole id is given."""
 
 
 class _Passed(NamedTuple):
@@ -144,8 +148,8 @@ _ENDED: Final = "tasks t WHERE t.state = :state AND t.terminal_at IS NOT NULL"
 _END: Final = ("t.terminal_at", "t.rowid")
 
 _SCANS: Final = {
-    "newest": _Scan("tasks t WHERE {of_state}", ("t.rowid",), (LAST_ROWID,), descending=True),
-    "oldest": _Scan("tasks t WHERE {of_state}", ("t.rowid",), (-LAST_ROWID,)),
+    "newest": _Scan("tasks t WHERE {among}", ("t.rowid",), (LAST_ROWID,), descending=True),
+    "oldest": _Scan("tasks t WHERE {among}", ("t.rowid",), (-LAST_ROWID,)),
     "last_ended": _Scan(_ENDED, _END, ("~", LAST_ROWID), descending=True),
     "first_ended": _Scan(_ENDED, _END, ("", -LAST_ROWID)),
     "sleeping": _live(State.SLEEPING, "r.available_at"),
@@ -156,7 +160,16 @@ _SCANS: Final = {
 def _search(tx: ReadTransaction, conditions: Sequence[Condition]) -> _Search:
     matching, values = matches(tx, conditions)
     state = single_value(conditions, "state")
-    return _Search(tx, State(state) if state else None, single_value(conditions, "queue"), matching, values)
+    parent = (single_value(conditions, "parent") or "").lower()
+    is_indexed = len(parent) == _ID_LENGTH and "tasks_children" in tx.indexes
+    return _Search(
+        tx,
+        State(state) if state else None,
+        single_value(conditions, "queue"),
+        matching,
+        values,
+        parent if is_indexed else None,
+    )
 
 
 def _choose_scan(search: _Search, sort: str = "") -> tuple[str, bool]:
@@ -165,11 +178,11 @@ def _choose_scan(search: _Search, sort: str = "") -> tuple[str, bool]:
     The scan is `pending`, `due`, or one of `_SCANS`.
     """
     tx, state = search.tx, search.state
-    if state is None:
+    if state is None and search.parent is None:
         if sort in ("newest", "oldest", "due"):
             return sort, True
         return "due" if sort == "-due" else "newest", False
-    if "tasks_terminal" not in tx.indexes:
+    if state is None or search.parent is not None or "tasks_terminal" not in tx.indexes:
         return (sort, True) if sort in ("newest", "oldest") else ("newest", False)
     if state in TERMINAL:
         return "first_ended" if sort == "oldest" else "last_ended", sort in ("newest", "oldest", "due")
@@ -189,13 +202,15 @@ def _scan(search: _Search, name: str, after: Key | None) -> Generator[_Passed]:
         return _merged(_scan(search, each, after) for each in ("sleeping", "running"))
     scan = _SCANS[name]
     # Only a file of dura 1.3.0 has an index on states that gives this order.
-    of_state = "t.state = :state" if search.state and "tasks_terminal" not in search.tx.indexes else "TRUE"
+    among = "t.state = :state" if search.state and "tasks_terminal" not in search.tx.indexes else "TRUE"
+    if search.parent is not None:
+        among = "t.parent_id = :parent"
     direction = " DESC" if scan.descending else ""
     bounds = ", ".join(f":k{number}" for number in range(len(scan.key)))
     return _passed(
         search,
         scan.key,
-        f"{scan.rows.format(of_state=of_state)} AND ({', '.join(scan.key)}) {'<' if scan.descending else '>'} ({bounds})",
+        f"{scan.rows.format(among=among)} AND ({', '.join(scan.key)}) {'<' if scan.descending else '>'} ({bounds})",
         ", ".join(f"{column}{direction}" for column in scan.key),
         after or scan.start,
     )
@@ -228,7 +243,8 @@ def _passed(search: _Search, key: Sequence[str], rows: str, order: str, bounds: 
         SELECT t.rowid AS seq, {search.matching} AS matches, {", ".join(key)}
         FROM {rows} AND (matches OR t.rowid % 256 = 0) ORDER BY {order}
     """  # noqa: S608 - the conditions bind their values
-    values = {"state": search.state, "queue": search.queue} | {f"k{n}": part for n, part in enumerate(bounds)}
+    values = {"state": search.state, "queue": search.queue, "parent": search.parent}
+    values |= {f"k{n}": part for n, part in enumerate(bounds)}
     with closing(search.tx.stream(sql, search.values | values)) as found:
         for row in found:
             yield _Passed(row[2:], row["seq"], bool(row["matches"]))

@@ -11,10 +11,21 @@ from typing import Final
 
 from dura.clock import to_text
 from dura.jsontext import failure
-from dura.records import AttemptRow, CheckpointRow, Removable, StepCount, TaskDetail, TaskRow, Waiter
+from dura.records import (
+    AttemptRow,
+    CheckpointRow,
+    Descendant,
+    Family,
+    Removable,
+    StepCount,
+    TaskDetail,
+    TaskRow,
+    Waiter,
+)
 from dura.states import TERMINAL, State
 from dura.store.lookup import OLDEST_LIVE
 from dura.store.outcomes import LIMIT_STEP
+from dura.store.queries import families
 from dura.store.queries.conditions import LATEST_FAILURE, PARKED
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
@@ -62,7 +73,7 @@ _ROWS: Final = f"""
                SELECT COUNT(*) FROM json_each(t.steps) s
                CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value)
            ELSE (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id) END AS steps_done,
-           t.ending, t.undoes, r.progress, CAST({LATEST_FAILURE} AS TEXT) AS reason
+           t.parent_id, t.ending, t.undoes, r.progress, CAST({LATEST_FAILURE} AS TEXT) AS reason
     FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = pick.value
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
@@ -103,10 +114,10 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], totals: StepTotals) ->
     rows = {row["seq"]: row for row in tx.rows(_ROWS, (json.dumps(rowids),))}
     found = [rows[rowid] for rowid in rowids if rowid in rows]
     expected = totals.of(tx, {row["name"] for row in found if row["steps"] is None})
-    return tuple(_task_row(row, expected) for row in found)
+    return tuple(_task_row(tx, row, expected) for row in found)
 
 
-def _task_row(row: sqlite3.Row, expected: dict[str, int | None]) -> TaskRow:
+def _task_row(tx: ReadTransaction, row: sqlite3.Row, expected: dict[str, int | None]) -> TaskRow:
     steps = declared_steps(row["steps"])
     sleeps = row["state"] == row["run_state"] == State.SLEEPING
     runs = row["state"] == row["run_state"] == State.RUNNING
@@ -119,6 +130,7 @@ def _task_row(row: sqlite3.Row, expected: dict[str, int | None]) -> TaskRow:
         due_at=moment_of(row["available_at"] if sleeps else row["claim_expires_at"] if runs else None),
         sleep_cause=row["sleep_cause"] if sleeps else None,
         wake_event=awaited_event(row) if sleeps else None,
+        remaining=families.remaining(tx, row["task_id"], row["wake_event"]),
         steps_total=len(steps) if steps is not None else expected.get(row["name"]),
         steps_declared=steps is not None,
         error=_error_line(row["reason"]),
@@ -178,19 +190,24 @@ def find_tasks(
 # --- details of one task ----------------------------------------------------------------------------------------------
 
 
+_HAS_CHILDREN: Final = "EXISTS (SELECT 1 FROM tasks c WHERE c.parent_id = tasks.task_id)"
+
+
 def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDetail | None:
     """Return everything about one task; None if it is not in the store."""
+    has_children = _HAS_CHILDREN if "tasks_children" in tx.indexes else "FALSE"
     row = tx.first(
-        """
+        f"""
         SELECT rowid AS seq, substr(params, 1, ?) AS params, substr(completed_payload, 1, ?) AS result, steps,
-               retry_strategy AS retry, max_reclaims, limit_key
+               retry_strategy AS retry, max_reclaims, limit_key, {has_children} AS has_children
         FROM tasks WHERE task_id = ?
-        """,
+        """,  # noqa: S608 - constants
         (_DETAIL_VALUE_LIMIT + 1, _DETAIL_VALUE_LIMIT + 1, task_id),
     )
     tasks = task_rows(tx, [row["seq"]], totals) if row else ()
     if not row or not tasks:
         return None
+    parents = chosen_tasks(tx, [tasks[0].parent_id], totals) if tasks[0].parent_id else ()
     attempts = _attempts(tx, tasks[0])
     paused, queue_limits = restricted_queues(tx)
     limit = None
@@ -212,6 +229,24 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         queue_limit=next((each for each in queue_limits if each.queue == tasks[0].queue), None),
         limit=limit,
         worker_gone=_worker_gone(tx, attempts),
+        parent=parents[0] if parents else None,
+        family=_family(tx, task_id, totals) if row["has_children"] else None,
+    )
+
+
+def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:
+    children, rows = families.count_children(tx, task_id), families.tree(tx, task_id)
+    tasks = {task.task_id: task for task in task_rows(tx, [row["seq"] for row in rows], totals)}
+    counts = families.count_descendants(tx, task_id)
+    return Family(
+        children=children,
+        **{state.value: counts.get(state, 0) for state in State},
+        capped=tx.truncated or sum(counts.values()) == families.MOST_COUNTED,
+        tree=tuple(
+            record(Descendant, row, task=task, params=shortened(str(row["params"]), families.LONGEST_PARAMS))
+            for row in rows
+            if (task := tasks.get(row["task_id"]))
+        ),
     )
 
 
@@ -313,7 +348,15 @@ def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
         """,  # noqa: S608 - constants
         (tx.now, task_id),
     )
-    return tuple(record(Waiter, row, question=question_in(row)) for row in rows)
+    return tuple(
+        record(
+            Waiter,
+            row,
+            question=question_in(row),
+            remaining=families.remaining(tx, task_id, row["event_name"]),
+        )
+        for row in rows
+    )
 
 
 # --- before an action on several --------------------------------------------------------------------------------------

@@ -1,0 +1,81 @@
+"""The children of tasks, and how far runs are that wait for several things."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from dura.records import Remaining
+from dura.store.events import ANSWER
+from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.waking import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED
+
+MOST_COUNTED: Final = 20_000
+"""Maximum number of descendants that are counted, and of children from which those of a tree are chosen."""
+
+_SHOWN: Final = (8, 3, 2)
+"""How many children of one task a tree has, by generation."""
+
+LONGEST_PARAMS: Final = 2_000
+
+
+def remaining(tx: ReadTransaction, task_id: str, event: str | None) -> Remaining | None:
+    """Return what is left of the things that an event of the engine stands for; None for other events."""
+    if event in (ALL_EVENTS, ANY_EVENT):
+        kinds = tx.rows(
+            """
+            SELECT CASE WHEN event_name LIKE ? THEN 'answer' WHEN event_name LIKE ? THEN 'task' ELSE 'thing' END, COUNT(*)
+            FROM waits WHERE task_id = ? AND step_name != ? GROUP BY 1
+            """,
+            (f"{ANSWER}%", f"{ENDED}%", task_id, AWAITED),
+        )
+        kind = kinds[0][0] if len(kinds) == 1 else "thing"
+        return Remaining(kind=kind, count=sum(row[1] for row in kinds)) if kinds else None
+    if not str(event).startswith(CHILDREN_ENDED):
+        return None
+    row = tx.first(
+        "SELECT COUNT(*), COUNT(terminal_at) FROM tasks WHERE parent_id = ? AND parent_step = ?",
+        (task_id, str(event).partition("/")[2]),
+    )
+    return Remaining(kind="child", count=row[0] - row[1], total=row[0]) if row else None
+
+
+def count_children(tx: ReadTransaction, task_id: str) -> int:
+    """Return how many children a task has."""
+    return tx.count("SELECT COUNT(*) FROM tasks WHERE parent_id = ?", (task_id,))
+
+
+def count_descendants(tx: ReadTransaction, task_id: str) -> dict[str, int]:
+    """Return the number of a task's children, their children and so on, by state."""
+    rows = tx.rows(
+        """
+        WITH RECURSIVE family (task_id, state) AS (
+            SELECT task_id, state FROM (SELECT task_id, state FROM tasks WHERE parent_id = :task LIMIT :most) children
+            UNION ALL SELECT t.task_id, t.state FROM family JOIN tasks t ON t.parent_id = family.task_id
+        )
+        SELECT state, COUNT(*) FROM (SELECT state FROM family LIMIT :most) counted GROUP BY state
+        """,
+        {"task": task_id, "most": MOST_COUNTED},
+    )
+    return {row[0]: row[1] for row in rows}
+
+
+def tree(tx: ReadTransaction, task_id: str, depth: int = 1) -> list[sqlite3.Row]:
+    """Return some children of a task as they were spawned, each followed by some of its own. Failed and live ones are preferred."""
+    rows = tx.rows(
+        """
+        SELECT t.rowid AS seq, t.task_id, t.parent_step AS step_name, substr(t.params, 1, ?) AS params, ? AS depth,
+               (SELECT COUNT(*) FROM tasks c WHERE c.parent_id = t.task_id) AS children
+        FROM (
+            SELECT seq FROM (SELECT rowid AS seq, state FROM tasks WHERE parent_id = ? LIMIT ?) children
+            ORDER BY CASE state WHEN 'failed' THEN 0 WHEN 'completed' THEN 3 WHEN 'cancelled' THEN 2 ELSE 1 END, seq LIMIT ?
+        ) pick JOIN tasks t ON t.rowid = pick.seq ORDER BY t.rowid
+        """,
+        (LONGEST_PARAMS + 1, depth, task_id, MOST_COUNTED, _SHOWN[depth - 1]),
+    )
+    found = []
+    for row in rows:
+        found.append(row)
+        if row["children"] and depth < len(_SHOWN):
+            found += tree(tx, row["task_id"], depth + 1)
+    return found
