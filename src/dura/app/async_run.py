@@ -166,12 +166,12 @@ class AsyncRun:
         await asyncio.sleep(_PAUSE)
         raise asyncio.CancelledError
 
-    async def find(self, name: str, was: str | None = None) -> Stored | None:
-        """A step's outcome, if it has one."""
+    async def find(self, name: str, was: str | None = None, *, only_kept: bool = False) -> Stored | None:
+        """A step's outcome, if it has one; with `only_kept`, if it had one when the run began."""
         run = self.run
         if run.is_new() and run.claim.notes.knows_unused(name, claims_version.value):
             return None
-        found: Stored | None = await self.call(run.find, name, was)
+        found: Stored | None = await self.call(run.find_kept if only_kept else run.find, name, was)
         if found is not None:
             await self._in_turn(name, was)
         return found

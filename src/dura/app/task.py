@@ -115,7 +115,7 @@ class Task(Generic[F, P, R]):
             return self._spawn_child(run, args, kwargs)
         name = self._step_name()
         async with run.loop.calling(name, "task"):
-            stored = await run.loop.find(name) or await run.loop.call(
+            stored = await run.loop.find(name, only_kept=True) or await run.loop.call(
                 self._new_child, run, name, args, kwargs
             )
             return self._child(name, stored)
