@@ -222,3 +222,24 @@ def test_what_gives_up_ends_a_poll_at_once(app: Dura, sandbox: Sandbox, done: li
     handle = build.spawn()
     sandbox.advance(hours=1)
     assert (handle.status(), len(done)) == ("failed", 2)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_task_that_is_cancelled_in_its_last_step_is_undone_instead_of_restarted(
+    is_async: bool, app: Dura, sandbox: Sandbox, done: list[object]
+) -> None:
+    @app.task
+    def daily(ctx: Context) -> None:
+        ctx.on_failure("undo", done.append, "undone")
+        ctx.step("last", app.engine.cancel_task, ctx.task_id)
+        ctx.restart()
+
+    @app.task
+    async def async_daily(ctx: AsyncContext) -> None:
+        ctx.on_failure("undo", done.append, "undone")
+        await ctx.step("last", app.engine.cancel_task, ctx.task_id)
+        await ctx.restart()
+
+    handle = (async_daily if is_async else daily).spawn()
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["undone"])

@@ -308,6 +308,8 @@ class AsyncContext(BaseContext):
     async def restart(self, *args: Any, **kwargs: Any) -> NoReturn:
         """Begin the task anew, with these arguments; without any, with the same as before. See `Context.restart`."""
         run, params = self._run, new_params(self._run, args, kwargs)
+        if run.replaying:
+            raise Stop  # The task is to be undone, not to begin anew.
         await self._loop.end_with("restart", lambda: run.store.restart(*params))
 
     async def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:

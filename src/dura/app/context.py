@@ -334,7 +334,7 @@ class Context(BaseContext):
         params = new_params(run, args, kwargs)
         with run.parking:
             run.wait_for_steps()
-            if not run.stopped:
+            if not run.stopped and not run.replaying:
                 try:
                     run.store.restart(*params)
                 except (*NO_LONGER_HELD, StoreError) as error:
