@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from app.conftest import stored
-from dura import ActionRefused, AsyncContext, Context, Dura, GiveUp, Question, TaskFailed
+from conftest import plain
+from dura import ActionRefused, AsyncContext, Context, Dura, DurableEngine, GiveUp, Question, TaskFailed
+from dura.store.damaged_runs import fail_damaged_runs, find_damaged_runs
 from dura.testing import Sandbox
+from model.families import PARTS, Program
 
 
 def test_map_returns_the_results_in_the_order_of_the_items(
@@ -461,3 +465,17 @@ def test_a_branch_that_gathers_does_not_wait_for_what_another_one_gathers(
     whole.spawn()
     sandbox.advance(minutes=1)
     assert done == [1]
+
+
+def test_a_child_whose_row_is_damaged_does_not_hold_up_its_parent(engine: DurableEngine, path: Path) -> None:
+    program = Program(engine)
+    handle = program.parent.spawn(False)
+    program.work("parents")
+    program.work("parts", PARTS - 1)
+    with plain(path) as connection:
+        connection.execute("UPDATE runs SET available_at = 'soon' WHERE state = 'pending'")
+    assert engine.database.write(lambda tx: fail_damaged_runs(tx, find_damaged_runs(tx.connection)))
+    program.work("parents")
+    assert handle.status() == "failed"
+    with plain(path) as connection:
+        connection.execute("UPDATE runs SET available_at = failed_at WHERE available_at = 'soon'")

@@ -17,7 +17,11 @@ import pytest
 from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.store.claim import ClaimRequest
+from dura.store.events import Wait, wait_for_any
+from dura.store.outcomes import POLL_EVENT
+from dura.store.restart import restart
 from dura.store.transitions import Settlement
+from model.families import PARTS, Program
 from model.limits import spawn_limited
 
 LARGE: Final = "x" * 20_000
@@ -190,6 +194,31 @@ def _spawn(engine: DurableEngine, facts: Facts) -> object:
     )
 
 
+def _family(engine: DurableEngine, clock: ManualClock, *, gathers: bool = False) -> Facts:
+    """A parent that waits for its last child, which is held."""
+    program = Program(engine)
+    task_id = program.parent.spawn(gathers).task_id
+    program.work("parents")
+    program.work("parts", PARTS - 1)
+    return {"task_id": task_id, **_run(claim(engine))}
+
+
+def _complete(engine: DurableEngine, facts: Facts) -> None:
+    engine.complete_run(**_held_run(facts), result=LARGE)
+
+
+def _poll(engine: DurableEngine, facts: Facts) -> object:
+    wait = Wait(
+        run_id=facts["run_id"], token=facts["claim_token"], task_id=facts["task_id"], step="new", event=POLL_EVENT,
+        timeout_seconds=30, lease_seconds=None, polled_at=engine.database.now(),
+    )  # fmt: skip
+    return engine.database.write(lambda tx: wait_for_any(tx, [wait]))
+
+
+def _restart(engine: DurableEngine, facts: Facts) -> None:
+    engine.database.write(lambda tx: restart(tx, facts["run_id"], facts["claim_token"], f'"{LARGE}!"'))
+
+
 OPERATIONS: Final[dict[str, Operation]] = {
     "spawn": Operation(_nothing, _spawn),
     "spawn_many": Operation(
@@ -199,7 +228,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
         ),
     ),
     "claim": Operation(_due, lambda engine, _: engine.claim_task(worker_id="next")),
-    "complete": Operation(_held, lambda engine, facts: engine.complete_run(**_held_run(facts), result=LARGE)),
+    "complete": Operation(_held, _complete),
     "fail and retry": Operation(
         _held, lambda engine, facts: engine.fail_run(**_held_run(facts), reason={"message": LARGE})
     ),
@@ -233,6 +262,17 @@ OPERATIONS: Final[dict[str, Operation]] = {
         ),
     ),
     "cancel": Operation(_held, lambda engine, facts: engine.cancel_task(facts["task_id"], actor="ana")),
+    "last child of a map": Operation(_family, _complete),
+    "last child of a gather": Operation(partial(_family, gathers=True), _complete),
+    "cancel a family": Operation(
+        _family, lambda engine, facts: engine.cancel_task(facts["task_id"]), commits=None
+    ),
+    "one of two answers": Operation(
+        lambda engine, _: {"task_id": Program(engine).asking()},
+        lambda engine, facts: engine.answer_question(task_id=facts["task_id"], answer=True, step="legal"),
+    ),
+    "poll": Operation(_held, _poll),
+    "restart": Operation(_held, _restart),
     "cancel duplicates": Operation(_several, lambda engine, _: engine.cancel_duplicate_tasks("twin")),
     "requeue": Operation(
         _cancelled,

@@ -1,0 +1,78 @@
+"""A process is killed between the transactions in which it spawns, runs or cancels a thousand children."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from conftest import rows
+from dura import DurableEngine
+
+pytestmark = pytest.mark.crash
+
+PROGRAM = """
+import itertools, os, signal, sqlite3, sys
+from datetime import UTC, datetime, timedelta
+from dura import Context, Dura, DurableEngine, GiveUp, process_task
+
+path, hour, fatal, *cancels = sys.argv[1:]
+other, ticks = sqlite3.connect(path), itertools.count()
+
+def clock():
+    if other.execute(f"SELECT 1 FROM tasks WHERE {fatal} LIMIT 1").fetchall():
+        os.kill(os.getpid(), signal.SIGKILL)
+    return datetime(2026, 1, 1, int(hour), tzinfo=UTC) + next(ticks) * timedelta(seconds=0.1)
+
+app = Dura(path)
+app.use(DurableEngine(path, clock=clock, synchronous="NORMAL"))
+
+@app.task
+def nightly(ctx: Context) -> list[list[int]]:
+    imported = ctx.try_map("import", page, range(1000))
+    return [list(imported.results), [failure.index for failure in imported.failures]]
+
+@app.task
+def page(number: int) -> int:
+    if number == 700:
+        raise GiveUp("no title")
+    return number
+
+handle = nightly.options(key="tonight").spawn()
+if cancels:
+    handle.cancel()
+while task := app.engine.claim_task(worker_id="w"):
+    process_task(app.engine, handlers=app.handlers(), task=task)
+"""
+
+
+def run(path: Path, hour: int, fatal: str = "FALSE", *more: str) -> None:
+    """Run the program until it ends, or until a task meets the condition `fatal`."""
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM, path, str(hour), fatal, *more], capture_output=True, timeout=60
+    )
+    assert done.returncode == (0 if fatal == "FALSE" else -signal.SIGKILL), done.stderr
+
+
+def test_an_import_that_is_killed_again_and_again_has_each_result_once(
+    engine: DurableEngine, path: Path
+) -> None:
+    run(path, 1, "rowid = 2")
+    assert rows(path, "SELECT count(*) FROM tasks") == [(501,)]
+    run(path, 2, "rowid = 600 AND state = 'running'")
+    run(path, 3, "rowid = 1 AND state = 'running'")
+    run(path, 4)
+    [(parent, children)] = rows(path, "SELECT max(parent_id), count(parent_id) FROM tasks")
+    assert children == 1000
+    assert engine.get_task(parent).result == [[*range(700), *range(701, 1000)], [700]]
+
+
+def test_workers_finish_a_cancellation_whose_process_was_killed(engine: DurableEngine, path: Path) -> None:
+    run(path, 1, "rowid = 2")
+    run(path, 2, "state = 'cancelled'", "cancel")
+    assert engine.task_counts_by_state()["pending"] == 300
+    run(path, 3)
+    assert rows(path, "SELECT state, count(*) FROM tasks GROUP BY state") == [("cancelled", 501)]
