@@ -73,6 +73,11 @@ def test_one_tiny_row_is_measured_and_reported(tmp_path: Path) -> None:
     assert not list((tmp_path / "cache" / "stores").iterdir())
 
 
+def test_functions_with_a_context_are_measured(tmp_path: Path) -> None:
+    _, [cell] = run("benchmarks", tmp_path, "--rows", "map")
+    assert cell["metrics"]["ratio"] > 0
+
+
 def test_results_of_other_rows_are_kept_when_a_row_is_measured_again(tmp_path: Path) -> None:
     run("benchmarks", tmp_path, "--rows", "counts", "--systems", "dura")
     _, cells = run("benchmarks", tmp_path, "--rows", "bulk", "--systems", "dura")

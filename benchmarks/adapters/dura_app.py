@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar
@@ -10,7 +9,6 @@ from typing import Any, ClassVar
 from benchmarks.adapters import Job, no_steps
 from benchmarks.adapters.shared import Engine
 from dura import Context, Dura, DurableEngine
-from dura.workers.pool import run_pool
 
 
 class System(Engine):
@@ -41,16 +39,8 @@ class System(Engine):
     @contextmanager
     def workers(self, workers: int, concurrency: int = 100) -> Iterator[None]:
         """Run a pool for the application's tasks."""
-        stop = threading.Event()
-        terms = {"handlers": self.app.handlers(), "worker_count": workers, "concurrency": concurrency}
-        terms |= {"stop_event": stop, "handle_signals": False}
-        pool = threading.Thread(target=run_pool, args=(self.engine,), kwargs=terms)
-        pool.start()
-        try:
+        with self.app.workers(workers, concurrency=concurrency):
             yield
-        finally:
-            stop.set()
-            pool.join()
 
     def spawn_many(self, params: Sequence[Any], *, steps: bool = False) -> None:
         """Spawn several tasks in one call."""
