@@ -115,15 +115,11 @@ def test_crash_and_resume_runs_the_finished_step_once_and_the_interrupted_one_ag
 
 def test_sleep_and_schedule_lets_turns_pass_while_the_only_worker_is_free(path: Path) -> None:
     lines = story("sleep_and_schedule", path)
-    assert lines[0] == "the first turn was scheduled twice and spawned once: True"
-    turns = ["report: turn 1", "report: turn 2", "report: turn 3"]
-    assert [line for line in lines if line.startswith("report")] == turns
     assert [line for line in lines if line.startswith("remind")] == [
         "remind ada: first mail",
         "remind ada: second mail",
     ]
-    assert lines.index(turns[0]) < lines.index("remind ada: second mail")
-    assert lines[-1] == "completed: 4 tasks with one worker"
+    assert lines.index("report: orders") < lines.index("remind ada: second mail")
 
 
 def test_state_cursor_reads_every_entry_once(path: Path) -> None:

@@ -35,6 +35,7 @@ SCENES = {
     "answer": ["j", "enter"],
     "workers": ["escape", "9"],
     "queues": ["0"],
+    "schedules": ["h"],
     "audit": ["a"],
     "cleanup": ["C", "shift+tab", "shift+tab", "shift+tab", *["backspace"] * 3, *"1m"],
 }

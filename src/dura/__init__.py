@@ -61,6 +61,7 @@ _LAZY: Final = {
     "monitor": ("Monitor",),
     "records": ("ClaimedTask", "Emitted", "FailureInfo", "Finding", "OpenQuestion", "TaskInfo", "TaskRef"),
     "retry": ("RetryStrategy",),
+    "timing": ("Cron", "Every"),
     "workers": ("keep_alive", "process_task", "run_worker", "run_workers"),
 }
 """Names by their modules, which are loaded when they are first used."""
@@ -81,6 +82,7 @@ if TYPE_CHECKING:
     from dura.monitor import Monitor
     from dura.records import ClaimedTask, Emitted, FailureInfo, Finding, OpenQuestion, TaskInfo, TaskRef
     from dura.retry import RetryStrategy
+    from dura.timing import Cron, Every
     from dura.workers import keep_alive, process_task, run_worker, run_workers
 else:
     __getattr__ = lazy_exports(__name__, _LAZY)
@@ -97,6 +99,7 @@ __all__ = [
     "ClaimedTask",
     "CommitUnknown",
     "Context",
+    "Cron",
     "DamagedValue",
     "DeadlineExceeded",
     "Dura",
@@ -104,6 +107,7 @@ __all__ = [
     "Emitted",
     "EngineError",
     "EventTimeout",
+    "Every",
     "FailureInfo",
     "Finding",
     "GiveUp",

@@ -37,6 +37,7 @@ from dura.workers.journal import RunLog, write_journals
 
 if TYPE_CHECKING:
     from dura.app.handler import Handler
+    from dura.app.scheduler import Scheduler
 
 R = TypeVar("R")
 
@@ -54,6 +55,9 @@ class Sandbox:
     def __init__(self, now: datetime = datetime(2026, 1, 1, 9, tzinfo=UTC)) -> None:
         self.now = now
         """The present time of all stores."""
+        self.run_schedules = True
+        """Whether schedules spawn their tasks."""
+        self._schedulers: dict[Dura, Scheduler] = {}
         self._folder = tempfile.TemporaryDirectory(prefix="dura-test-")
         self._apps: dict[str, list[Dura]] = {}
         """By their paths. Those with the same path share a store, as versions of a program do."""
@@ -84,12 +88,18 @@ class Sandbox:
         path = Path(self._folder.name) / f"{number}-{Path(app.path).name}"
         return DurableEngine(path, clock=lambda: self.now, synchronous="NORMAL")
 
+    def add(self, app: Dura) -> None:
+        """Start the schedules of an application that the test has not used yet, for example by spawning a task."""
+        _ = app.engine
+        self._spawn_scheduled()
+
     def drain(self) -> int:
         """Run all tasks that are due, until none is. Returns how many runs that took.
 
         What a function raises is stored, as by a worker: `handle.result()` raises it as `TaskFailed`.
         """
         runs = 0
+        self._spawn_scheduled()
         while any(self._run_one(apps) for apps in self._apps.values()):
             runs += 1
             if runs > _MOST_RUNS:
@@ -113,7 +123,23 @@ class Sandbox:
         found = [
             due for apps in self._apps.values() if (due := apps[0].engine.seconds_until_due()) is not None
         ]
-        return min(found, default=None)
+        return min(found + self._spawn_scheduled(), default=None)
+
+    def _spawn_scheduled(self) -> list[float]:
+        """Spawn the tasks of schedules that are due. Returns the seconds until each application's next due time."""
+        deployed = {(path, app.name): app for path, apps in self._apps.items() for app in apps}
+        found = []
+        for app in deployed.values():
+            if app.schedules and self.run_schedules:
+                from dura.app.scheduler import Scheduler
+
+                if app not in self._schedulers or self._schedulers[app].definitions != app.schedules:
+                    self._schedulers[app] = Scheduler(app.engine, app.name, app.schedules)
+                while (left := self._schedulers[app].spawn_due()) is not None and left <= 0:
+                    pass  # Missed times come in batches.
+                if left is not None:
+                    found.append(left)
+        return found
 
     def _run_one(self, apps: list[Dura]) -> bool:
         engine = apps[0].engine

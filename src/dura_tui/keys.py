@@ -77,6 +77,8 @@ class ViewKey:
     key: str
     label: str
     help: str
+    optional: bool = False
+    """Whether tabs and the list of views leave it out unless the store uses it."""
 
 
 VIEW_KEYS: Final = (
@@ -91,6 +93,7 @@ VIEW_KEYS: Final = (
     ViewKey("workers", "9", "Workers", "which are alive, what each runs, and how fast"),
     ViewKey("queues", "0", "Queues", "depth, oldest due, rates, time to drain"),
     ViewKey("audit", "a", "Audit", "who did what to which task, when and why"),
+    ViewKey("schedules", "h", "Schedules", "when each is due, and its latest tasks", optional=True),
 )
 """The views in the order of their keys."""
 

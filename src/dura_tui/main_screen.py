@@ -237,7 +237,7 @@ class MainScreen(Screen[None]):
         self._open(dialogs.view_dialog(self._offered(), self.panes.tab), self.action_view)
 
     def _offered(self) -> list[Tab]:
-        return tabs(self.dura_app.snapshot, self.dura_app.keymap, self._used)
+        return tabs(self.dura_app.snapshot, self.dura_app.keymap, self._used | {self.panes.tab})
 
     def go(self, bookmark: Bookmark) -> None:
         """Show a bookmark or a saved filter, or say why it cannot be shown."""

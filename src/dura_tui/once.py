@@ -13,6 +13,7 @@ from dura.lists.failures import FAILED_ATTEMPTS, FAILURE_GROUPS
 from dura.lists.printing import Page
 from dura.lists.queues import COUNTS, QUEUES
 from dura.lists.runs import APPROVALS, LEASES, SLEEPING
+from dura.lists.schedules import SCHEDULES
 from dura.lists.state import NAMESPACES
 from dura.lists.summary import summary
 from dura.lists.table import Table, want_all
@@ -35,10 +36,11 @@ _TABLES: Final[dict[str, tuple[Table[Any], ...]]] = {
     "workers": (WORKERS,),
     "queues": (QUEUES,),
     "audit": (AUDIT,),
+    "schedules": (SCHEDULES,),
 }
 """The lists of each view."""
 
-_FILTERED_ON_SCREEN: Final = ("workers", "queues", "state")
+_FILTERED_ON_SCREEN: Final = ("workers", "queues", "state", "schedules")
 """Views that read everything; the monitor itself leaves out what does not match."""
 
 

@@ -56,6 +56,7 @@ VIEW_FILTERS: Final = {
     "events": ViewFilter((), "part of an event's name"),
     "workers": ViewFilter((), "part of a worker's id"),
     "queues": ViewFilter((), "part of a queue's name"),
+    "schedules": ViewFilter((), "part of a schedule's name"),
     "state": ViewFilter((), "part of a key"),
 }
 """By view. The overview and a task's detail have no filter of their own."""

@@ -16,6 +16,7 @@ import pytest
 
 from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
+from dura.store import schedules
 from dura.store.claim import ClaimRequest
 from dura.store.events import Wait, wait_for_any
 from dura.store.outcomes import POLL_EVENT
@@ -23,6 +24,7 @@ from dura.store.restart import restart
 from dura.store.transitions import Settlement
 from model.families import PARTS, Program
 from model.limits import spawn_limited
+from scheduling import scheduled
 
 LARGE: Final = "x" * 20_000
 """A value for which the file has to grow."""
@@ -137,6 +139,12 @@ def _limited(engine: DurableEngine, clock: ManualClock) -> Facts:
     return _run(claim(engine))
 
 
+def _schedule_due(engine: DurableEngine, clock: ManualClock) -> Facts:
+    scheduled(engine, params=LARGE)
+    clock.advance(3600)
+    return {}
+
+
 def _nothing(engine: DurableEngine, clock: ManualClock) -> Facts:
     return {}
 
@@ -226,6 +234,9 @@ OPERATIONS: Final[dict[str, Operation]] = {
         lambda engine, _: engine.spawn_many(
             {"name": "new", "params": [LARGE, number]} for number in range(4)
         ),
+    ),
+    "spawn for a schedule": Operation(
+        _schedule_due, lambda engine, _: engine.database.write(lambda tx: schedules.spawn_due(tx, "nightly"))
     ),
     "claim": Operation(_due, lambda engine, _: engine.claim_task(worker_id="next")),
     "complete": Operation(_held, _complete),

@@ -35,7 +35,7 @@ PUBLIC: Final = {
 }
 
 _SPOKEN: Final = {
-    "name": "task's name",
+    "name": "task's name|schedule",
     "event_name": "event",
     "params": "params",
     "value": "the value of",

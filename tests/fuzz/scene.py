@@ -14,6 +14,7 @@ from conftest import claim, rows
 from dura import DurableEngine, WorkflowSuspended
 from fuzz.calls import Facts
 from fuzz.values import returning
+from scheduling import scheduled
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 
@@ -55,6 +56,7 @@ def fill(engine: DurableEngine) -> Facts:
     engine.emit_event(event_name="catalog.ready", payload=1)
     engine.set_state(namespace="feeds", key="cursor", value={"page": 1})
     engine.spawn_task(name="mail", params=None, available_after=timedelta(days=1))
+    scheduled(engine, name="job")
     path = Path(engine.db_path)
     latest = rows(path, "SELECT task_id, last_attempt_run FROM tasks ORDER BY rowid")
     running = rows(path, "SELECT run_id FROM runs WHERE state = 'running'")

@@ -87,7 +87,7 @@ async def show(pilot: Screen, number: str, task_id: str) -> None:
         await until(pilot, lambda: view(pilot).id == "detail" and table(pilot).row_count > 0)
     else:
         await hit(pilot, number)
-        await until(pilot, lambda: table(pilot).row_count > 0)
+        await until(pilot, lambda: table(pilot).row_count > 0 or view(pilot).id == "schedules")
 
 
 async def drive(pilot: Screen, number: str, shop: Shop, *, palette: bool, rows: int = 1) -> int:

@@ -22,7 +22,7 @@ import pytest
 import conftest
 from counts import Count
 from dura import DurableEngine, EngineError, StoreBusy
-from dura.store import claim
+from dura.store import claim, schedules
 from interleavings import calls
 from interleavings.call import Call, Reference
 from interleavings.groups import GROUPS, Group
@@ -31,6 +31,7 @@ from interleavings.stage import Stage, exceptions
 from model import laws
 from model.limits import Limits, spawn_limited
 from model.reading import read
+from scheduling import scheduled
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ONE: Final = os.environ.get("DURA_TEST_SEED")
@@ -108,6 +109,11 @@ def test_a_change_that_takes_two_transactions_is_found_out(stage: Stage) -> None
     assert found > 5
 
 
+def insist(real: Callable[[DurableEngine], object], engine: DurableEngine) -> None:
+    while told(engine, Call("", real, ())) is StoreBusy:
+        pass
+
+
 def test_calls_that_meet_at_a_limit_end_as_if_they_had_come_one_after_the_other(stage: Stage) -> None:
     stage.clear()
     before, first = Limits(concurrency=1), stage.engines[0]
@@ -129,10 +135,6 @@ def test_calls_that_meet_at_a_limit_end_as_if_they_had_come_one_after_the_other(
             rules(model)
         possible.append(model.states())
 
-    def insist(real: Callable[[DurableEngine], object], engine: DurableEngine) -> None:
-        while told(engine, Call("", real, ())) is StoreBusy:
-            pass
-
     for seed in seeds():
         stage.restore(kept)
         chance = Random(seed)
@@ -141,6 +143,27 @@ def test_calls_that_meet_at_a_limit_end_as_if_they_had_come_one_after_the_other(
         )
         states = stage.other.execute("SELECT -priority, state FROM runs").fetchall()
         assert dict(states) in possible, stage.scheduler.told()
+        assert exceptions(stage.other) == []
+
+
+def test_schedulers_that_meet_a_starting_pool_and_a_pause_spawn_a_due_time_once(stage: Stage) -> None:
+    def spawn_due(engine: DurableEngine) -> None:
+        engine.database.write(partial(schedules.spawn_due, name="nightly"))
+
+    for seed in seeds():
+        stage.clear()
+        scheduled(stage.engines[0])
+        stage.clock.advance(3600)
+        chance, pauses = Random(seed), bool(seed % 2)
+        moves: list[Callable[[DurableEngine], object]] = [spawn_due, spawn_due, scheduled]
+        moves += [lambda engine: engine.pause_schedule("nightly")] * pauses
+        stage.play(
+            [partial(insist, move, chance.choice(stage.engines)) for move in moves], f"schedule {seed}"
+        )
+        left, tasks = schedules.read(stage.other, "nightly"), len(stage.keep()["tasks"])
+        assert left is not None
+        assert tasks in ((0, 1) if pauses else (1,)), seed
+        assert (bool(left.paused), len(left.recent), left.next_at.day) == (pauses, tasks, 1 + tasks), seed
         assert exceptions(stage.other) == []
 
 

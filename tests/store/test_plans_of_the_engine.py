@@ -21,6 +21,7 @@ from dura.store import events
 from dura.store.checkpoints import Result, keep_all
 from dura.workers import takeover
 from model.limits import spawn_limited
+from scheduling import scheduled
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
@@ -150,6 +151,9 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     engine.has_state("n")
     engine.list_state("n")
     engine.delete_state(namespace="n", key="k")
+    scheduled(engine)
+    engine.run_schedule("nightly", actor="ana")
+    engine.delete_schedule("nightly")
     clock.advance(10**7)
     engine.cleanup()
 

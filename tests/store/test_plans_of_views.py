@@ -41,6 +41,7 @@ OVERVIEW = Want(
     failed_tasks=FailureKey(by="error", key="no type"),
     workers=True,
     queues=True,
+    schedules=True,
     throughput=True,
     namespaces=True,
     namespace="poller",

@@ -22,6 +22,7 @@ from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN
 from dura.store.transitions import note_progress
+from scheduling import scheduled
 from tui.harness import ask
 
 NOW = datetime(2026, 3, 2, 3, 12, tzinfo=UTC)
@@ -249,8 +250,8 @@ def _ask(night: _Night) -> None:
     ask(night.engine, night.begin("book_trip", "web1:4711:1", queue="people"), "Which hotel?", form)
 
 
-def make(path: Path, *, asks: bool = False) -> None:
-    """Make the store; one in which tasks ask people only for the pictures of that."""
+def make(path: Path, *, asks: bool = False, schedules: bool = False) -> None:
+    """Make the store; one in which tasks ask people, or that has schedules, only for the pictures of that."""
     clock = ManualClock()
     clock.moment = NOW - timedelta(hours=1)
     with _same_every_time(clock):
@@ -258,6 +259,9 @@ def make(path: Path, *, asks: bool = False) -> None:
         _play(night := _Night(engine, clock))
         if asks:
             _ask(night)
+        if schedules:
+            scheduled(engine)
+            engine.run_schedule("nightly")
         clock.moment = NOW
         assert engine.check() == ()
         engine.close()

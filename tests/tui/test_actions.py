@@ -13,6 +13,7 @@ from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.terminal import typeahead
+from scheduling import scheduled
 from tui.harness import (
     EVENT,
     Screen,
@@ -356,6 +357,9 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
             await go_to(pilot, "5", f"awaited\0{EVENT}")
         elif name == "answer":
             await go_to(pilot, "8", question)
+        elif name == "run-schedule":
+            scheduled(engine)
+            await go_to(pilot, "h", "nightly")
         elif name in ("pause", "resume"):
             await go_to(pilot, "0", "default")
         await pilot.press(ACTIONS[name].hotkey)

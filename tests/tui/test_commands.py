@@ -29,6 +29,7 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.actions.shell_commands import quoted
 from dura_tui.views.targets import target_of
+from scheduling import scheduled
 
 NAMES = ('it\'s "q" $x `y` \\', "-dash", "a\x1b[31m\nb\tc", "ü ☃ \u202e", "x=y --payload=1", "*", "~")
 
@@ -61,6 +62,13 @@ def key(path: Path) -> Target:
     found = target_of(row)
     assert found is not None
     return found
+
+
+def schedule(path: Path) -> Target:
+    engine = DurableEngine(path)
+    scheduled(engine)
+    engine.close()
+    return Target(schedule="nightly")
 
 
 def paused(path: Path) -> Target:
@@ -106,6 +114,8 @@ ORDERS: dict[str, Make] = {
     "release": lambda path: ActionRequest(action="release", target=target(path, "running", "nightly")),
     "pause": lambda path: ActionRequest(action="pause", target=Target(queue="default")),
     "resume": lambda path: ActionRequest(action="resume", target=paused(path)),
+    "pause a schedule": lambda path: ActionRequest(action="pause", target=schedule(path)),
+    "run a schedule": lambda path: ActionRequest(action="run-schedule", target=schedule(path)),
     "set": lambda path: ActionRequest(action="set", target=key(path), value={"page": "two\n", "ü": 1e3}),
     "delete": lambda path: ActionRequest(action="delete", target=key(path)),
     "cleanup": lambda path: ActionRequest(action="cleanup", before=system_clock()),
@@ -154,6 +164,8 @@ def move_on(path: Path, request: ActionRequest) -> None:
             engine.requeue_task(target.task_id)
     elif target.key is not None:
         engine.set_state(namespace="poller", key="cursor", value={"page": 4})
+    elif target.schedule is not None:
+        engine.delete_schedule(target.schedule)
     elif target.queue is not None:
         (engine.resume_queue if target.paused else engine.pause_queue)(target.queue)
     elif request.event_name == "approved:ord_1":

@@ -10,6 +10,7 @@ from conftest import ManualClock
 from dura import DurableEngine
 from dura_tui.keys import VIEW_KEYS, ViewKey
 from dura_tui.views.filtered import FilteredView
+from scheduling import scheduled
 from tui.harness import Screen, fill, gone, monitor, running, says, table, text, until, view
 
 
@@ -23,6 +24,7 @@ async def test_every_view_opens_explains_itself_and_is_filtered_sorted_left_and_
 ) -> None:
     shop = fill(engine)
     engine.wake_task(shop.backed_off, actor="ann@desk")
+    scheduled(engine)
     async with running(path, clock) as pilot:
         for key in VIEW_KEYS:
             await opened(pilot, key)

@@ -10,6 +10,7 @@ import pytest
 from conftest import ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from dura_tui.keys import VIEW_KEYS
+from scheduling import scheduled
 from tui.harness import go_to, monitor, running, says, table, text, until
 
 EVIL = "[b]x[/] [/no]\x1b[2J"
@@ -55,9 +56,10 @@ def evil(engine: DurableEngine) -> tuple[str, str]:
 
 @pytest.mark.parametrize("size", [(80, 24), (200, 50)])
 async def test_hostile_text_is_shown_as_it_is_in_every_view(
-    size: tuple[int, int], path: Path, evil: tuple[str, str], clock: ManualClock
+    size: tuple[int, int], path: Path, engine: DurableEngine, evil: tuple[str, str], clock: ManualClock
 ) -> None:
     failed, waiting = evil
+    scheduled(engine, name=EVIL)
     async with running(path, clock, size=size) as pilot:
         for view in VIEW_KEYS:
             await pilot.press(view.key)

@@ -48,7 +48,7 @@ _FAILED: Final = "✗ failed import_catalog"
 _WAITING: Final = "◐ sleeping charge_order"
 
 VIEWS: Final = (
-    *(Scene(view.name, view.key) for view in VIEW_KEYS),
+    *(Scene(view.name, view.key) for view in VIEW_KEYS if not view.optional),
     Scene("failures-by-step", "7 t"),
     Scene("detail", "4", _FAILED, "enter"),
     Scene("timeline", "t"),
@@ -91,7 +91,8 @@ QUESTIONS: Final = (
     Scene("question-refused", "tab x"),
     Scene("detail-question", "escape t"),
 )
-_TOURS: Final = {"views": VIEWS, "dialogs": DIALOGS, "questions": QUESTIONS}
+SCHEDULES: Final = (Scene("schedules", "h"), Scene("run-now", "N"))
+_TOURS: Final = {"views": VIEWS, "dialogs": DIALOGS, "questions": QUESTIONS, "schedules": SCHEDULES}
 
 
 @pytest.fixture(autouse=True)
@@ -193,13 +194,15 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("dialogs", (200, 50), THEMES[:1]),
         ("questions", (80, 24), THEMES),
         ("questions", (200, 50), THEMES[:1]),
+        ("schedules", (80, 24), THEMES[:1]),
+        ("schedules", (200, 50), THEMES[:1]),
     ],
     ids=lambda value: "x".join(map(str, value)) if isinstance(value, tuple) and len(value) == 2 else None,
 )
 async def test_every_view_and_dialog_looks_as_it_did(
     tour: str, size: tuple[int, int], themes: tuple[str, ...], tmp_path: Path
 ) -> None:
-    make(path := tmp_path / "orders.db", asks=tour == "questions")
+    make(path := tmp_path / "orders.db", asks=tour == "questions", schedules=tour == "schedules")
     walks = {theme: await walk(path, _TOURS[tour], theme, size) for theme in themes}
     pictures = {
         scene.name: written({theme: taken[scene.name] for theme, taken in walks.items()})

@@ -13,12 +13,14 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.keys import KEYS, VIEW_KEYS
+from scheduling import scheduled
 from tui.harness import Screen, Shop, fill, go_to, monitor, running, says, table, text, until, view
 
 
 @pytest.fixture
 def shop(engine: DurableEngine) -> Shop:
     engine.emit_event(event_name="noted", actor="ann@web1")
+    scheduled(engine)
     return fill(engine)
 
 

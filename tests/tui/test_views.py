@@ -15,6 +15,7 @@ from dura_tui.keys import KEYS, VIEW_KEYS
 from dura_tui.views import overview
 from dura_tui.views.tasks import TasksView
 from dura_tui.widgets.live_table import LiveTable
+from scheduling import scheduled
 from tui.harness import (
     EVENT,
     Shop,
@@ -358,6 +359,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
     size: tuple[int, int], path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="noted", actor="ann@web1")
+    scheduled(engine)
     async with running(path, clock, size=size) as pilot:
         opened = {"1": "?v", "2": "x", "3": "c", "5": "e", "7": "R", "8": "e"}
         for number in (view.key for view in VIEW_KEYS):
@@ -382,7 +384,12 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("v")
-        await says(pilot, "2  Leases", "which worker holds which run", *(view.label for view in VIEW_KEYS))
+        await says(
+            pilot,
+            "2  Leases",
+            "which worker holds which run",
+            *(view.label for view in VIEW_KEYS if not view.optional),
+        )
         await pilot.press("4")
         await says(pilot, "1 to 8 of 8")
         await pilot.press("v", "down", "enter")

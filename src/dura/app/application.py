@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
@@ -22,7 +23,7 @@ from dura.app.steps import ATTEMPTS, Duration
 from dura.app.task import Task, TaskOptions, main_module_of
 from dura.checks import check_integer, check_name, check_optional_name
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue
+from dura.errors import InvalidValue, shown
 from dura.log import logger_of
 from dura.records import OpenQuestion
 from dura.store.claim import DEFAULT_LEASE_SECONDS
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
     from dura.app.limit import Limit
     from dura.app.transactions import Transaction, Writer
     from dura.health import Heartbeat
+    from dura.store import schedules
+    from dura.timing import Cron, Every
     from dura.workers.worker import WorkerOptions
 
 P = ParamSpec("P")
@@ -82,9 +85,10 @@ class Dura:
     Args:
         path: The store's file. It is opened, and made if necessary, when it is first used.
         adopt: Whether the file may be the application's own database, to which dura then adds its tables.
+        name: Tells its schedules from those of other applications on the same store; by default the name of its module.
     """
 
-    def __init__(self, path: str | Path, *, adopt: bool = False) -> None:
+    def __init__(self, path: str | Path, *, adopt: bool = False, name: str | None = None) -> None:
         self.path = fspath(path)
         self.adopt = adopt
         self.tasks: dict[str, Task[..., ..., Any]] = {}
@@ -95,6 +99,9 @@ class Dura:
         """The modules that have made tasks, in order."""
         self.queue_limits: dict[str, int | None] = {}
         """How many tasks may run at once, by queue."""
+        self.name = check_optional_name(name, "name") or _import_name(self.module)
+        self.schedules: dict[str, schedules.Definition] = {}
+        """By their names."""
         self._lock = threading.Lock()
         self._engine: DurableEngine | None = None
         self._endings: WaitsForTasks | None = None
@@ -249,6 +256,55 @@ class Dura:
         """How another process finds the handler of a task; for pickle."""
         return import_handler, (self.module, self.path, tuple(self.task_modules), name)
 
+    # --- schedules ----------------------------------------------------------------------------------------------------
+
+    def schedule(
+        self,
+        name: str,
+        when: Cron | Every | Duration,
+        task: Task[..., P, Any],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """Spawn a task again and again: `app.schedule("nightly", Cron("0 2 * * *", tz="Europe/Berlin"), report, "sales")`.
+
+        This call does not open the store. Workers register the schedule when they start, and spawn one task for each due time.
+
+        Args:
+            name: The schedule's name, which is unique in the store.
+            when: A `Cron`, an `Every`, or an interval in seconds or as a timedelta.
+            task: A task of this application. It may have options, except for a key.
+            *args: The task's arguments.
+            **kwargs: Its keyword arguments.
+        """
+        from dura.timing import Cron, Every
+
+        if check_name(name, "name") in self.schedules:
+            raise InvalidValue(f"there are two schedules with the name {name!r}. Give one of them another.")
+        if isinstance(when, str):
+            raise InvalidValue(
+                f"schedule {name!r} needs a Cron or an interval, not a string. Write Cron({shown(when)})."
+            )
+        if not isinstance(task, Task) or task.definition.app is not self:
+            raise InvalidValue(
+                f"schedule {name!r} needs a task of {self!r}, not {shown(task)}. Make one with @app.task."
+            )
+        new = task.new(args, kwargs)
+        if new.idempotency_key is not None:
+            raise InvalidValue(
+                f"schedule {name!r} gives each task a key of its own. Remove the option `key`."
+            )
+        self.schedules[name] = when if isinstance(when, Cron | Every) else Every(when), new
+
+    def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
+        """Register the schedules, if there are any. Returns a function that runs the pool and their scheduler."""
+        if not self.schedules:
+            return pool
+        from dura.app.scheduler import Scheduler
+
+        return partial(Scheduler(self.engine, self.name, self.schedules).run_beside, pool)
+
     # --- workers ------------------------------------------------------------------------------------------------------
 
     @contextmanager
@@ -275,6 +331,7 @@ class Dura:
         stop, failure = threading.Event(), []
         options = self._options(stop_event=stop, concurrency=concurrency, queues=queues, heartbeat=heartbeat)
         run = prepare_pool(options, count, handle_signals=False, shutdown_grace_secs=GRACE_SECONDS)
+        run = self._with_scheduler(run)
 
         def work() -> None:
             try:
@@ -318,7 +375,7 @@ class Dura:
         options = self._options(
             concurrency=concurrency, queues=queues, claim_timeout_secs=lease, heartbeat=heartbeat
         )
-        run = prepare_pool(options, workers, processes=processes)
+        run = self._with_scheduler(prepare_pool(options, workers, processes=processes))
         run()
 
     def _options(self, **options: Any) -> WorkerOptions:
@@ -385,6 +442,15 @@ def import_handler(module: str, path: str, task_modules: tuple[str, ...], name: 
         if isinstance(value, Dura) and value.path == path and name in value.tasks:
             return value.handlers()[name]
     raise InvalidValue(f"module {module} has no Dura({path!r}) with a task {name!r} at its top level")
+
+
+def _import_name(module: str) -> str:
+    """The name of a module, which is the same whether it is imported or run as a script."""
+    if module != "__main__":
+        return module
+    main = sys.modules[module]
+    spec = getattr(main, "__spec__", None)
+    return str(spec.name) if spec else Path(getattr(main, "__file__", module)).stem
 
 
 def _where(fn: Callable[..., Any]) -> str:

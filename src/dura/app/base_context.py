@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -65,6 +66,13 @@ class BaseContext:
     def attempt(self) -> int:
         """The number of this attempt, from 1."""
         return self._run.claim.task.attempt
+
+    @property
+    def scheduled_for(self) -> datetime | None:
+        """The due time for which a schedule has spawned this task, in UTC, however late it runs. None for other tasks."""
+        from dura.store.schedules import due_time
+
+        return self._run.engine.database.read(lambda connection: due_time(connection, self.task_id))
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
         """Report the task's progress to the monitor. Call it as often as you like: the latest report is written about once a second.

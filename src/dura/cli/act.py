@@ -279,6 +279,31 @@ def _confirm(args: Namespace, name: str, targets: list[Found]) -> None:
 # --- queues -----------------------------------------------------------------------------------------------------------
 
 
+def schedule(args: Namespace) -> Exit:
+    """Pause, resume, run or delete a schedule."""
+    by = {"actor": args.actor, "reason": args.reason}
+    changed, task_id = True, None
+    with open_engine(args) as engine:
+        if args.action == "pause":
+            changed, done = engine.pause_schedule(args.name, **by), "paused"
+        elif args.action == "resume":
+            changed, done = engine.resume_schedule(args.name, **by), "resumed"
+        elif args.action == "run":
+            task_id = engine.run_schedule(args.name, **by).task_id
+            done = f"spawned task {task_id} of"
+        else:
+            engine.delete_schedule(args.name, **by)
+            done = "deleted"
+    if args.json:
+        say_json(document(schedule=args.name, changed=changed, task_id=task_id))
+    elif changed:
+        say(f"{done} schedule {args.name!r}")
+    if not changed:
+        how = "was paused before" if args.action == "pause" else "is not paused"
+        complain(f"schedule {args.name!r} {how}. Nothing changed.")
+    return Exit.DONE if changed else Exit.NOT_DONE
+
+
 def pause(args: Namespace) -> Exit:
     """Pause a queue."""
     with open_engine(args) as engine:

@@ -121,6 +121,11 @@ def questions(parser: argparse.ArgumentParser) -> None:
     _reveal(parser)
 
 
+def schedules(parser: argparse.ArgumentParser) -> None:
+    """Arguments of `dura schedules`."""
+    _reveal(parser)
+
+
 def state(parser: argparse.ArgumentParser) -> None:
     """Arguments of `dura state`."""
     _add(parser, "namespace", "NAMESPACE", "list the keys of this one", nargs="?")
@@ -207,6 +212,19 @@ def release(parser: argparse.ArgumentParser) -> None:
 def pause(parser: argparse.ArgumentParser) -> None:
     """Arguments of `dura pause` and `dura resume`."""
     _add(parser, "queue", "QUEUE", "the queue")
+    _operator(parser)
+
+
+def schedule(parser: argparse.ArgumentParser) -> None:
+    """Arguments of `dura schedule`."""
+    _add(
+        parser,
+        "action",
+        "ACTION",
+        "pause, resume, run or delete",
+        choices=("pause", "resume", "run", "delete"),
+    )
+    _add(parser, "name", "NAME", "the schedule")
     _operator(parser)
 
 

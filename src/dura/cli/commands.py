@@ -142,6 +142,14 @@ _SHOW: Final = (
         examples=("dura questions orders.db",),
     ),
     Command(
+        name="schedules",
+        summary="schedules, when they are due, and their latest tasks",
+        about="Lists the schedules that workers have registered. One is overdue if no worker that has it is running.",
+        arguments=arguments.schedules,
+        run=show.schedules,
+        examples=("dura schedules orders.db", "dura schedules orders.db --json | jq '.schedules[].next_at'"),
+    ),
+    Command(
         name="state",
         summary="the key-value state: namespaces, keys, a value",
         about=(
@@ -281,6 +289,22 @@ _ACT: Final = (
         arguments=arguments.pause,
         run=act.resume,
         examples=("dura resume orders.db mail",),
+    ),
+    Command(
+        name="schedule",
+        summary="pause, resume or delete a schedule, or run it now",
+        about=(
+            "A paused schedule spawns no tasks, and does not make up for them when it is resumed. `run` spawns "
+            "one more task now. `delete` is for a schedule that no program has any more. If nothing changes, "
+            "the exit code is 1."
+        ),
+        takes="ACTION NAME",
+        arguments=arguments.schedule,
+        run=act.schedule,
+        examples=(
+            "dura schedule orders.db pause nightly --reason 'the supplier is down'",
+            "dura schedule orders.db run nightly",
+        ),
     ),
     Command(
         name="set-state",

@@ -24,6 +24,7 @@ from dura.lists.journal import latest_log, log_lines, progress_line
 from dura.lists.questions import QUESTIONS
 from dura.lists.queues import COUNTS
 from dura.lists.runs import LEASES, SLEEPING
+from dura.lists.schedules import SCHEDULES
 from dura.lists.state import KEYS, NAMESPACES
 from dura.lists.summary import summary
 from dura.lists.table import Table
@@ -216,6 +217,11 @@ def events(args: Namespace) -> Exit:
 def questions(args: Namespace) -> Exit:
     """List open questions."""
     return _show_list(args, QUESTIONS)
+
+
+def schedules(args: Namespace) -> Exit:
+    """List schedules."""
+    return _print_list(args, _read(args, Want(schedules=True)), SCHEDULES)
 
 
 def state(args: Namespace) -> Exit:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from dura.checks import (
@@ -340,6 +341,83 @@ class OperatorCalls(OpenedStore):
         if concurrency is not None:
             check_integer(concurrency, "concurrency", least=1)
         self.database.write(lambda tx: operators.limit_queue(tx, queue, concurrency))
+
+    def pause_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
+        """Pause a schedule: it spawns no tasks until `resume_schedule`, also after workers have restarted.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            False if it was paused already.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store import schedules
+
+        return self.database.write(
+            partial(schedules.pause, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
+
+    def resume_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
+        """Resume a paused schedule. The times that have passed meanwhile get no tasks.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            False if it was not paused.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store import schedules
+
+        return self.database.write(
+            partial(schedules.resume, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
+
+    def run_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> TaskRef:
+        """Spawn the task of a schedule now, even if it is paused. Its next due time stays as it is.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            The new task.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store import schedules
+
+        return self.database.write(
+            partial(schedules.run_now, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
+
+    def delete_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> None:
+        """Delete a schedule; its tasks stay. The next worker that starts with it in its code registers it again.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store import schedules
+
+        self.database.write(
+            partial(schedules.delete, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
 
     def cancel_duplicate_tasks(self, task_name: str) -> tuple[str | None, int]:
         """Cancel all live tasks of a name except the oldest.

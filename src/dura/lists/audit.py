@@ -17,12 +17,15 @@ _ACTION_STYLES: Final = {
 
 
 def _action(entry: AuditRow, _: CellContext) -> Cell:
-    return cell(printable(entry.action), _ACTION_STYLES.get(entry.action, ""))
+    action = entry.action.removesuffix("-schedule")
+    return cell(printable(action), _ACTION_STYLES.get(action, ""))
 
 
 def _target(entry: AuditRow, context: CellContext) -> Cell:
     if entry.task_id is not None:
         return cell(f"task {context.id(entry.target)}")
+    if entry.action.endswith("-schedule"):
+        return cell(f"schedule {printable(entry.target)}")
     kind = "queue " if entry.action in ("pause", "resume") and entry.total is None else ""
     return cell(f"{kind}{printable(entry.target)}")
 

@@ -33,6 +33,10 @@ _DID: Final = {
     "pause": "paused",
     "resume": "resumed",
     "release": "released",
+    "pause-schedule": "paused schedule",
+    "resume-schedule": "resumed schedule",
+    "run-schedule": "ran schedule",
+    "delete-schedule": "deleted schedule",
 }
 """Operators' actions in the past tense."""
 

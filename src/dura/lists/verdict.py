@@ -29,6 +29,7 @@ def with_verdict(want: Want) -> Want:
     return replace(
         want,
         queues=True,
+        schedules=True,
         workers=True,
         failure_groups="error",
         questions=QUESTIONS,
@@ -97,6 +98,7 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
     found = [
         *_failures(snapshot, now),
         *_queues(snapshot, now),
+        *_schedules(snapshot),
         *_deferred(snapshot),
         *_workers(snapshot, now),
         *_busy(snapshot, now),
@@ -237,6 +239,20 @@ def _paused(paused: PausedQueue, snapshot: Snapshot, now: datetime) -> Problem:
         (f": {waiting}" if waiting else "", ""),
     )
     return Problem(450, f"queue {paused.queue}", text, "queues", _text_filter(paused.queue))
+
+
+def _schedules(snapshot: Snapshot) -> Iterable[Problem]:
+    """A line for each schedule that is paused, or that no worker serves."""
+    now = snapshot.taken_at
+    for row in snapshot.schedules:
+        if row.paused_at is not None:
+            weight, what = 300, f"paused for {ago(row.paused_at, now)}"
+        elif row.next_at is not None and (now - row.next_at).total_seconds() > _LONG_WAIT_SECONDS:
+            weight, what = 500, f"overdue by {ago(row.next_at, now)}: no running worker has it"
+        else:
+            continue
+        text: Cell = (("schedule ", ""), (printable(row.name), "bold"), (f" is {what}", "yellow"))
+        yield Problem(weight, f"schedule {row.name}", text, "schedules", _text_filter(row.name))
 
 
 def _behind(queue: QueueRow, oldest: datetime, now: datetime, why_not: str | None) -> Problem:

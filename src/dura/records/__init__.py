@@ -14,7 +14,7 @@ from dura.records.calls import (
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
 from dura.records.progress import Progress, Remaining
-from dura.records.queues import KeyLimit, PausedQueue, QueueLimit, QueueRow
+from dura.records.queues import KeyLimit, PausedQueue, QueueLimit, QueueRow, ScheduledTask, ScheduleRow
 from dura.records.requests import (
     TASK_SORTS,
     AuditQuery,
@@ -97,6 +97,8 @@ __all__ = [
     "QueueRow",
     "Remaining",
     "Removable",
+    "ScheduleRow",
+    "ScheduledTask",
     "SeenTask",
     "Sleeper",
     "Snapshot",

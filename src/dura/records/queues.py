@@ -82,3 +82,36 @@ class QueueRow:
             return 0.0
         net = self.out_per_minute - self.in_per_minute
         return self.ready / net * 60 if net > 0 else None
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ScheduledTask:
+    """A task that a schedule has spawned."""
+
+    task_id: str
+    spawned_at: datetime | None
+    state: str | None
+    """None if cleanup has removed it."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ScheduleRow:
+    """A schedule, with its next due time and its latest tasks. What cannot be read of a damaged one is None."""
+
+    name: str
+    app: str | None
+    """The name of the application that has registered it."""
+    task_name: str | None
+    cron: str | None
+    tz: str | None
+    every_seconds: float | None
+    """Its interval, if it has no cron expression."""
+    missed: str | None
+    """`once`, `all` or `skip`."""
+    next_at: datetime | None
+    """None while it is paused."""
+    paused_at: datetime | None
+    paused_by: str | None
+    paused_reason: str | None
+    recent: tuple[ScheduledTask, ...]
+    """Up to ten tasks, the latest first."""

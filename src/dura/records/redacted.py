@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar, get_args, get_type_hints
 from dura.records.calls import FailureInfo
 from dura.records.numbers import FailureGroup
 from dura.records.progress import Progress
-from dura.records.queues import PausedQueue
+from dura.records.queues import PausedQueue, ScheduleRow
 from dura.records.rows import (
     Approval,
     AttemptRow,
@@ -89,7 +89,7 @@ def _changed(rules: Redaction, action: str | None, target: str, total: int | Non
     """Hide secrets in what was before or after an action: a task's state, a count, a state's value, or a payload."""
     if action == "answer":
         return rules.json(value)
-    if action in ON_TASKS or total is not None or value == "deleted":
+    if action in ON_TASKS or total is not None or value == "deleted" or str(action).endswith("-schedule"):
         return rules.text(value)
     return rules.json(value, (target, target.rpartition("/")[0]))
 
@@ -110,6 +110,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     },
     Progress: {"note": _text},
     Question: {"text": _text, "details": _json},
+    ScheduleRow: {"paused_reason": _text},
     Sleeper: {"unfit": _text},
     StateRow: {"value": _state},
     TaskDetail: {

@@ -128,6 +128,7 @@ class Want:
     """The failed tasks of this group."""
     workers: bool = False
     queues: bool = False
+    schedules: bool = False
     throughput: bool = False
     """Completed tasks and failed attempts in equal periods."""
     period: Period = "10m"

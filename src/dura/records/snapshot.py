@@ -8,7 +8,7 @@ from datetime import datetime
 from dura.records.calls import FailureInfo
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
-from dura.records.queues import PausedQueue, QueueLimit, QueueRow
+from dura.records.queues import PausedQueue, QueueLimit, QueueRow, ScheduleRow
 from dura.records.requests import AuditQuery, FailureKey, TaskQuery
 from dura.records.rows import (
     Approval,
@@ -113,7 +113,7 @@ class Snapshot:
     waiting_capped: bool = False
     """Whether there may be more."""
     in_use: tuple[str, ...] = ()
-    """Which of `events`, `state` and `audit` have entries, apart from the engine's own; read with `waiting`."""
+    """Which of `events`, `state`, `audit` and `schedules` have entries, apart from the engine's own; read with `waiting`."""
     next_expiry: datetime | None = None
     """When the next lease expires; None also if there is none. Read with `waiting`."""
     approvals: tuple[Approval, ...] = ()
@@ -125,6 +125,7 @@ class Snapshot:
     failed_tasks: FailedTasks | None = None
     workers: tuple[WorkerRow, ...] = ()
     queues: tuple[QueueRow, ...] = ()
+    schedules: tuple[ScheduleRow, ...] = ()
     throughput: Throughput | None = None
     times: tuple[TaskTimes, ...] = ()
     tasks: TaskPage | None = None

@@ -72,6 +72,14 @@ class Action:
         """Describe a target that it does not apply to, in a word or two."""
         return target.state or ""
 
+    def title_for(self, target: Target) -> str:  # noqa: ARG002
+        """The heading of its dialog for this target."""
+        return self.title
+
+    def command_for(self, target: Target) -> str:  # noqa: ARG002
+        """The `dura` command that does the same to this target."""
+        return self.command or self.name
+
     def effect(self, target: Target) -> str:  # noqa: ARG002
         """What it does to a target, if that is not obvious."""
         return ""

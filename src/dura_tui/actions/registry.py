@@ -19,6 +19,7 @@ from dura_tui import format as fmt
 from dura_tui.actions.action import Action, By
 from dura_tui.actions.merging import merged
 from dura_tui.actions.requests import TITLE_CELLS, ActionRequest, Target
+from dura_tui.actions.scheduling import Pause, Resume, RunNow
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
@@ -289,56 +290,6 @@ class _Release(Action):
         return [_claim(request.target)], []
 
 
-class _QueueAction(Action):
-    """Something that is done to a queue."""
-
-    allows_many = False
-    paused: ClassVar[bool]
-    """Whether it is for paused queues, or for the others."""
-
-    def why_not(self, target: Target) -> str | None:
-        if target.queue is None:
-            return "no queue under the cursor"
-        if target.paused is not self.paused:
-            return f"{target.title} is {'not' if self.paused else 'already'} paused"
-        return None
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [request.target.queue or ""], []
-
-
-class _Pause(_QueueAction):
-    name = "pause"
-    hotkey = "z"
-    label = "pause queue"
-    help = "Let no worker start tasks of a queue"
-    title = "Pause this queue?"
-    button = "Yes, pause"
-    paused = False
-
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        queue = request.target.queue or ""
-        if not engine.pause_queue(queue, actor=str(actor), reason=request.reason):
-            raise ActionRefused(f"{request.target.title} is already paused", present="paused")
-        return f"paused {request.target.title}: its running tasks go on"
-
-
-class _Resume(_QueueAction):
-    name = "resume"
-    hotkey = "Z"
-    label = "resume queue"
-    help = "Let workers start tasks of a paused queue again"
-    title = "Resume this queue?"
-    button = "Yes, resume"
-    paused = True
-
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        queue = request.target.queue or ""
-        if not engine.resume_queue(queue, actor=str(actor), reason=request.reason):
-            raise ActionRefused(f"{request.target.title} is not paused any more", present="not paused")
-        return f"resumed {request.target.title}"
-
-
 class _StateAction(Action):
     def why_not(self, target: Target) -> str | None:
         """The engine's own keys can only be read."""
@@ -452,8 +403,9 @@ ACTIONS: Final[dict[str, Action]] = {
         _Cancel(),
         _Wake(),
         _Release(),
-        _Pause(),
-        _Resume(),
+        Pause(),
+        Resume(),
+        RunNow(),
         _SetValue(),
         _DeleteKey(),
         _CleanUp(),

@@ -46,8 +46,10 @@ class Target:
     """Its value in one line, as it is shown."""
     queue: str | None = None
     """The queue that the row is about."""
+    schedule: str | None = None
+    """The schedule that the row is about."""
     paused: bool = False
-    """Whether that is paused."""
+    """Whether the queue or the schedule is paused."""
     many: Selection | None = None
     """The tasks that the row stands for, if it stands for several."""
 
@@ -58,6 +60,8 @@ class Target:
             return f"{_clipped(self.name)} {fmt.short_id(self.task_id)}"
         if self.namespace is not None:
             return _clipped(self.namespace if self.key is None else f"{self.namespace}/{self.key}")
+        if self.schedule is not None:
+            return f"schedule {_clipped(self.schedule)}"
         return f"queue {_clipped(self.queue)}" if self.queue else _clipped(self.event_name or "")
 
 

@@ -56,7 +56,7 @@ def _line(requests: Sequence[ActionRequest], path: str, actor: str | None) -> st
         words = [*options, "--", *positional]
     else:
         words = [*positional, *options]
-    return " ".join(["dura", action.command or action.name, *map(quoted, words)])
+    return " ".join(["dura", action.command_for(request.target), *map(quoted, words)])
 
 
 def quoted(word: str) -> str:

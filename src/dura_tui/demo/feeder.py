@@ -60,8 +60,6 @@ class Feeder:
         self.every(25, self._basket)
         # No worker has a handler for it.
         app.engine.spawn_task(name="send_sms", queue="orders", params={"to": "+49 30 901820"})
-        for feed, seconds in (("releases", 6.0), ("status", 13.0)):
-            shop.poll_feed.options(key=f"{feed}:1").spawn(feed, seconds, 1)
 
     def every(self, seconds: float, do: Callable[[], object]) -> None:
         """Add a chore, due now and then again about every so many seconds."""

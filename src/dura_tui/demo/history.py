@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from dura import process_task
+from dura.app.scheduler import Scheduler
 from dura.clock import system_clock
 from dura.workers.worker import default_worker_id
 from dura_tui.demo.feeder import Feeder
@@ -56,9 +57,10 @@ def play(clock: CatchingUpClock, feeder: Feeder, *, speed: float) -> None:
 
 
 def _play_until(behind: timedelta, clock: CatchingUpClock, feeder: Feeder) -> None:
-    seconds = 0
+    seconds, scheduler = 0, Scheduler(app.engine, app.name, app.schedules)
     while clock.behind > behind:
         feeder.tick()
+        scheduler.spawn_due()
         if seconds % _ANSWER_SECONDS == 0:
             _answer()
         while clock.behind > behind and _work():

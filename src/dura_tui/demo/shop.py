@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, Literal, get_args
 
-from dura import Context, Dura, Step
+from dura import Context, Cron, Dura, Step
 
 app: Final = Dura("shop.db")
 """`DemoStore` lets it use the demo's store."""
@@ -241,8 +241,8 @@ def remind_basket(customer: str) -> str:
 
 
 @app.task(queue="feeds")
-def poll_feed(ctx: Context, feed: str, every: float, turn: int) -> int:
-    """Reads what is new, keeps its place in the state, and spawns its next turn."""
+def poll_feed(ctx: Context, feed: str) -> int:
+    """Reads what is new, and keeps its place in the state."""
 
     def fetch() -> int:
         work(0.3)
@@ -252,9 +252,7 @@ def poll_feed(ctx: Context, feed: str, every: float, turn: int) -> int:
         )
         return found
 
-    found = ctx.step("fetch", fetch)
-    poll_feed.options(key=f"{feed}:{turn + 1}", delay=every).spawn(feed, every, turn + 1)
-    return found
+    return ctx.step("fetch", fetch)
 
 
 @app.task(queue="reports")
@@ -265,6 +263,11 @@ def nightly_report(ctx: Context, day: str) -> str:
     title = ctx.step("render", do, 0.8, f"{orders} on {day}")
     ctx.sleep("office hours", 30)
     return ctx.step("send", do, 0.6, title)
+
+
+app.schedule("release feed", 6, poll_feed, "releases")
+app.schedule("status feed", 13, poll_feed, "status")
+app.schedule("nightly report", Cron("0 2 * * *", tz="Europe/Berlin"), nightly_report, "the day before")
 
 
 def do(seconds: float, result: str) -> str:

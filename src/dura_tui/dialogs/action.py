@@ -85,7 +85,11 @@ class ActionDialog(Dialog[bool]):
         super().__init__()
         self.act = action
         self.selection = subject if isinstance(subject, Selection) else None
-        self.heading = f"{action.label.capitalize()}: many at once" if self.selection else action.title
+        self.heading = (
+            f"{action.label.capitalize()}: many at once"
+            if isinstance(subject, Selection)
+            else action.title_for(subject)
+        )
         self.targets: list[Target] = [subject] if isinstance(subject, Target) else []
         self.found = self.selection is None
         """Whether all targets are known."""

@@ -75,7 +75,9 @@ def view_dialog(tabs: Sequence[Tab], shown: str) -> ChoiceDialog:
                 (tab.label.ljust(10), "bold"), (tab.count.rjust(5) + "  " + view.help, "bright_black")
             ),
         )
-        for tab, view in zip(tabs, VIEW_KEYS, strict=True)
+        for tab in tabs
+        for view in VIEW_KEYS
+        if view.name == tab.name
     ]
     return ChoiceDialog("Views", choices, shown, "a view's key or enter goes there · esc leaves")
 

@@ -11,6 +11,7 @@ from dura_tui.views.failures import FailuresView
 from dura_tui.views.overview import OverviewView
 from dura_tui.views.queues import QueuesView
 from dura_tui.views.runs import ApprovalsView, LeasesView, SleepingView
+from dura_tui.views.schedules import SchedulesView
 from dura_tui.views.state import StateView
 from dura_tui.views.tasks import TasksView
 from dura_tui.views.view import View
@@ -28,6 +29,7 @@ KINDS: Final[dict[str, Callable[..., View]]] = {
     "workers": WorkersView,
     "queues": QueuesView,
     "audit": AuditView,
+    "schedules": SchedulesView,
 }
 """The views by name, which is also their id."""
 

@@ -11,7 +11,8 @@ from dura_tui.keys import DEFAULT_KEYMAP, VIEW_KEYS, Keymap
 from dura_tui.widgets.bars import Tab
 
 _BY_IMPORTANCE: Final = (
-    "overview", "failures", "approvals", "tasks", "workers", "queues", "leases", "sleeping", "audit", "events", "state",
+    "overview", "failures", "approvals", "tasks", "workers", "queues", "schedules", "leases", "sleeping",
+    "audit", "events", "state",
 )  # fmt: skip
 """The order in which an operator who is called at night needs them."""
 
@@ -60,6 +61,7 @@ def tabs(
             view.name in shown,
         )
         for view in VIEW_KEYS
+        if view.name in shown or not view.optional
     ]
 
 

@@ -7,7 +7,18 @@ from typing import Any
 
 from dura.checks import RESERVED
 from dura.lists.text import is_limit, json_line
-from dura.records import Approval, AwaitedEvent, EventRow, Lease, QueueRow, Sleeper, StateRow, TaskRow, Waiter
+from dura.records import (
+    Approval,
+    AwaitedEvent,
+    EventRow,
+    Lease,
+    QueueRow,
+    ScheduleRow,
+    Sleeper,
+    StateRow,
+    TaskRow,
+    Waiter,
+)
 from dura.states import SleepCause, State
 from dura_tui.actions.requests import Target
 
@@ -100,3 +111,8 @@ def _key(row: StateRow) -> Target:
 @target_of.register
 def _queue(row: QueueRow) -> Target:
     return Target(queue=row.queue, paused=row.paused_at is not None)
+
+
+@target_of.register
+def _schedule(row: ScheduleRow) -> Target:
+    return Target(schedule=row.name, paused=row.paused_at is not None)

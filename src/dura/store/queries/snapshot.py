@@ -93,6 +93,10 @@ def snapshot(tx: ReadTransaction, source: FileStatus, want: Want, totals: StepTo
         read("workers", workers)
     if want.queues:
         read("queues", queues, parts["counts"])
+    if want.schedules and ("in_use" not in parts or "schedules" in parts["in_use"]):
+        from dura.store.queries.schedules import schedules
+
+        read("schedules", schedules)
     if want.throughput:
         read("throughput", throughput, want.period)
     if want.times:

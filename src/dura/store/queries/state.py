@@ -61,7 +61,7 @@ def one_key(tx: ReadTransaction, namespace: str, key: str) -> StateRow | None:
 
 
 def in_use(tx: ReadTransaction) -> tuple[str, ...]:
-    """Return which of `events`, `state` and `audit` have entries, apart from the engine's own."""
+    """Return which of `events`, `state`, `audit` and `schedules` have entries, apart from the engine's own."""
     row = tx.first(
         """
         SELECT
@@ -69,11 +69,12 @@ def in_use(tx: ReadTransaction) -> tuple[str, ...]:
                 OR EXISTS (SELECT 1 FROM events WHERE event_name >= :end) AS events,
             EXISTS (SELECT 1 FROM state WHERE namespace < :own)
                 OR EXISTS (SELECT 1 FROM state WHERE namespace >= :end) AS state,
-            EXISTS (SELECT 1 FROM state WHERE namespace = :audit) AS audit
+            EXISTS (SELECT 1 FROM state WHERE namespace = :audit) AS audit,
+            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.schedules') AS schedules
         """,
         {"own": RESERVED, "end": OWN_EVENTS_END, "audit": AUDIT},
     )
-    return tuple(name for name in ("events", "state", "audit") if row and row[name])
+    return tuple(name for name in ("events", "state", "audit", "schedules") if row and row[name])
 
 
 def audit(tx: ReadTransaction, limit: int) -> tuple[StateRow, ...]:

@@ -1,0 +1,49 @@
+"""Schedules, with the states of their latest tasks."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from dura.records import ScheduledTask, ScheduleRow
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+
+_LONGEST_SECONDS: Final = 1e9
+"""Only a damaged row has a longer interval."""
+
+
+def schedules(tx: ReadTransaction) -> tuple[ScheduleRow, ...]:
+    """Return all schedules, by name."""
+    rows = tx.rows("SELECT key, value FROM state WHERE namespace = 'dura.schedules' ORDER BY key")
+    return tuple(_schedule(tx, str(name), json_of(value)) for name, value in rows)
+
+
+def _schedule(tx: ReadTransaction, name: str, row: Any) -> ScheduleRow:
+    paused, every = _field(row, "paused", dict), _field(row, "every", int | float)
+    return ScheduleRow(
+        name=name,
+        app=_field(row, "app"),
+        task_name=_field(_field(row, "task", dict), "task_name"),
+        cron=_field(row, "cron"),
+        tz=_field(row, "tz"),
+        every_seconds=every if every and 0 < every < _LONGEST_SECONDS else None,
+        missed=_field(row, "missed"),
+        next_at=None if paused else moment_of(_field(row, "next_at")),
+        paused_at=moment_of(_field(paused, "at")),
+        paused_by=_field(paused, "by"),
+        paused_reason=_field(paused, "reason"),
+        recent=tuple(_task(tx, spawned) for spawned in _field(row, "recent", list) or ()),
+    )
+
+
+def _task(tx: ReadTransaction, spawned: Any) -> ScheduledTask:
+    task_id = _field(spawned, "task_id") or ""
+    row = tx.first("SELECT state FROM tasks WHERE task_id = ?", (task_id,))
+    return ScheduledTask(
+        task_id=task_id, spawned_at=moment_of(_field(spawned, "at")), state=str(row[0]) if row else None
+    )
+
+
+def _field(document: Any, name: str, kind: Any = str) -> Any:
+    """Return a field of a JSON object; None if it is missing or damaged."""
+    value = document.get(name) if isinstance(document, dict) else None
+    return value if isinstance(value, kind) else None

@@ -1,0 +1,103 @@
+"""Actions on queues and schedules: pause, resume, and run now."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from dura.display import short_id
+from dura.errors import ActionRefused
+from dura_tui.actions.action import Action, By
+from dura_tui.actions.requests import ActionRequest, Target
+
+if TYPE_CHECKING:
+    from dura.engine import DurableEngine
+
+
+class _PauseOrResume(Action):
+    allows_many = False
+    paused: ClassVar[bool]
+    """Whether it applies to what is paused."""
+
+    def why_not(self, target: Target) -> str | None:
+        if target.queue is None and target.schedule is None:
+            return "no queue or schedule under the cursor"
+        if target.paused is not self.paused:
+            return f"{target.title} is {'not' if self.paused else 'already'} paused"
+        return None
+
+    def title_for(self, target: Target) -> str:
+        return f"{self.label.capitalize()} this schedule?" if target.schedule else self.title
+
+    def command_for(self, target: Target) -> str:
+        return "schedule" if target.schedule else self.name
+
+    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+        target = request.target
+        return [self.name, target.schedule] if target.schedule else [target.queue or ""], []
+
+
+class Pause(_PauseOrResume):
+    """Pauses a queue or a schedule."""
+
+    name = "pause"
+    hotkey = "z"
+    label = "pause"
+    help = "Let no worker start tasks of a queue; pause a schedule"
+    title = "Pause this queue?"
+    button = "Yes, pause"
+    paused = False
+
+    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
+        target = request.target
+        pause = engine.pause_schedule if target.schedule else engine.pause_queue
+        if not pause(target.schedule or target.queue or "", actor=str(actor), reason=request.reason):
+            raise ActionRefused(f"{target.title} is already paused", present="paused")
+        return f"paused {target.title}: its running tasks go on"
+
+
+class Resume(_PauseOrResume):
+    """Resumes a queue or a schedule."""
+
+    name = "resume"
+    hotkey = "Z"
+    label = "resume"
+    help = "Resume a paused queue or schedule"
+    title = "Resume this queue?"
+    button = "Yes, resume"
+    paused = True
+
+    def effect(self, target: Target) -> str:
+        return "The times that have passed during the pause get no tasks." if target.schedule else ""
+
+    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
+        target = request.target
+        resume = engine.resume_schedule if target.schedule else engine.resume_queue
+        if not resume(target.schedule or target.queue or "", actor=str(actor), reason=request.reason):
+            raise ActionRefused(f"{target.title} is not paused any more", present="not paused")
+        return f"resumed {target.title}"
+
+
+class RunNow(Action):
+    """Spawns the task of a schedule."""
+
+    name = "run-schedule"
+    hotkey = "N"
+    label = "run now"
+    help = "Spawn the task of a schedule now"
+    title = "Run this schedule now?"
+    button = "Yes, run"
+    command = "schedule"
+    allows_many = False
+
+    def why_not(self, target: Target) -> str | None:
+        return None if target.schedule else "no schedule under the cursor"
+
+    def effect(self, target: Target) -> str:  # noqa: ARG002
+        return "It spawns one more task. The next due time stays as it is."
+
+    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
+        task = engine.run_schedule(request.target.schedule or "", actor=str(actor), reason=request.reason)
+        return f"{request.target.title} has spawned task {short_id(task.task_id)}"
+
+    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+        return ["run", request.target.schedule or ""], []

@@ -1,0 +1,49 @@
+"""Listing schedules, and acting on them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from cli.shop import Command
+from dura import DurableEngine
+from scheduling import scheduled
+
+
+def test_the_list_has_the_next_time_and_the_latest_task(
+    dura: Command, engine: DurableEngine, path: Path
+) -> None:
+    assert "No schedules" in dura("schedules", path).err
+    scheduled(engine)
+    task_id = dura("schedule", path, "run", "nightly", "--json").json["task_id"]
+    [row] = dura("schedules", path, "--json").json["schedules"]
+    assert row["next_at"].startswith("2026-01-01T01:00")
+    assert [(task["task_id"], task["state"]) for task in row["recent"]] == [(task_id, "pending")]
+    assert "0 2 * * * Europe/Berlin" in dura("schedules", path).out
+    assert "schedule nightly is overdue" in dura("status", path).out
+
+
+def test_each_action_is_done_and_audited_once(dura: Command, engine: DurableEngine, path: Path) -> None:
+    scheduled(engine)
+    for action in ("pause", "resume", "delete"):
+        assert [dura("schedule", path, action, "nightly").code for _ in range(2)] == [0, 1]
+    assert dura("audit", path).out.count("schedule nightly") == 3
+
+
+@pytest.mark.parametrize("action", ["pause", "resume", "run", "delete"])
+def test_a_wrong_name_is_refused_with_the_right_ones(
+    dura: Command, engine: DurableEngine, path: Path, action: str
+) -> None:
+    scheduled(engine)
+    done = dura("schedule", path, action, "nihgtly")
+    assert done.code == 1
+    assert "Workers have registered: 'nightly'" in done.err
+
+
+def test_secrets_of_a_schedule_are_hidden(dura: Command, engine: DurableEngine, path: Path) -> None:
+    scheduled(engine, params={"password": "hunter2"})
+    engine.pause_schedule("nightly", actor="ana", reason="password=hunter2 is wrong")
+    for done in (dura("schedules", path, "--json"), dura("state", path, "dura.schedules", "nightly")):
+        assert "[hidden]" in done.out
+        assert "hunter2" not in done.out

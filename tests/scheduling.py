@@ -1,0 +1,17 @@
+"""Schedules in stores that have no application."""
+
+from __future__ import annotations
+
+from dura import Cron, DurableEngine, Every
+from dura.app.scheduler import Scheduler
+from dura.engine.tasks import new_task
+from dura.ids import new_ids
+
+NIGHTLY = Cron("0 2 * * *", tz="Europe/Berlin")
+
+
+def scheduled(
+    engine: DurableEngine, when: Cron | Every = NIGHTLY, params: object = None, name: str = "nightly"
+) -> Scheduler:
+    """Register a schedule, as a pool does when it starts."""
+    return Scheduler(engine, "shop", {name: (when, new_task(new_ids(2), name="report", params=params))})

@@ -1,0 +1,45 @@
+"""The list of schedules, and its actions."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from conftest import ManualClock
+from dura import DurableEngine, Monitor
+from dura.records import Want
+from dura_tui.views.tabs import tabs, used
+from scheduling import scheduled
+from tui.harness import go_to, running, says, table, until
+
+
+def test_only_a_store_with_schedules_is_offered_their_view(path: Path, engine: DurableEngine) -> None:
+    def offered() -> list[str]:
+        with Monitor(path) as monitor:
+            snapshot = monitor.snapshot(Want(waiting=True))
+        return [tab.name for tab in tabs(snapshot, shown=used(snapshot))]
+
+    assert "schedules" not in offered()
+    scheduled(engine)
+    assert "schedules" in offered()
+
+
+async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
+    path: Path, engine: DurableEngine, clock: ManualClock
+) -> None:
+    scheduled(engine)
+    engine.spawn_task(name="report", params=None)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "h", "nightly")
+        await says(pilot, "0 2 * * * Europe/Berlin", "1h", "none yet")
+        for key, question, then in (
+            ("z", "Pause this schedule?", "‖ paused"),
+            ("Z", "Resume this schedule?", "z pause"),
+            ("N", "Run this schedule now?", "pending 0s ago"),
+        ):
+            await pilot.press(key)
+            await says(pilot, question)
+            await pilot.press("y")
+            await says(pilot, then)
+        await pilot.press("enter")
+        await says(pilot, "schedule:nightly@")
+        await until(pilot, lambda: len(table(pilot).keys) == 1)
