@@ -132,6 +132,7 @@ def plausible(name: str, facts: Facts) -> Values:
         "step": st.none() | st.sampled_from(facts.steps),
         "seen_event": st.none() | st.sampled_from(facts.events),
         "undo": st.booleans(),
+        "children": st.booleans(),
         "unfit": st.none() | names,
         "steps": st.none() | st.lists(names, max_size=3),
     }
