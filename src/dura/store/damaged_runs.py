@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from dura.states import State
 from dura.store.counts import rebuild
 from dura.store.damage import Column, any_text, columns_of
+from dura.store.outcomes import LIMIT_STEP
 from dura.store.transaction import Transaction
 from dura.store.waking import CHILDREN_ENDED, ENDED
 
@@ -92,6 +93,7 @@ def fail_damaged_runs(tx: Transaction, found: Sequence[DamagedRun]) -> list[Dama
     if triggers:
         tx.execute("DROP TRIGGER tasks_recounted")
     failed = [run for run in found if _fail(tx, run)]
+    failed += _pass_on_places(tx)
     for (trigger,) in triggers:
         tx.execute(trigger)
     if failed:
@@ -99,6 +101,25 @@ def fail_damaged_runs(tx: Transaction, found: Sequence[DamagedRun]) -> list[Dama
         # The counters may know the tasks by other names.
         rebuild(tx)
     _restart_wakes(tx)
+    return failed
+
+
+def _pass_on_places(tx: Transaction) -> list[DamagedRun]:
+    """Give free places to the tasks that wait for them. Those may be damaged too, so it first fails all such runs, and returns them."""
+    if tx.execute("SELECT 1 FROM waits WHERE step_name = ? LIMIT 1", (LIMIT_STEP,)).fetchone() is None:
+        return []
+    from dura.store.limits import fill_places  # Only loaded by programs that have limits.
+
+    failed = []
+    while more := [run for run in find_damaged_runs(tx.connection) if _fail(tx, run)]:
+        failed += more
+    # All keys, since that of a failed task may be the damaged value.
+    keys = tx.execute(
+        "SELECT DISTINCT t.limit_key FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = ?",
+        (LIMIT_STEP,),
+    )
+    for (key,) in keys.fetchall():
+        fill_places(tx, key)
     return failed
 
 
@@ -127,7 +148,7 @@ def _fail(tx: Transaction, run: DamagedRun) -> bool:
     correct_types(tx, "tasks", task)
     tx.execute(
         """
-        UPDATE tasks SET state = 'failed', terminal_at = ?, completed_payload = NULL,
+        UPDATE tasks SET state = 'failed', terminal_at = ?, completed_payload = NULL, has_place = NULL,
                          last_attempt_run = (SELECT run_id FROM runs WHERE rowid = ?)
         WHERE rowid = ?
         """,

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dura.clock import FOREVER, add_seconds
-from dura.errors import ActionRefused, InvalidValue, StepConflict, TaskNotFound
+from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
 from dura.states import SleepCause
 from dura.store.lookup import failed_children, has_live_children, task_end
 from dura.store.outcomes import POLL_EVENT, Stored, peek, write
@@ -39,6 +39,7 @@ from dura.store.waking import (
     AWAITED,
     CHILDREN_ENDED,
     ENDED,
+    LIMITED,
     SEVERAL_EVENTS,
     wake_waiting,
 )
@@ -96,6 +97,7 @@ def wait_for_any(
     Raises:
         EngineError: The caller does not hold the run (see `require_held`).
         StepConflict: A step already waits for another event.
+        GiveUp: The run would wait for a task that needs its place under a limit.
     """
     run = require_held(tx, wanted[0].run_id, wanted[0].token)
     outcomes, deadlines = [], [until]
@@ -111,12 +113,38 @@ def wait_for_any(
             deadlines.append(deadline or FOREVER)
     if not parks or (all(outcomes) if together else any(outcomes)):
         return outcomes
+    if run.linked == LIMITED:
+        blocked = [_blocked_key(tx, each) for each in wanted]
+        if any(blocked) if together else all(blocked):
+            raise GiveUp(
+                f"task {run.task_id} has the only place of {next(filter(None, blocked))!r}, and would wait for ever for a task that "
+                "needs it. Give their limits different keys, or do not wait for that task."
+            )
     # A wait that changed code has left behind may never end, so the last of these would not be recognised.
     several = ALL_EVENTS if together and _count_waits(tx, run.task_id) == outcomes.count(None) else ANY_EVENT
     wake_event = several if len(events) > 1 else events.pop()
     cause = SleepCause.SLEEP if wake_event in (SLEEP_EVENT, POLL_EVENT) else SleepCause.EVENT
     put_to_sleep(tx, run, cause, min(deadlines), wake_event=wake_event)
     return None
+
+
+def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
+    """The key of the task's limit, if the step waits without end for another task that cannot begin before this one has ended."""
+    if wanted.timeout_seconds is not None or not wanted.event.startswith((ENDED, CHILDREN_ENDED)):
+        return None
+    if wanted.event.startswith(ENDED):
+        awaited, value = "o.task_id = ?", wanted.event.removeprefix(ENDED)
+    else:
+        awaited, value = "o.parent_id = t.task_id AND o.parent_step = ?", wanted.event.partition("/")[2]
+    row = tx.execute(
+        f"""
+        SELECT t.limit_key FROM tasks t CROSS JOIN tasks o
+        WHERE t.task_id = ? AND t.has_place = 1 AND {awaited} AND o.terminal_at IS NULL
+          AND o.limit_key = t.limit_key AND o.limit_count = 1 AND o.has_place IS NULL LIMIT 1
+        """,  # noqa: S608 - constants
+        (wanted.task_id, value),
+    ).fetchone()
+    return None if row is None else str(row[0])
 
 
 def _count_waits(tx: Transaction, task_id: str) -> int:

@@ -46,8 +46,13 @@ def take_place(tx: Transaction, task_id: str) -> None:
 
 
 def free_place(tx: Transaction, task_id: str, key: str) -> None:
-    """Take the place from a task that has ended, and give the free places of its key to the tasks that have waited longest."""
+    """Take the place from a task that has ended, and pass it on."""
     tx.execute("UPDATE tasks SET has_place = NULL WHERE task_id = ?", (task_id,))
+    fill_places(tx, key)
+
+
+def fill_places(tx: Transaction, key: str) -> None:
+    """Give the free places of a key to the tasks that have waited longest."""
     while (first := _first_waiting(tx, key)) is not None:
         next_id, count, run_id, queue, name = first
         if _taken(tx, key) >= count:
