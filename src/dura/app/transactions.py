@@ -30,9 +30,10 @@ F = ParamSpec("F")
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_COMMENT: Final = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
+
 _ENDS_TRANSACTION: Final = re.compile(
-    r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(?:COMMIT|END|ROLLBACK(?!\s+(?:TRANSACTION\s+)?TO\b))\b",
-    re.IGNORECASE | re.DOTALL,
+    r"[\s;]*(?:COMMIT|END|ABORT|ROLLBACK(?!\s+(?:TRANSACTION\s+)?TO\b))\b", re.IGNORECASE
 )
 
 
@@ -81,7 +82,7 @@ class Transaction(Writer):
             TransactionError: The transaction has ended, or the statement would end it.
         """
         self._database.require_open(self._tx)
-        if _ENDS_TRANSACTION.match(check_text(sql, "sql")):
+        if _ENDS_TRANSACTION.match(_COMMENT.sub(" ", check_text(sql, "sql"))):
             raise TransactionError(
                 "a statement cannot end this transaction. Leave its block to commit, or raise an exception to roll back."
             )
