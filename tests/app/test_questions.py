@@ -176,5 +176,7 @@ def test_an_answered_question_does_not_hide_the_open_one(app: Dura, sandbox: San
     handle = job.spawn()
     sandbox.drain()
     app.answer(handle, True, question="a")
-    app.answer(handle, False)
+    with pytest.raises(InvalidValue, match="Say which one"):
+        app.answer(handle, False)
+    app.answer(handle, False, question="b")
     assert handle.result() == (True, False)

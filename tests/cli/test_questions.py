@@ -12,6 +12,7 @@ import pytest
 import asking
 from cli.shop import Command
 from conftest import dump, rows
+from dura import Context, Dura, Question
 from dura.clock import system_clock
 from dura.testing import Sandbox
 
@@ -146,7 +147,7 @@ def test_lists_say_what_tasks_wait_for_in_words(dura: Command, sandbox: Sandbox)
     sleeping = dura("sleeping", store()).out
     assert "an answer: Ship order o1?" in sleeping
     assert "the end of task" in sleeping
-    assert "several things" in sleeping
+    assert "2 answers" in sleeping
     shown = [
         sleeping,
         *(dura(command, store()).out for command in ("events", "status", "tasks", "questions")),
@@ -173,3 +174,19 @@ def test_cancel_says_that_steps_are_undone_first_and_can_skip_that(dura: Command
     assert (first.status(), second.status()) == ("cancelled", "cancelled")
     undone = rows(store(), "SELECT task_id FROM checkpoints WHERE checkpoint_name = 'refund'")
     assert undone == [(first.task_id,)]
+
+
+def test_a_second_answer_does_not_count_for_the_question_that_is_left(
+    dura: Command, sandbox: Sandbox
+) -> None:
+    app = Dura("deals.db")
+
+    @app.task
+    def deal(ctx: Context) -> None:
+        ctx.ask_all(Question("legal", "Legal?"), Question("finance", "Pay?"))
+
+    task_id = deal.spawn().task_id
+    sandbox.advance(minutes=1)
+    app.answer(task_id, True, question="legal")
+    assert "Say which one you answer" in dura("answer", app.engine.db_path, task_id, "yes").err
+    assert [asked.step for asked in app.engine.open_questions()] == ["finance"]

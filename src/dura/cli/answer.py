@@ -45,7 +45,7 @@ def answer(args: Namespace) -> Exit:
                 f"task {task_id} asks several questions: give --step, one of {steps}", Exit.USAGE
             )
         if meant:
-            step, seen, value = meant[0].step, meant[0].event_name, read_answer(meant[0].form, value)
+            value = read_answer(meant[0].form, value)
         if holds_mark(value):
             raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was done", Exit.USAGE)
         # If there is no such question, this says why.

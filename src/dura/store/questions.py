@@ -66,13 +66,16 @@ def answer(
         raise _not_asked(tx, task_id, step)
     if step is None and seen_event is not None:
         rows = [row for row in rows if row[6] == seen_event] or rows[:1]
-    if len(rows) > 1:
-        # A question that was answered keeps its wait until the run continues.
-        answered = "SELECT 1 FROM events WHERE event_name = ?"
-        rows = [row for row in rows if not tx.execute(answered, (row[6],)).fetchone()] or rows[:1]
-    if len(rows) > 1:
-        steps = ", ".join(repr(row[2]) for row in rows)
-        raise InvalidValue(f"task {task_id} asks {len(rows)} questions. Say which one you answer: {steps}")
+    elif step is None:
+        # A late answer to one of several questions must not count for the one that is left.
+        asked_at = rows[0][4]
+        steps = [row[2] for row in rows] + [
+            name for name, given in _answers(tx, task_id) if given["at"] > asked_at
+        ]
+        if len(steps) > 1:
+            raise InvalidValue(
+                f"task {task_id} asks {len(steps)} questions. Say which one you answer (--step, or question=): {', '.join(map(repr, steps))}"
+            )
     [row] = rows
     asked, run_id = _question(row), row[-1]
     if seen_event is not None and seen_event != asked.event_name:
@@ -100,19 +103,22 @@ def _not_asked(tx: Transaction, task_id: str, step: str | None) -> Exception:
     task = tx.execute("SELECT state FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     if task is None:
         return TaskNotFound.of(task_id)
-    kept = tx.execute(
-        """
-        SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? AND checkpoint_name = COALESCE(?, checkpoint_name)
-        AND json_valid(state) AND json_type(state, '$.answer') IS NOT NULL AND json_type(state, '$.question') = 'text'
-        ORDER BY rowid DESC LIMIT 1
-        """,
-        (task_id, step),
-    ).fetchone()
-    if kept is not None:
-        return _answered(task_id, kept[0], decode(kept[1]))
+    for name, given in _answers(tx, task_id):
+        if step in (None, name):
+            return _answered(task_id, name, given)
     which = "no question" if step is None else f"no question {step!r}"
     what = f"it is {task[0]}" if task[0] != State.SLEEPING else "it waits for something else"
     return ActionRefused(f"task {task_id} asks {which}: {what}", present=task[0])
+
+
+def _answers(tx: Transaction, task_id: str) -> list[tuple[str, dict[str, Any]]]:
+    """The steps of a task whose outcome is an answer, the latest first."""
+    rows = tx.execute(
+        "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? AND state LIKE ? ORDER BY rowid DESC",
+        (task_id, '{"answer"%'),
+    )
+    found = [(step, decode(value)) for step, value in rows]
+    return [(step, given) for step, given in found if given.keys() == {"answer", "by", "at", "question"}]
 
 
 def _answered(task_id: str, step: str, payload: dict[str, Any]) -> AlreadyAnswered:
