@@ -189,7 +189,7 @@ def test_the_commands_say_what_a_limited_task_waits_for(
     assert "a place in order:o1" in said("sleeping")
     assert said("tasks").count("its limit") == 2
     assert said("tasks").count("queue's limit") == 1
-    assert f"limit taken by {first[-8:]}, 1 ahead of it" in said("task", third)
+    assert f"limit taken by {first[-8:]} 1 ahead in line" in said("task", third)
     assert "its queue is at its limit of 1" in said("task", other)
     assert "default runs 1 of 1" in said("status")
     assert json.loads(said("status", "--json"))["queue_limits"] == [

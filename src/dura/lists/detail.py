@@ -152,8 +152,8 @@ def _limit(limit: KeyLimit | None) -> Cell:
     if limit.ahead is None or not limit.holders:
         return (("   limit ", FAINT), (f"{limit.count} of {printable(limit.key)}", ""))
     others = f" and {limit.count - 1} more" if limit.count > 1 else ""
-    turn = f"{counted(limit.ahead, limit.ahead_capped)} ahead of it" if limit.ahead else "it is next"
-    return (("   limit taken by ", FAINT), (f"{short_id(limit.holders[0])}{others}, {turn}", ""))
+    turn = f"{counted(limit.ahead, limit.ahead_capped)} ahead in line" if limit.ahead else "next in line"
+    return (("   limit taken by ", FAINT), (f"{short_id(limit.holders[0])}{others}   {turn}", ""))
 
 
 def _at_it_since(detail: TaskDetail) -> datetime | None:
