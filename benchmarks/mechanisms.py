@@ -78,7 +78,7 @@ def _no_merging() -> None:
     def write_together(self: Any, operation: Any, argument: Any, *, undo: Any = None) -> Any:
         return self.write(lambda tx: operation(tx, [argument])[0])
 
-    _replace("dura.store.sqlite.database", "Database.write_together", write_together)
+    _replace("dura.store.backend", "Backend.write_together", write_together)
 
 
 def _no_fusing() -> None:

@@ -10,20 +10,26 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import hypothesis
 import pytest
 
 from counts import Count, Counts, counter
 from dura import ClaimedTask, DurableEngine
+from dura.address import is_server
 from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.sqlite.database import Database
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--postgres", action="store_true", help="run the tests that take a store on PostgreSQL")
     parser.addoption("--counts", metavar="FILE", help="add what the tests counted to what this file holds")
 
 
@@ -47,7 +53,20 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Counts(Path(file)))
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """`tests/sqlite` is about files, and `tests/postgres` about servers."""
+    other = "sqlite" if config.getoption("--postgres") else "postgres"
+    return collection_path == Path(__file__).with_name(other) or None
+
+
+def _runs_on_postgres(item: pytest.Item) -> bool:
+    takes_a_store = "server" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("sqlite")
+    return takes_a_store or item.path.parent.name == "postgres"
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.getoption("--postgres"):
+        items[:] = filter(_runs_on_postgres, items)
     if os.geteuid() != 0:
         for item in items:
             if item.get_closest_marker("root"):
@@ -55,6 +74,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 R = TypeVar("R")
+
+Address = Path | str
+"""A store's file, or with `--postgres` its URL."""
 
 
 class ManualClock:
@@ -81,9 +103,22 @@ def clock() -> ManualClock:
     return ManualClock()
 
 
+@pytest.fixture(scope="session")
+def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
+    """With `--postgres`, a server for this process of pytest. Only tests that use it, at least through other fixtures, run then."""
+    if not request.config.getoption("--postgres"):
+        yield None
+        return
+    from postgres.server import LocalServer
+
+    with LocalServer(fsync="off", autovacuum="off") as started:
+        yield started
+
+
 @pytest.fixture
-def path(tmp_path: Path) -> Path:
-    return tmp_path / "store.db"
+def path(tmp_path: Path, server: LocalServer | None) -> Address:
+    """The address of a store that does not exist yet."""
+    return tmp_path / "store.db" if server is None else server.new_address()
 
 
 @pytest.fixture(scope="session")
@@ -95,13 +130,15 @@ def empty_store(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def engine(path: Path, clock: ManualClock, empty_store: Path) -> Iterator[DurableEngine]:
+def engine(
+    path: Address, clock: ManualClock, empty_store: Path, server: LocalServer | None
+) -> Iterator[DurableEngine]:
     """An engine on a new store, which does not wait for the disk; the store is checked at the end."""
-    shutil.copyfile(empty_store, path)
-    engine = DurableEngine(path, clock=clock, synchronous="NORMAL")
-    yield engine
-    assert engine.check() == ()
-    engine.close()
+    with nullcontext(shutil.copyfile(empty_store, path)) if server is None else server.empty_store(str(path)):
+        engine = DurableEngine(path, clock=clock, synchronous="NORMAL")
+        yield engine
+        assert engine.check() == ()
+        engine.close()
 
 
 def wait_until(condition: Callable[[], object], *, within: float = 60.0) -> None:
@@ -156,8 +193,14 @@ def at_once(engine: DurableEngine, call: Callable[[], R]) -> R:
 
 
 @contextmanager
-def plain(path: Path) -> Iterator[sqlite3.Connection]:
-    """A connection of the standard library to the file, in autocommit mode: what anyone else may do to a store."""
+def plain(path: Address) -> Iterator[sqlite3.Connection]:
+    """A connection in autocommit mode: what anyone else may do to a store."""
+    if is_server(str(path)):
+        from postgres.server import plain_connection
+
+        with plain_connection(str(path)) as opened:
+            yield opened
+        return
     connection = sqlite3.connect(path, isolation_level=None, timeout=60)
     try:
         yield connection
@@ -165,7 +208,7 @@ def plain(path: Path) -> Iterator[sqlite3.Connection]:
         connection.close()
 
 
-def rows(path: Path, sql: str, *values: object) -> list[tuple[Any, ...]]:
+def rows(path: Address, sql: str, *values: object) -> list[tuple[Any, ...]]:
     """What a statement finds in the file, read beside the engine."""
     with plain(path) as connection:
         return connection.execute(sql, values).fetchall()
@@ -174,11 +217,11 @@ def rows(path: Path, sql: str, *values: object) -> list[tuple[Any, ...]]:
 TABLES = ("tasks", "runs", "checkpoints", "events", "waits", "state")
 
 
-def dump(path: Path) -> dict[str, list[tuple[Any, ...]]]:
+def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:
     """Every row of the six tables, to compare before and after."""
     with plain(path) as connection:
         return {
-            table: connection.execute(f"SELECT rowid, * FROM {table} ORDER BY rowid").fetchall()
+            table: connection.execute(f"SELECT rowid, * FROM {table} ORDER BY 1").fetchall()
             for table in TABLES
         }
 
@@ -187,3 +230,15 @@ def trace(engine: DurableEngine, note: Callable[[str], object] | None) -> None:
     """Let `note` be told of every statement that this thread's calls execute; None ends it."""
     engine.database.read(lambda connection: connection.set_trace_callback(note))
     engine.database.write(lambda tx: tx.connection.set_trace_callback(note))
+
+
+def commits(engine: DurableEngine) -> object:
+    """A value that changes when another connection changes the store."""
+    sql = "SELECT pg_current_snapshot()::text" if is_server(engine.db_path) else "PRAGMA data_version"
+    return engine.database.read(lambda connection: connection.execute(sql).fetchone())
+
+
+def file_of(engine: DurableEngine) -> Database:
+    """The database of an engine on a file."""
+    assert isinstance(engine.database, Database)
+    return engine.database

@@ -25,6 +25,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
+from dura.address import is_server
 from dura.app import application
 from dura.app.application import Dura
 from dura.current import CurrentClaim
@@ -85,7 +86,9 @@ class Sandbox:
         others.append(app)
         if len(others) > 1:
             return others[0].engine
-        path = Path(self._folder.name) / f"{number}-{Path(app.path).name}"
+        path = (
+            Path(self._folder.name) / f"{number}-{'store.db' if is_server(app.path) else Path(app.path).name}"
+        )
         return DurableEngine(path, clock=lambda: self.now, synchronous="NORMAL")
 
     def add(self, app: Dura) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim, started
+from conftest import ManualClock, claim, commits, started
 from dura import ActionRefused, DurableEngine, LeaseLost, RetryStrategy
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
@@ -34,9 +34,9 @@ def test_a_paused_queue_hands_out_nothing_and_others_go_on(engine: DurableEngine
 def test_a_paused_queue_of_its_own_stops_all_claims_without_writing(engine: DurableEngine) -> None:
     engine.pause_queue("default")
     engine.spawn_task(name="job", params=None)
-    before = engine.database.version()
+    before = commits(engine)
     assert engine.claim_task(worker_id="w") is None
-    assert engine.database.version() == before
+    assert commits(engine) == before
 
 
 def test_tasks_that_become_due_in_a_paused_queue_wait_too(engine: DurableEngine, clock: ManualClock) -> None:

@@ -331,7 +331,7 @@ def pool(path: str) -> None:
     options = {"handlers": {"job": lambda engine, task: os.getpid()}, "worker_count": 3, "stop_event": stop}
     pool = threading.Thread(target=run_workers, args=(engine,), kwargs={**options, "handle_signals": False})
     pool.start()
-    links = engine.database._connections.all
+    links = vars(engine.database)["_connections"].all
     while sum(link.connection is not None for link in links()) < 4:
         # Each of the pool's threads has a connection: the workers and the watcher.
         stop.wait(0.01)

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from conftest import plain, wait_until
+from conftest import commits, plain, wait_until
 from dura import ClaimedTask, DurableEngine, Heartbeat, InvalidValue, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Want
@@ -176,10 +176,10 @@ def test_an_idle_pool_beats_its_heartbeat_and_writes_nothing(
     heartbeat = Heartbeat(clock=lambda: float(next(ticks)))
     pool({}, poll_interval=0.02, heartbeat=heartbeat)
     other = DurableEngine(path)
-    before = other.database.version()
+    before = commits(other)
     start = next(ticks)
     wait_until(lambda: heartbeat._latest > start + 20)
-    assert other.database.version() == before
+    assert commits(other) == before
     other.close()
 
 

@@ -14,10 +14,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from conftest import plain, wait_until
+from conftest import file_of, plain, wait_until
 from dura import DurableEngine, run_worker, run_workers
-from dura.workers import store_watcher
-from dura.workers.store_watcher import StoreWatcher
+from dura.store.sqlite import store_watcher
+from dura.store.sqlite.store_watcher import StoreWatcher
 
 WRITE = "INSERT OR REPLACE INTO state VALUES ('ns', ?, ?, '2026-01-01T00:00:00.000000+00:00')"
 
@@ -29,7 +29,7 @@ def watcher(
     """Has seen all that was committed before."""
     if request.param == "polling":
         monkeypatch.setattr(store_watcher, "sys", SimpleNamespace(platform="elsewhere"))
-    with StoreWatcher(store) as watcher:
+    with StoreWatcher(store.database) as watcher:
         noticed(watcher)
         yield watcher
 
@@ -37,7 +37,7 @@ def watcher(
 def close_all(store: DurableEngine) -> None:
     """What a fork does: all connections are closed, and the last one removes the log."""
     resumptions: list[Callable[[], None]] = []
-    store.database.before_fork(5, resumptions)
+    file_of(store).before_fork(5, resumptions)
     for resume in resumptions:
         resume()
 

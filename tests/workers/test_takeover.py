@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, plain, rows, wait_until
+from conftest import ManualClock, commits, plain, rows, wait_until
 from dura import DurableEngine
 from dura.clock import FOREVER
 from dura.monitor import Monitor
@@ -183,13 +183,13 @@ def test_a_look_that_has_ended_a_lease_writes_nothing_more(engine: DurableEngine
         clock.advance(left(engine))
     engine.claim_task(worker_id=DEAD, timeout_secs=HOUR)
     takeover.end_leases_of_dead_pools(engine)
-    before = engine.database.version(), left(engine)
+    before = commits(engine), left(engine)
     clock.advance(1)
     with plain(Path(engine.db_path)) as other:
         other.execute("BEGIN IMMEDIATE")
         takeover.end_leases_of_dead_pools(engine)
         other.execute("ROLLBACK")
-    assert engine.database.version() == before[0]
+    assert commits(engine) == before[0]
     assert left(engine) == pytest.approx(before[1] - 1)
 
 
@@ -227,7 +227,7 @@ def test_a_run_that_was_claimed_again_since_the_look_keeps_its_lease(
         engine.claim_task(worker_id="w1", timeout_secs=HOUR)
         return found
 
-    monkeypatch.setattr(takeover, "living", ask_late)
+    monkeypatch.setattr(liveness, "living", ask_late)
     takeover.end_leases_of_dead_pools(engine)
     assert left(engine) == HOUR
 

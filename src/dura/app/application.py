@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, overload
 from weakref import finalize
 
+from dura.address import without_password
 from dura.app.context import Context
 from dura.app.definition import Definition
 from dura.app.endings import Endings
@@ -83,7 +84,7 @@ class Dura:
     """The tasks of a program, and the store that they are kept in.
 
     Args:
-        path: The store's file. It is opened, and made if necessary, when it is first used.
+        path: The store's file, or a `postgresql://` address. It is opened, and made if necessary, when it is first used.
         adopt: Whether the file may be the application's own database, to which dura then adds its tables.
         name: Tells its schedules from those of other applications on the same store; by default the name of its module.
     """
@@ -107,7 +108,7 @@ class Dura:
         self._endings: WaitsForTasks | None = None
 
     def __repr__(self) -> str:
-        return f"Dura({self.path!r})"
+        return f"Dura({without_password(self.path)!r})"
 
     # --- the store ----------------------------------------------------------------------------------------------------
 
@@ -338,7 +339,7 @@ class Dura:
                 run()
             except BaseException as error:
                 failure.append(error)
-                logger.exception("the workers of %s have stopped", self.path)
+                logger.exception("the workers of %s have stopped", without_password(self.path))
 
         thread = threading.Thread(target=work, name="dura-workers", daemon=True)
         thread.start()
@@ -441,7 +442,9 @@ def import_handler(module: str, path: str, task_modules: tuple[str, ...], name: 
     for value in vars(import_module(module)).values():
         if isinstance(value, Dura) and value.path == path and name in value.tasks:
             return value.handlers()[name]
-    raise InvalidValue(f"module {module} has no Dura({path!r}) with a task {name!r} at its top level")
+    raise InvalidValue(
+        f"module {module} has no Dura({without_password(path)!r}) with a task {name!r} at its top level"
+    )
 
 
 def _import_name(module: str) -> str:

@@ -15,7 +15,6 @@ from dura.engine import DurableEngine
 from dura.errors import StoreError
 from dura.log import logger_of
 from dura.store.lookup import ended
-from dura.workers.store_watcher import StoreWatcher
 
 logger = logger_of("dura.app")
 
@@ -74,7 +73,7 @@ class Endings:
 
     def _watch(self) -> None:
         next_look = 0.0
-        with StoreWatcher(self._engine) as watcher:
+        with self._engine.database.watcher() as watcher:
             while self._is_wanted():
                 try:
                     now = time.monotonic()

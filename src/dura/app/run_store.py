@@ -80,6 +80,7 @@ class RunStore:
         until = notes.deadline_at or FOREVER
 
         def operation(tx: Transaction) -> list[Stored | None] | None:
+            events.lock_awaited(tx, waits)
             if not notes.ending:
                 lookup.refuse_ending(tx.connection, self.claim.task.task_id)
             return events.wait_for_any(tx, waits, parks=parks, until=until)

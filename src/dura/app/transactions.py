@@ -20,7 +20,7 @@ from dura.store import checkpoints, events, outcomes
 from dura.store.outcomes import Stored
 from dura.store.spawn import spawn
 from dura.store.transaction import Transaction as StoreTransaction
-from dura.store.transitions import NO_LONGER_HELD
+from dura.store.transitions import NO_LONGER_HELD, require_held
 from dura.values import Codec, as_json
 
 if TYPE_CHECKING:
@@ -86,8 +86,7 @@ class Transaction(Writer):
             raise TransactionError(
                 "a statement cannot end this transaction. Leave its block to commit, or raise an exception to roll back."
             )
-        # A cursor that outlived the transaction would keep this thread's reads in the past.
-        return self._tx.execute(sql, parameters).fetchall()
+        return self._tx.execute_for_application(sql, parameters)
 
     def _join(self, operation: Callable[[StoreTransaction], R]) -> R:
         self._database.require_open(self._tx)
@@ -128,7 +127,6 @@ class _TransactionStep(partial[Any]):
         try:
             with database.transaction() as tx:
                 try:
-                    # With the lock held, nobody can take the run away between this check and the commit.
                     known = database.read(
                         partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
                     )
@@ -141,6 +139,11 @@ class _TransactionStep(partial[Any]):
                     self.codec.dump(result, name), f"the result of step {name!r} of task {run.task_id}"
                 )
                 database.require_open(tx)
+                try:
+                    # On a server, the run can be taken away until this call has locked it.
+                    database.write(lambda tx: require_held(tx, holder.run_id, holder.token))
+                except NO_LONGER_HELD as error:
+                    raise run.lose(error) from error
                 database.write(lambda tx: outcomes.write(tx, run.task_id, name, text, holder.run_id))
         except StoreError as error:
             # The next run finds the changes together with the result, or neither.

@@ -7,6 +7,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from dura.address import is_server, without_password
 from dura.checks import (
     absolute,
     check_clock,
@@ -23,6 +24,7 @@ from dura.errors import UNREADABLE, DamagedValue, InvalidValue, StoreError, rais
 from dura.log import logger_of
 from dura.records import BulkAction
 from dura.store.audit import Actor
+from dura.store.backend import Backend
 from dura.store.damaged_runs import fail_damaged_runs, find_damaged_runs
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.faults import unreadable
@@ -67,7 +69,7 @@ class OpenedStore:
         """Open a store, making or upgrading it if allowed.
 
         Args:
-            db_path: The store's file, on a local disk.
+            db_path: The store's file, on a local disk; or a `postgresql://` address.
             clock: Returns the present time, for tests; by default the machine's, in UTC.
             busy_timeout_ms: The longest wait for the write lock, in milliseconds; twice as long if other threads and other processes
                 compete at once.
@@ -96,23 +98,29 @@ class OpenedStore:
             )
         if mode is not None:
             check_permissions(mode, "mode")
-        self.database = Database(
-            absolute(where),
-            clock=clock,
-            busy_timeout_ms=busy_timeout_ms,
-            synchronous=synchronous,
-        )
-        """The store's file; for the worker pool."""
-        self.upgrade_report: tuple[str, ...] = prepare(
-            self.database, create=create, upgrade=upgrade, adopt=adopt, mode=mode
-        )
+        options: dict[str, Any] = {
+            "clock": clock,
+            "busy_timeout_ms": busy_timeout_ms,
+            "synchronous": synchronous,
+        }
+        self.database: Backend
+        """The store; for the worker pool."""
+        if is_server(where):
+            from dura.store.postgres.database import ServerDatabase
+
+            self.database = ServerDatabase(where, **options)
+            report = self.database.prepare(create=create, upgrade=upgrade)
+        else:
+            self.database = Database(absolute(where), **options)
+            report = prepare(self.database, create=create, upgrade=upgrade, adopt=adopt, mode=mode)
+        self.upgrade_report: tuple[str, ...] = report
         """What an upgrade or an adoption changed, one line for each change."""
         for line in self.upgrade_report:
-            logger.warning("%s: %s", db_path, line)
+            logger.warning("%s: %s", without_password(where), line)
 
     @property
     def db_path(self) -> str:
-        """The absolute path of the store's file."""
+        """The absolute path of the store's file, or its address without the password."""
         return self.database.path
 
     def now(self) -> datetime:

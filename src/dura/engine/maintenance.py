@@ -113,7 +113,7 @@ class MaintenanceCalls(OpenedStore):
         Returns:
             What was wrong before the repair; empty for a sound store.
         """
-        found = self.database.read(upkeep.findings)
+        found = self.database.findings()
         if repair and any(finding.rule == upkeep.COUNTERS for finding in found):
             self.database.write(rebuild)
         return found
@@ -127,4 +127,4 @@ class MaintenanceCalls(OpenedStore):
         Raises:
             StoreBusy: Somebody else is using the store.
         """
-        return self.database.read(partial(upkeep.compact, timeout=self.database.busy_seconds))
+        return self.database.compact()

@@ -77,8 +77,13 @@ class StateCalls(OpenedStore):
             (check_name(key, "key"), encode(value, f"the value of {namespace}/{key}"))
             for key, value in items.items()
         ]
+
+        def operation(tx: Transaction) -> None:
+            state.lock_key(tx, namespace)
+            state.put(tx, namespace, pairs)
+
         if pairs:
-            self.database.write(lambda tx: state.put(tx, namespace, pairs))
+            self.database.write(operation)
         return len(pairs)
 
     def delete_state(
@@ -147,6 +152,7 @@ class StateCalls(OpenedStore):
         by = actor_of(actor, reason)
 
         def operation(tx: Transaction) -> str:
+            state.lock_key(tx, namespace, key)
             present = state.get(tx.connection, namespace, key)
             what = f"the value of {namespace}/{key}"
             value = encode(fn(default if present is None else self._decoded(present, what)), what)

@@ -93,7 +93,7 @@ def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:
     key = f"{bulk.entry}:{bulk.changed // _LISTED:04}"
     tx.execute(
         "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, json_array(?), ?) "
-        "ON CONFLICT (namespace, key) DO UPDATE SET value = json_insert(value, '$[#]', ?), "
+        "ON CONFLICT (namespace, key) DO UPDATE SET value = substr(state.value, 1, length(state.value) - 1) || ',' || json_quote(?) || ']', "
         "updated_at = excluded.updated_at",
         (TARGETS, key, target, tx.now, target),
     )

@@ -75,6 +75,7 @@ def find_task(tx: Transaction, task_id: str) -> Task:
     Raises:
         TaskNotFound: It does not exist.
     """
+    tx.lock_tasks([task_id])
     row = tx.execute(
         f"""
         SELECT t.state, r.claim_token, r.sleep_cause, r.wake_event, t.undoes, t.ending, t.deadline_at, {RUN_COLUMNS}
@@ -122,12 +123,13 @@ def _cancel(tx: Transaction, task: Task, *, undo: bool) -> str:
 
 def _live_children(tx: Transaction, parent_id: str, most: int, *, undo: bool) -> list[str]:
     """Children that have to be cancelled. With `undo`, those that are undoing their steps already go on."""
-    rows = tx.execute(
+    rows = tx.locked_rows(
         f"""
         SELECT task_id FROM tasks INDEXED BY tasks_children
         WHERE parent_id = ? AND terminal_at IS NULL {"AND ending IS NULL" if undo else ""} LIMIT ?
         """,  # noqa: S608 - constants
         (parent_id, most),
+        task=0,
     )
     return [task_id for (task_id,) in rows]
 
@@ -183,13 +185,14 @@ def _may_undo(tx: Transaction, task: Task) -> bool:
 
 def cancel_duplicates(tx: Transaction, name: str) -> tuple[str | None, int]:
     """Cancel all live tasks of the name but the oldest. Returns its id and how many were cancelled."""
-    live = tx.execute(
+    live = tx.locked_rows(
         """
         SELECT task_id FROM tasks INDEXED BY tasks_live
         WHERE task_name = ? AND terminal_at IS NULL ORDER BY enqueue_at, rowid
         """,
         (name,),
-    ).fetchall()
+        task=0,
+    )
     for (task_id,) in live[1:]:
         cancel(tx, task_id, Seen(), Actor())
     return (live[0][0], len(live) - 1) if live else (None, 0)

@@ -105,7 +105,7 @@ _RESULTS: Final = Insert(
     """
     INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at)
     SELECT task_id, done.column1, done.column2, run_id, done.column3 FROM (VALUES %s) done CROSS JOIN runs
-    WHERE run_id = done.column4 AND task_id = done.column5 AND state = 'running' AND claim_token = done.column6
+    WHERE run_id = done.column4 AND task_id = done.column5 AND +state = 'running' AND claim_token = done.column6
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = runs.task_id AND step_name = done.column1)
     ON CONFLICT (task_id, checkpoint_name) DO NOTHING
     """,
@@ -124,6 +124,7 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
         RetryIndividually: One of several cannot be stored.
         EngineError: The only one cannot be stored, and why.
     """
+    tx.lock_runs([result.run_id for result in results])
     stored: list[Stored | LeaseLost] = []
     values: list[object] = []
     for step, value, run_id, task_id, token, cached, lease_seconds, renew_at in results:
@@ -146,6 +147,7 @@ def keep(
     tx: Transaction, task_id: str, step: str, value: str, holder: Holder | None, owner_run_id: str | None
 ) -> Stored | LeaseLost:
     """Store the result of one step unless it has one. Returns and raises as `keep_all`."""
+    tx.lock_tasks([task_id])
     if holder is None:
         lost = None
         _check_task(tx, task_id, step)

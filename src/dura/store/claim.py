@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import random
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import repeat
@@ -46,7 +46,7 @@ from dura.store.waking import LINKED
 
 DEFAULT_LEASE_SECONDS: Final = 120
 
-_ANY_PRIORITY: Final = 2**63 - 1
+ANY_PRIORITY: Final = 2**63 - 1
 
 _LATEST_TOKEN: Final = 2**52
 """Tokens do not follow a clock that is past the year 2112: they could not rise for long."""
@@ -93,12 +93,15 @@ class Outcome(NamedTuple):
     """Whether more may be due than one turn makes pending, so that asking again may find a run."""
 
 
-def take_turns(tx: Transaction, turns: Sequence[Turn]) -> list[Outcome]:
-    """Settle and claim for each worker.
+def take_turns(
+    tx: Transaction, turns: Sequence[Turn], claim_pending: Callable[..., None] | None = None
+) -> list[Outcome]:
+    """Settle and claim for each worker. A server has a `claim_pending` of its own.
 
     Raises:
         RetryIndividually: One of several workers has lost its run.
     """
+    claim_pending = claim_pending or _claim_pending
     settlements, requests = zip(*turns, strict=True)
     lost = _settle_all(tx, settlements) if any(settlements) else [None] * len(turns)
     claims: list[Claim | None] = [None] * len(turns)
@@ -107,15 +110,16 @@ def take_turns(tx: Transaction, turns: Sequence[Turn]) -> list[Outcome]:
         check_first = not tx.checked_due and tx.due_timer.is_due(tx.now)
         if check_first:
             more = make_due(tx)
-        _claim_pending(tx, requests, claims)
+        claim_pending(tx, requests, claims)
         if not check_first and None in claims:
             more = make_due(tx)
-            _claim_pending(tx, requests, claims)
+            claim_pending(tx, requests, claims)
     return list(map(Outcome, lost, claims, repeat(more)))
 
 
 def _settle_all(tx: Transaction, settlements: Sequence[Settlement | None]) -> list[EngineError | None]:
     """Settle runs. Returns for each why it could not be settled."""
+    tx.lock_runs([one.run_id for one in settlements if one is not None])
     completed = [one for one in settlements if one is not None and one.result is not None]
     together = len(completed) > 1
     if together:
@@ -188,7 +192,7 @@ def seconds_until_due(connection: sqlite3.Connection, now: str) -> float | None:
     (due,) = connection.execute(
         """
         SELECT min(at) FROM (SELECT (SELECT min(claim_expires_at) FROM runs WHERE state = 'running') AS at
-                             UNION ALL SELECT (SELECT min(available_at) FROM runs WHERE state = 'sleeping'))
+                             UNION ALL SELECT (SELECT min(available_at) FROM runs WHERE state = 'sleeping')) found
         """
     ).fetchone()
     return None if due is None else seconds_between(now, due)
@@ -258,7 +262,7 @@ def _best_pending(
         if is_only_queue:
             return first
     queues = _pending_queues(connection) if queues is None else queues
-    highest = _ANY_PRIORITY if max_priority is None else max_priority
+    highest = ANY_PRIORITY if max_priority is None else max_priority
     best: list[tuple[Any, ...]] = []
     for queue in queues:
         found = connection.execute(

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from functools import cache
 from typing import Final
 
 from dura.codec import decode
@@ -28,6 +29,16 @@ _RECOUNT: Final = """
     SELECT json_array(CAST(queue AS TEXT), CAST(task_name AS TEXT), CAST(state AS TEXT)) AS key, CAST(COUNT(*) AS TEXT) AS value
     FROM tasks GROUP BY key
 """
+
+# A server keeps its counters elsewhere, and replaces these statements.
+STORED: Final = "SELECT key, value FROM state WHERE namespace = 'dura.counts' AND value != '0'"
+FORGET_TASKS: Final = "DELETE FROM state WHERE namespace = 'dura.counts'"
+FORGET_FAILURES: Final = "DELETE FROM failure_counts"
+COUNT_TASKS: Final = f"INSERT INTO state (namespace, key, value, updated_at) SELECT 'dura.counts', key, value, :now FROM ({_RECOUNT})"  # noqa: S608 - a constant
+REMOVE_ZERO_TASKS: Final = "DELETE FROM state WHERE rowid IN (SELECT rowid FROM state WHERE namespace = 'dura.counts' AND value = '0' LIMIT ?)"
+REMOVE_ZERO_FAILURES: Final = (
+    "DELETE FROM failure_counts WHERE rowid IN (SELECT rowid FROM failure_counts WHERE attempts = 0 LIMIT ?)"
+)
 
 
 def counts(connection: sqlite3.Connection) -> list[tuple[str, str, str, int]]:
@@ -63,40 +74,27 @@ def has_triggers(connection: sqlite3.Connection) -> bool:
 
 def rebuild(tx: Transaction) -> None:
     """Count all tasks and failures again. The cost grows with the store."""
+    tx.lock_store()
     tx.counters.clear()
-    tx.execute("DELETE FROM state WHERE namespace = 'dura.counts'")
-    tx.execute(
-        f"INSERT INTO state (namespace, key, value, updated_at) SELECT 'dura.counts', key, value, ? FROM ({_RECOUNT})",  # noqa: S608 - a constant
-        (tx.now,),
-    )
-    tx.execute("DELETE FROM failure_counts")
+    tx.execute(FORGET_TASKS)
+    tx.execute(COUNT_TASKS, {"now": tx.now})
+    tx.execute(FORGET_FAILURES)
     if not has_triggers(tx.connection):
-        for statement in _RECOUNT_FAILURES:
-            tx.execute(statement, {"sign": 1})
+        for rows in _RECOUNT_FAILURES:
+            tx.execute(adding(rows), {"sign": 1})
 
 
 def wrong(connection: sqlite3.Connection) -> list[str]:
     """Name the counters that differ from the tasks and runs, as only another program can have left them."""
     found = dict(connection.execute(_RECOUNT).fetchall())
-    kept = dict(
-        connection.execute(
-            "SELECT key, value FROM state WHERE namespace = 'dura.counts' AND value != '0'"
-        ).fetchall()
-    )
+    kept = dict(connection.execute(STORED).fetchall())
     tasks = sorted(key for key in found.keys() | kept.keys() if found.get(key) != kept.get(key))
     return tasks if has_triggers(connection) else [*tasks, *_wrong_failures(connection)]
 
 
 def remove_zeros(tx: Transaction, most: int) -> int:
     """Remove up to `most` counters of each kind that count nothing any more. Returns how many."""
-    return tx.changes(
-        "DELETE FROM state WHERE rowid IN ("
-        "SELECT rowid FROM state WHERE namespace = 'dura.counts' AND value = '0' LIMIT ?)",
-        (most,),
-    ) + tx.changes(
-        "DELETE FROM failure_counts WHERE rowid IN (SELECT rowid FROM failure_counts WHERE attempts = 0 LIMIT ?)",
-        (most,),
-    )
+    return tx.changes(REMOVE_ZERO_TASKS, (most,)) + tx.changes(REMOVE_ZERO_FAILURES, (most,))
 
 
 # --- failures ---------------------------------------------------------------------------------------------------------
@@ -116,28 +114,31 @@ MESSAGE: Final = """
 
 FAILED_AT: Final = "COALESCE(CAST(r.failed_at AS TEXT), '')"
 
-PERIOD: Final = f"substr({FAILED_AT}, 1, 14) || printf('%02d', substr({FAILED_AT}, 15, 2) / 5 * 5)"
+PERIOD: Final = (
+    f"substr({FAILED_AT}, 1, 15) || CASE WHEN substr({FAILED_AT}, 16, 1) < '5' THEN '0' ELSE '5' END"
+)
 """The five minutes in which it failed, as `2026-01-01T09:05`."""
 
-IS_LAST: Final = "(t.state IS 'failed' AND t.last_attempt_run IS r.run_id)"
-"""Whether the task `t` is failed because of the run `r`."""
+IS_LAST: Final = "(CASE WHEN t.state = 'failed' AND t.last_attempt_run = r.run_id THEN 1 ELSE 0 END)"
+"""1 if the task `t` is failed because of the run `r`, else 0."""
 
 _ONE: Final = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = :of"
 _OF_TASKS: Final = """
-    json_each(:of) pick CROSS JOIN tasks t ON t.rowid = pick.value CROSS JOIN runs r ON r.task_id = t.task_id
+    json_each(:of) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER) CROSS JOIN runs r ON r.task_id = t.task_id
     WHERE r.state = 'failed'
 """
 _ALL: Final = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'failed'"
 
 
-def _adding(rows: str) -> str:
+@cache
+def adding(rows: str, table: str = "failure_counts", key: str = "period, error, task_name") -> str:
     """The statement that adds rows to the counters, each to the one with its key."""
     return f"""
-        INSERT INTO failure_counts (period, error, task_name, tasks, attempts, first_at, last_at, last_run, message) {rows}
-        ON CONFLICT (period, error, task_name) DO UPDATE SET
-            tasks = tasks + excluded.tasks, attempts = attempts + excluded.attempts, first_at = min(first_at, excluded.first_at),
-            last_run = CASE WHEN excluded.last_at >= last_at THEN excluded.last_run ELSE last_run END,
-            last_at = max(last_at, excluded.last_at), message = CASE WHEN message = excluded.message THEN message END
+        INSERT INTO {table} AS c (period, error, task_name, tasks, attempts, first_at, last_at, last_run, message) {rows}
+        ON CONFLICT ({key}) DO UPDATE SET
+            tasks = c.tasks + excluded.tasks, attempts = c.attempts + excluded.attempts, first_at = min(c.first_at, excluded.first_at),
+            last_run = CASE WHEN excluded.last_at >= c.last_at THEN excluded.last_run ELSE c.last_run END,
+            last_at = max(c.last_at, excluded.last_at), message = CASE WHEN c.message = excluded.message THEN c.message END
     """
 
 
@@ -149,15 +150,13 @@ def _each(period: str, runs: str) -> str:
     """  # noqa: S608 - constants
 
 
-_CHANGES: Final = {
-    runs: (_adding(_each("''", runs)), _adding(_each(PERIOD, runs))) for runs in (_ONE, _OF_TASKS)
-}
+_CHANGES: Final = {runs: (_each("''", runs), _each(PERIOD, runs)) for runs in (_ONE, _OF_TASKS)}
 _RECOUNT_FAILURES: Final = (
-    _adding(_each(PERIOD, _ALL)),
-    _adding(
-        "SELECT '', error, task_name, tasks, attempts, first_at, last_at, last_run, message FROM failure_counts WHERE TRUE"
-    ),
+    _each(PERIOD, _ALL),
+    "SELECT '', error, task_name, tasks, attempts, first_at, last_at, last_run, message FROM failure_counts WHERE TRUE",
 )
+FAILURE_ROWS: Final = (*_CHANGES[_ONE], *_CHANGES[_OF_TASKS], *_RECOUNT_FAILURES)
+"""All queries whose rows are added to the counters."""
 
 
 def count_failure(tx: Transaction, run_id: str) -> None:
@@ -178,7 +177,7 @@ def uncount_failures_of(tx: Transaction, tasks: str) -> None:
 def _count_failures(tx: Transaction, runs: str, of: str, sign: int) -> None:
     if not tx.counted_by_triggers:
         for change in _CHANGES[runs]:
-            tx.execute(change, {"of": of, "sign": sign})
+            tx.execute(adding(change), {"of": of, "sign": sign})
 
 
 def _wrong_failures(connection: sqlite3.Connection) -> list[str]:
@@ -187,11 +186,11 @@ def _wrong_failures(connection: sqlite3.Connection) -> list[str]:
         WITH parts AS MATERIALIZED (
                  SELECT {PERIOD} AS period, {ERROR} AS error, COALESCE(CAST(t.task_name AS TEXT), '') AS task_name, sum{IS_LAST} AS tasks, count(*) AS attempts
                  FROM {_ALL} GROUP BY 1, 2, 3),
-             right AS (SELECT * FROM parts UNION ALL SELECT '', error, task_name, sum(tasks), sum(attempts) FROM parts GROUP BY 2, 3),
+             actual AS (SELECT * FROM parts UNION ALL SELECT '', error, task_name, sum(tasks), sum(attempts) FROM parts GROUP BY 2, 3),
              kept AS (SELECT period, error, task_name, tasks, attempts FROM failure_counts WHERE attempts != 0)
         SELECT DISTINCT error, task_name, period FROM (
-            SELECT * FROM (SELECT * FROM right EXCEPT SELECT * FROM kept)
-            UNION ALL SELECT * FROM (SELECT * FROM kept EXCEPT SELECT * FROM right))
+            SELECT * FROM (SELECT * FROM actual EXCEPT SELECT * FROM kept) missing
+            UNION ALL SELECT * FROM (SELECT * FROM kept EXCEPT SELECT * FROM actual) surplus) wrong
         """  # noqa: S608 - constants
     )
     return [f"failures: {error or 'no type'} of {name} {period}".rstrip() for error, name, period in found]

@@ -86,6 +86,7 @@ def _matters(column: Column, value: Any) -> bool:
 
 def fail_damaged_runs(tx: Transaction, found: Sequence[DamagedRun]) -> list[DamagedRun]:
     """Fail these runs with their tasks. Returns those that were still live."""
+    tx.lock_store()
     # The trigger that counts the tasks of an upgraded file fails where a BLOB stands instead of text.
     triggers = (
         tx.execute("SELECT sql FROM sqlite_master WHERE name = 'tasks_recounted'").fetchall() if found else []
@@ -209,7 +210,7 @@ def _restart_wakes(tx: Transaction) -> None:
         tx.execute(
             """
             INSERT INTO state (namespace, key, value, updated_at)
-            SELECT DISTINCT 'dura.wakes', e.event_name, json_array(e.emitted_at, 0), ?
+            SELECT DISTINCT 'dura.wakes', e.event_name, '[' || json_quote(e.emitted_at) || ',0]', ?
             FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.state = 'sleeping' AND r.wake_event = w.event_name
             JOIN events e ON e.event_name = w.event_name AND (w.timeout_at IS NULL OR w.timeout_at >= e.emitted_at)
             """,

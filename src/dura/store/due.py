@@ -26,8 +26,8 @@ UNFINISHED: Final = f"('{CANCELS}', '{WAKES}')"
 """The state namespaces of work that needs further transactions, as SQL."""
 
 _TAKE_BACK: Final = """
-    UPDATE runs SET reclaims = reclaims + 1, lost = json_object('at', :now, 'worker', claimed_by),
-        available_at = min(claim_expires_at, :now, COALESCE((
+    UPDATE runs SET reclaims = reclaims + 1, lost = '{"at":"' || :now || '","worker":' || json_quote(claimed_by) || '}',
+        available_at = min(min(claim_expires_at, :now), COALESCE((
             SELECT p.available_at FROM runs p INDEXED BY runs_pending
             WHERE p.state = 'pending' AND p.queue = runs.queue AND p.priority = runs.priority ORDER BY p.available_at LIMIT 1
         ), :now))
@@ -77,14 +77,16 @@ def check_due_times(connection: sqlite3.Connection) -> None:
 
 def reclaim_expired(tx: Transaction) -> int:
     """Take back runs whose leases have expired, the earliest first, or fail them. Returns how many."""
-    expired = tx.execute(
+    expired = tx.locked_rows(
         f"""
         SELECT {RUN_COLUMNS}, r.reclaims, r.claimed_by, t.max_reclaims
         FROM runs r INDEXED BY runs_running LEFT JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'running' AND r.claim_expires_at <= ? ORDER BY r.claim_expires_at LIMIT ?
+        WHERE r.state = 'running' AND r.claim_expires_at <= ? ORDER BY r.claim_expires_at, r.rowid LIMIT ?
         """,  # noqa: S608 - constants
         (tx.now, _BATCH),
-    ).fetchall()
+        task=1,
+        skip=True,
+    )
     tx.invalidates_claims |= bool(expired)
     for *facts, reclaims, worker, max_reclaims in expired:
         run = Run(*facts)
@@ -104,14 +106,16 @@ def count_reclaim(tx: Transaction, run: Run) -> None:
 
 def promote_due(tx: Transaction) -> int:
     """Make sleeping runs pending that are due, the earliest first. Returns how many."""
-    due = tx.execute(
+    due = tx.locked_rows(
         f"""
         SELECT {RUN_COLUMNS}, r.available_at
         FROM runs r INDEXED BY runs_sleeping LEFT JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'sleeping' AND r.available_at <= ? ORDER BY r.available_at LIMIT ?
+        WHERE r.state = 'sleeping' AND r.available_at <= ? ORDER BY r.available_at, r.rowid LIMIT ?
         """,  # noqa: S608 - constants
         (tx.now, _BATCH),
-    ).fetchall()
+        task=1,
+        skip=True,
+    )
     for *facts, available_at in due:
         run = Run(*facts)
         run.check_types()

@@ -99,6 +99,7 @@ def wait_for_any(
         StepConflict: A step already waits for another event.
         GiveUp: The run would wait for a task that needs its place under a limit.
     """
+    lock_awaited(tx, wanted)
     run = require_held(tx, wanted[0].run_id, wanted[0].token)
     outcomes, deadlines = [], [until]
     events = set()
@@ -145,6 +146,16 @@ def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
         (wanted.task_id, value),
     ).fetchone()
     return None if row is None else str(row[0])
+
+
+def lock_awaited(tx: Transaction, wanted: Sequence[Wait]) -> None:
+    """Lock what the steps wait for, and then their task. Transactions that wake it lock in the same order."""
+    events = {each.event for each in wanted}
+    tx.lock_tasks([event.removeprefix(ENDED) for event in events if event.startswith(ENDED)])
+    for event in sorted(events):
+        if not event.startswith(ENDED) and event not in (SLEEP_EVENT, POLL_EVENT):
+            tx.lock_name(event, shared=True)
+    tx.lock_runs([wanted[0].run_id])
 
 
 def _count_waits(tx: Transaction, task_id: str) -> int:
@@ -214,9 +225,9 @@ def _next_poll(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str |
     next_at, gives_up_at = tx.execute(
         """
         INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, asked_at, gives_up_at) VALUES (?, ?, ?, ?, ?, ?, ?)
-        ON CONFLICT DO UPDATE SET
-            timeout_at = CASE WHEN excluded.asked_at > asked_at THEN excluded.timeout_at ELSE timeout_at END,
-            asked_at = max(asked_at, excluded.asked_at)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            timeout_at = CASE WHEN excluded.asked_at > waits.asked_at THEN excluded.timeout_at ELSE waits.timeout_at END,
+            asked_at = max(waits.asked_at, excluded.asked_at)
         RETURNING min(timeout_at, COALESCE(gives_up_at, timeout_at)), gives_up_at
         """,
         (wanted.run_id, wanted.step, wanted.task_id, POLL_EVENT, add_seconds(wanted.polled_at, wanted.timeout_seconds),
@@ -295,6 +306,7 @@ class Emission:
 
 def emit(tx: Transaction, name: str, payload: str, emitted_by: str | None) -> Emission:
     """Record the event unless it exists, and wake the first of its waiters."""
+    tx.lock_name(name)
     written = tx.changes(
         "INSERT INTO events (event_name, payload, emitted_at, emitted_by) VALUES (?, ?, ?, ?) "
         "ON CONFLICT (event_name) DO NOTHING",
@@ -307,6 +319,7 @@ def emit(tx: Transaction, name: str, payload: str, emitted_by: str | None) -> Em
 
 def finish_wake(tx: Transaction, name: str) -> Emission:
     """Wake more runs that wait for an emitted event."""
+    tx.lock_name(name)
     note = tx.execute(
         "SELECT value FROM state WHERE namespace = 'dura.wakes' AND key = ?", (name,)
     ).fetchone()
@@ -318,6 +331,8 @@ def finish_wake(tx: Transaction, name: str) -> Emission:
 
 def require_parked(tx: Transaction, run_id: str, name: str) -> None:
     """Raise ActionRefused unless the run sleeps on the event and its deadline has not passed."""
+    tx.lock_name(name)
+    tx.lock_runs([run_id])
     row = tx.execute(
         f"""
         SELECT r.state, EXISTS (

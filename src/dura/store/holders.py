@@ -42,7 +42,7 @@ def holders(connection: sqlite3.Connection, after: str, limit: int) -> list[Leas
     """
     rows = connection.execute(
         """
-        SELECT run_id, claim_token, CASE WHEN claimed_by GLOB '*:worker_*~??????' THEN claimed_by ELSE '' END,
+        SELECT run_id, claim_token, CASE WHEN claimed_by LIKE '%:worker_%~______' THEN claimed_by ELSE '' END,
                claim_expires_at, CAST(reclaims AS INTEGER)
         FROM runs INDEXED BY runs_running
         WHERE state = 'running' AND claim_expires_at > ? AND typeof(claim_expires_at) = 'text'
@@ -55,11 +55,12 @@ def holders(connection: sqlite3.Connection, after: str, limit: int) -> list[Leas
 
 def end_leases(tx: Transaction, dead: Sequence[LeaseHolder]) -> list[LeaseHolder]:
     """End the leases of dead holders, and return those that still held their runs."""
+    tx.lock_runs([holder.run_id for holder in dead])
     ended = []
     for holder in dead:
         ends = holder.end_if_dead(tx.now)
         if tx.changes(
-            "UPDATE runs SET claim_expires_at = ? WHERE run_id = ? AND state = 'running' AND claim_token = ? "
+            "UPDATE runs SET claim_expires_at = ? WHERE run_id = ? AND +state = 'running' AND claim_token = ? "
             "AND claimed_by = ? AND claim_expires_at > ?",
             (ends, holder.run_id, holder.claim_token, holder.worker_id, ends),
         ):

@@ -11,12 +11,18 @@ Limits per queue are a matter of claims (see `claim`).
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Final
 
 from dura.clock import FOREVER
 from dura.states import State
 from dura.store.outcomes import LIMIT_EVENT, LIMIT_STEP
 from dura.store.transaction import Transaction
+
+_FIRST_WAITING: Final = """
+    SELECT t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
+    FROM waits w INDEXED BY waits_event_name CROSS JOIN tasks t ON t.task_id = w.task_id
+    WHERE w.event_name = ? ORDER BY w.rowid LIMIT 1
+"""
 
 
 def take_place(tx: Transaction, task_id: str) -> None:
@@ -27,12 +33,12 @@ def take_place(tx: Transaction, task_id: str) -> None:
     ).fetchone()
     if has_place or key is None:
         return
+    tx.lock_name(event := f"{LIMIT_EVENT}{key}")
     if deadline is not None and deadline <= tx.now:
         _stop_waiting(tx, task_id)
-    elif _first_waiting(tx, key) is None and _taken(tx, key) < count:
+    elif tx.execute(_FIRST_WAITING, (event,)).fetchone() is None and _taken(tx, key) < count:
         tx.execute("UPDATE tasks SET has_place = 1 WHERE task_id = ?", (task_id,))
     else:
-        event = f"{LIMIT_EVENT}{key}"
         tx.execute(
             "INSERT INTO waits (run_id, step_name, task_id, event_name) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING",
             (run_id, LIMIT_STEP, task_id, event),
@@ -53,8 +59,9 @@ def free_place(tx: Transaction, task_id: str, key: str) -> None:
 
 def fill_places(tx: Transaction, key: str) -> None:
     """Give the free places of a key to the tasks that have waited longest."""
-    while (first := _first_waiting(tx, key)) is not None:
-        next_id, count, run_id, queue, name = first
+    tx.lock_name(event := f"{LIMIT_EVENT}{key}")
+    while first := tx.locked_rows(_FIRST_WAITING, (event,), task=0):
+        [(next_id, count, run_id, queue, name)] = first
         if _taken(tx, key) >= count:
             return
         _stop_waiting(tx, next_id)
@@ -77,17 +84,6 @@ def change_key(tx: Transaction, task_id: str, key: str) -> None:
 
 def _stop_waiting(tx: Transaction, task_id: str) -> None:
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, LIMIT_STEP))
-
-
-def _first_waiting(tx: Transaction, key: str) -> Any:
-    return tx.execute(
-        """
-        SELECT t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
-        FROM waits w INDEXED BY waits_event_name CROSS JOIN tasks t ON t.task_id = w.task_id
-        WHERE w.event_name = ? ORDER BY w.rowid LIMIT 1
-        """,
-        (f"{LIMIT_EVENT}{key}",),
-    ).fetchone()
 
 
 def _taken(tx: Transaction, key: str) -> int:

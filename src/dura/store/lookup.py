@@ -147,7 +147,7 @@ def failed_attempts(connection: sqlite3.Connection, task_id: str, step: str | No
         SELECT r.state,
                r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.step') IS ?
                    AND json_extract(r.failure_reason, '$.retry_after') IS NULL,
-               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.final')
+               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND CAST(json_extract(r.failure_reason, '$.final') AS BOOLEAN)
         FROM runs r WHERE r.task_id = ? AND COALESCE(r.failed_at, r.available_at) > ? ORDER BY r.attempt DESC
         """,
         (step, task_id, since),

@@ -23,7 +23,7 @@ from dura.store.due import count_reclaim
 from dura.store.lookup import replacement
 from dura.store.outcomes import LIMIT_EVENT
 from dura.store.spawn import NewTask, spawn
-from dura.store.state import delete, put
+from dura.store.state import delete, lock_key, put
 from dura.store.transaction import Transaction
 from dura.store.transitions import add_attempt, require_held
 from dura.store.waking import Run, make_pending
@@ -40,6 +40,7 @@ _MOST_WOKEN: Final = 1_000
 
 def extend(tx: Transaction, run_id: str, token: int | None, seconds: float, seen: Seen, by: Actor) -> str:
     """Let the run's lease end `seconds` from now, if that is later than it ends already. Returns when it ends."""
+    tx.lock_runs([run_id])
     if seen.claim_token is not None:
         _check_lease(tx, run_id, seen.claim_token)
     run = require_held(tx, run_id, token)
@@ -137,10 +138,12 @@ def _forget_failed_undoing(tx: Transaction, task_id: str) -> None:
 
     Those of other steps stay, since the function needs them to get back to where it was.
     """
-    tx.execute(
-        "DELETE FROM checkpoints WHERE task_id = ? AND state LIKE ? AND json_extract(state, '$.\"dura.failed\".undoes')",
+    failed = tx.execute(
+        "SELECT rowid, state FROM checkpoints WHERE task_id = ? AND state LIKE ?",
         (task_id, f"{FAILED_STEP}%"),
     )
+    undoing = [(row,) for row, value in failed if json.loads(value)["dura.failed"].get("undoes")]
+    tx.executemany("DELETE FROM checkpoints WHERE rowid = ?", undoing)
 
 
 def _drop_last_failures(tx: Transaction, run: Run) -> None:
@@ -155,7 +158,8 @@ def _drop_last_failures(tx: Transaction, run: Run) -> None:
             SELECT rowid, checkpoint_name AS step, step_is_result, state IS NULL OR state LIKE :failed OR (
                 step_is_result AND (state LIKE '{"state": "failed"%' OR state LIKE '{"state": "cancelled"%'
                                     OR state LIKE '{"failed": ["%')) AS failed
-            FROM (SELECT rowid, *, checkpoint_name LIKE 'result of %' AS step_is_result FROM checkpoints WHERE task_id = :task)
+            FROM (SELECT rowid, checkpoint_name, state, checkpoint_name LIKE 'result of %' AS step_is_result
+                  FROM checkpoints WHERE task_id = :task) steps
         )
         DELETE FROM checkpoints WHERE task_id = :task AND rowid IN (
             SELECT rowid FROM ends WHERE failed AND (
@@ -249,6 +253,7 @@ def change_state(
     tx: Transaction, namespace: str, key: str, value: str | None, seen_at: datetime | None, by: Actor
 ) -> bool:
     """Set a key to a value (JSON), or delete it if that is None. Returns False if there was nothing to delete."""
+    lock_key(tx, namespace, key)
     before = None
     if by.actor is not None or seen_at is not None:  # Programs need not read the value first.
         before = _seen_value(tx, namespace, key, seen_at, "set" if value is not None else "delete")

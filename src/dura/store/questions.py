@@ -58,6 +58,7 @@ def answer(
         by: Who answers.
         seen_event: The event of the question that was seen; None: whatever is asked now.
     """
+    tx.lock_tasks([task_id])
     rows = tx.execute(
         f"{_QUESTIONS} WHERE w.task_id = ? AND w.question IS NOT NULL AND w.step_name = COALESCE(?, w.step_name)",
         (task_id, step),
@@ -83,6 +84,7 @@ def answer(
             f"cannot answer task {task_id}: the question or its details have changed. Look again.",
             present="changed",
         )
+    tx.lock_name(asked.event_name)
     earlier = tx.execute("SELECT payload FROM events WHERE event_name = ?", (asked.event_name,)).fetchone()
     if earlier is not None:
         raise _answered(task_id, asked.step, decode(earlier[0]))

@@ -22,6 +22,7 @@ from dura.states import TERMINAL
 from dura.store.counts import uncount_failures_of
 from dura.store.damage import any_text
 from dura.store.lookup import OLDEST_LIVE
+from dura.store.state import get, lock_key, put
 from dura.store.transaction import Transaction
 
 HISTORY: Final = "dura.history"
@@ -38,7 +39,7 @@ PAUSE: Final = 0.003
 
 _BELONGINGS: Final = ("checkpoints", "runs")
 
-_CHOSEN: Final = "SELECT t.task_id FROM json_each(?) CROSS JOIN tasks t ON t.rowid = value"
+_CHOSEN: Final = "SELECT t.task_id FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)"
 _NOTED: Final = "SELECT key AS task_id FROM state WHERE rowid = ?"
 """Queries for task ids: by the rowids of tasks, and by that of a row in `dura.removals`. So ids that are not UTF-8 work too."""
 
@@ -102,7 +103,7 @@ def _keep_history(tx: Transaction, chosen: str) -> None:
     """Add the tasks that are removed to the hourly numbers that charts show, and forget hours that are too old for them."""
     hours: dict[str, list[int]] = {}
     completed = """
-        SELECT substr(t.terminal_at, 1, 13), count(*) FROM json_each(?) CROSS JOIN tasks t ON t.rowid = value
+        SELECT substr(t.terminal_at, 1, 13), count(*) FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)
         WHERE t.state = 'completed' GROUP BY 1
     """
     failed = f"""
@@ -112,16 +113,10 @@ def _keep_history(tx: Transaction, chosen: str) -> None:
     for place, query in enumerate((completed, failed)):
         for hour, count in tx.execute(query, (chosen,)):
             hours.setdefault(hour, [0, 0])[place] += count
+    lock_key(tx, HISTORY)
     for hour, counts in hours.items():
-        tx.execute(
-            """
-            INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, json_array(?, ?), ?)
-            ON CONFLICT (namespace, key) DO UPDATE SET updated_at = excluded.updated_at,
-                value = json_array(json_extract(value, '$[0]') + json_extract(excluded.value, '$[0]'),
-                                   json_extract(value, '$[1]') + json_extract(excluded.value, '$[1]'))
-            """,
-            (HISTORY, hour, *counts, tx.now),
-        )
+        before = json.loads(get(tx.connection, HISTORY, hour) or "[0, 0]")
+        put(tx, HISTORY, [(hour, f"[{before[0] + counts[0]},{before[1] + counts[1]}]")])
     oldest = add_seconds(tx.now, -HISTORY_SECONDS)
     tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (HISTORY, oldest))
 
@@ -131,14 +126,15 @@ def _ended(tx: Transaction, cutoff: str, most: int, place: Place) -> tuple[list[
     ended: list[int] = []
     for number in range(place.state, len(_STATES)):
         start = place if number == place.state else Place(number)
-        found = tx.execute(
+        found = tx.locked_rows(
             f"""
             SELECT t.rowid, t.terminal_at, {IS_KEPT} FROM tasks t INDEXED BY tasks_terminal
             WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled') AND t.terminal_at < ?
             AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
             """,  # noqa: S608 - constants
             (_STATES[number], cutoff, start.ended_at, start.row, most),
-        ).fetchall()
+            task=0,
+        )
         ended += [row for row, _, is_kept in found if not is_kept]
         most -= len(found)
         if not most:

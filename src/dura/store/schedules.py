@@ -70,6 +70,7 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
     Raises:
         InvalidValue: Another application has a schedule of the same name for another task.
     """
+    state.lock_key(tx, NAMESPACE)
     stored = {name: read(tx.connection, name) for name, _ in state.items(tx.connection, NAMESPACE)}
     for name, old in stored.items():
         if old is not None and old.app == app and name not in definitions:
@@ -91,6 +92,7 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
 
 def spawn_due(tx: Transaction, name: str) -> None:
     """If a schedule is due, spawn its tasks and store its next due time."""
+    state.lock_key(tx, NAMESPACE, name)
     schedule, now = read(tx.connection, name), from_text(tx.now)
     if schedule is None or schedule.paused or schedule.next_at > now:
         return
@@ -144,12 +146,14 @@ def run_now(tx: Transaction, name: str, by: Actor) -> TaskRef:
 
 def delete(tx: Transaction, name: str, by: Actor) -> None:
     """Delete a schedule, also a damaged one."""
+    state.lock_key(tx, NAMESPACE, name)
     if not state.delete(tx, NAMESPACE, name):
         raise _missing(tx, name)
     record(tx, by, "delete-schedule", name, after="deleted")
 
 
 def _require(tx: Transaction, name: str) -> Schedule:
+    state.lock_key(tx, NAMESPACE, name)
     schedule = read(tx.connection, name)
     if schedule is None:
         raise _missing(tx, name)

@@ -31,6 +31,13 @@ def items(connection: sqlite3.Connection, namespace: str) -> list[tuple[str, str
     ).fetchall()
 
 
+def lock_key(tx: Transaction, namespace: str, key: str | None = None) -> None:
+    """Keep other transactions from changing a key, which need not exist; without one, all keys of the namespace."""
+    tx.lock_name(f"dura.state:{namespace}", shared=key is not None)
+    if key is not None:
+        tx.lock_name(f"dura.state:{namespace}/{key}")
+
+
 def put(tx: Transaction, namespace: str, pairs: Iterable[tuple[str, str]]) -> None:
     """Set keys to values (JSON), replacing what they had."""
     tx.executemany(

@@ -14,7 +14,7 @@ import math
 import sqlite3
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import filterfalse
 from sys import getsizeof
 from time import monotonic
@@ -77,6 +77,10 @@ class DueCheckTimer:
         """Whether it is time, or the clock was set back."""
         return not self._last <= now < self._next
 
+    def expire(self) -> None:
+        """Let the next claim check them."""
+        self._next = ""
+
     def restart(self, now: str) -> None:
         """Note that they were checked at `now`."""
         self._last, self._next = now, add_seconds(now, _DUE_CHECK_SECONDS)
@@ -112,6 +116,29 @@ class Transaction:
     def changes(self, sql: str, values: tuple[Any, ...] = ()) -> int:
         """Execute a statement and return how many rows it changed."""
         return self.execute(sql, values).rowcount
+
+    def execute_for_application(self, sql: str, values: Sequence[Any] | Mapping[str, Any]) -> list[Any]:
+        """Execute a statement on the application's own tables, and return its rows."""
+        # A cursor that outlived the transaction would keep this thread's reads in the past.
+        return self.execute(sql, values).fetchall()
+
+    # A file has one writer, which needs none of these locks. `postgres/transaction.py` has the rules for a server.
+
+    def lock_tasks(self, task_ids: Sequence[str]) -> None:
+        """Keep other transactions from changing these tasks, with their runs, steps and waits."""
+
+    def lock_runs(self, run_ids: Sequence[str]) -> None:
+        """Lock the tasks of these runs."""
+
+    def lock_name(self, name: str, *, shared: bool = False) -> None:
+        """Lock something that may have no row yet, such as an event."""
+
+    def lock_store(self) -> None:
+        """Become the only writer."""
+
+    def locked_rows(self, sql: str, values: Sequence[Any], task: int, *, skip: bool = False) -> list[Any]:  # noqa: ARG002
+        """The rows of a query, with their tasks locked. `task` is the column with their ids or rowids; `skip` leaves out busy ones."""
+        return self.execute(sql, values).fetchall()
 
     def count_transition(self, queue: str, name: str, before: str | None, after: str | None) -> None:
         """Count a task that changed its state. `before` is None for a new task, `after` for a removed one."""

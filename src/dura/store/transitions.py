@@ -64,9 +64,7 @@ NO_LONGER_HELD: Final = (InvalidRunState, TaskNotFound, TaskCancelledError)
 """What a call on a run raises when it was taken back, settled, cancelled or removed meanwhile."""
 
 
-_CANCELLED_SINCE: Final = (
-    "json_extract(ending, '$.claim') IS (SELECT claim_token FROM runs WHERE run_id = last_attempt_run)"
-)
+_CANCELLED_SINCE: Final = "CAST(json_extract(ending, '$.claim') AS INTEGER) IS (SELECT claim_token FROM runs WHERE run_id = last_attempt_run)"
 """Whether a task with an `ending` was cancelled during its run's current claim, which therefore has not undone anything."""
 
 _RUN: Final = f"""
@@ -138,6 +136,7 @@ def require_held(tx: Transaction, run_id: str, token: int | None) -> Run:
         LeaseLost: The caller's claim is no longer live.
         InvalidRunState: The run is not running (a call without a token).
     """
+    tx.lock_runs([run_id])
     row = tx.execute(_RUN, (run_id,)).fetchone()
     if row is None:
         raise TaskNotFound(
@@ -188,8 +187,9 @@ def renew_lease(tx: Transaction, run_id: str, token: int, seconds: float) -> str
     Returns:
         When the lease has to be renewed again; an empty text if the claim is no longer live.
     """
+    tx.lock_runs([run_id])
     row = tx.execute(
-        "SELECT claim_expires_at FROM runs WHERE run_id = ? AND state = 'running' AND claim_token = ?",
+        "SELECT claim_expires_at FROM runs WHERE run_id = ? AND +state = 'running' AND claim_token = ?",
         (run_id, token),
     ).fetchone()
     if row is None:
@@ -224,7 +224,7 @@ def complete(tx: Transaction, run_id: str, token: int | None, result: str) -> No
 
 
 def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
-    """Running runs become completed, and their tasks too.
+    """Running runs become completed, and their tasks too. The caller has locked them.
 
     Raises:
         RetryIndividually: One of several is not held by its caller.
@@ -238,7 +238,7 @@ def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
     completed = tx.executemany(
         """
         UPDATE runs SET state = 'completed', completed_at = ?, result = ?, claim_expires_at = NULL
-        WHERE run_id = ? AND state = 'running' AND claim_token = COALESCE(?, claim_token)
+        WHERE run_id = ? AND +state = 'running' AND claim_token = COALESCE(?, claim_token)
         """,
         runs,
     ).rowcount
@@ -369,10 +369,11 @@ def note_unreached(tx: Transaction, run_id: str, token: int, steps: str | None) 
 
 def note_progress(tx: Transaction, run_id: str, progress: str | None, lines: str) -> None:
     """Note how far a run is (JSON), and add lines to its log, which keeps the last ones."""
+    tx.lock_runs([run_id])
     tx.execute(
-        "UPDATE runs SET progress = COALESCE(?, progress), log = CASE WHEN ? = '' THEN log "
-        "ELSE substr(COALESCE(log, '') || ?, ?) END WHERE run_id = ?",
-        (progress, lines, lines, -LONGEST_LOG, run_id),
+        "UPDATE runs SET progress = COALESCE(:progress, progress), log = CASE WHEN :lines = '' THEN log "
+        "ELSE substr(COALESCE(log, '') || :lines, max(length(COALESCE(log, '') || :lines) - :longest, 0) + 1) END WHERE run_id = :run",
+        {"progress": progress, "lines": lines.replace("\0", "\ufffd"), "longest": LONGEST_LOG, "run": run_id},
     )
 
 
@@ -423,11 +424,9 @@ def undo_first(tx: Transaction, run: Run, before: str, ends_as: State, reason: s
     stored and can be undone. Its claim is noted: however it ends, another one follows.
     """
     stays = before == State.RUNNING and ends_as == State.CANCELLED
-    tx.execute(
-        "UPDATE tasks SET ending = json_object('state', ?, 'reason', json(?), 'claim', ("
-        "SELECT claim_token FROM runs WHERE run_id = ? AND ?)) WHERE task_id = ?",
-        (ends_as, reason, run.run_id, stays, run.task_id),
-    )
+    claim = tx.execute(_RUN, (run.run_id,)).fetchone()[-1] if stays else "null"
+    ending = f'{{"state":"{ends_as}","reason":{reason},"claim":{claim}}}'
+    tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (ending, run.task_id))
     tx.invalidates_claims = True
     if not stays and before != State.PENDING:
         make_pending(tx, run, State(before), available_at=tx.now)
@@ -436,8 +435,8 @@ def undo_first(tx: Transaction, run: Run, before: str, ends_as: State, reason: s
 def end_undone(tx: Transaction, run: Run, reason: str | None) -> None:
     """A task whose steps were undone ends: it becomes failed, with a reason (JSON), or cancelled."""
     tx.execute(
-        "UPDATE tasks SET ending = json_set(ending, '$.undone', json('true')) WHERE task_id = ?",
-        (run.task_id,),
+        "UPDATE tasks SET ending = substr(ending, 1, length(ending) - 1) || ? WHERE task_id = ?",
+        (',"undone":true}', run.task_id),
     )
     if reason is None:
         cancel(tx, run, State.RUNNING)

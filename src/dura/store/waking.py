@@ -33,7 +33,7 @@ ALL_EVENTS: Final = "dura.all"
 SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
 """Both, as SQL."""
 
-ALL_ROWS: Final = -1
+ALL_ROWS: Final = 2**63 - 1
 
 
 class Run(NamedTuple):
@@ -118,7 +118,7 @@ def wake_waiting(
         after: Only waits after this row.
         most: Only so many waits.
     """
-    waits = tx.execute(
+    waits = tx.locked_rows(
         f"""
         SELECT w.rowid, w.step_name, r.wake_event = '{ALL_EVENTS}',
                r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS})
@@ -128,7 +128,8 @@ def wake_waiting(
         WHERE w.event_name = ? AND w.rowid > ? ORDER BY w.rowid LIMIT ?
         """,  # noqa: S608 - constants
         (at, event, after, most),
-    ).fetchall()
+        task=5,
+    )
     woken: dict[str, None] = {}
     for _, step, needs_all, sleeps_on_it, *columns in waits:
         run = Run(*columns)
@@ -173,6 +174,9 @@ def tell_linked(tx: Transaction, task_id: str) -> None:
         from dura.store.limits import free_place
 
         free_place(tx, task_id, limit_key)
-    if parent is not None and not has_live_children(tx.connection, parent, step):
-        event = f"{CHILDREN_ENDED}{parent}/{step}"
+    if parent is None:
+        return
+    # Otherwise each of the last two children could see the other one alive.
+    tx.lock_name(event := f"{CHILDREN_ENDED}{parent}/{step}")
+    if not has_live_children(tx.connection, parent, step):
         wake_waiting(tx, event, lambda: failed_children(tx.connection, parent, step), tx.now)

@@ -99,6 +99,7 @@ def write_journals(engine: DurableEngine) -> None:
     ]
 
     def operation(tx: Transaction) -> None:
+        tx.lock_runs([run_id for run_id, _, _ in written])
         for run_id, progress, lines in written:
             transitions.note_progress(tx, run_id, progress, lines)
 

@@ -53,6 +53,7 @@ class LeaseKeeper:
             self._next = time.monotonic() + self._lease_seconds / _RENEWALS_PER_LEASE
 
     def _renew(self, tx: Transaction, claims: list[tuple[str, int]]) -> None:
+        tx.lock_runs([run_id for run_id, _ in claims])
         for run_id, token in claims:
             transitions.renew_lease(tx, run_id, token, self._lease_seconds)
 

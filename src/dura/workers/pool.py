@@ -14,7 +14,6 @@ from dura.errors import InvalidValue, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.store.claim import DEFAULT_LEASE_SECONDS
-from dura.store.sqlite.liveness import PoolLock
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
 from dura.workers.signals import SignalCounter
@@ -184,7 +183,7 @@ def prepare_pool(
 
                 run_processes(options, priorities, processes, signals, shutdown_grace_secs)
             else:
-                lock = PoolLock(options.engine.db_path)
+                lock = options.engine.database.pool_lock()
                 run_threads(
                     options, workers_of_pool(options, lock, priorities), lock, signals, shutdown_grace_secs
                 )

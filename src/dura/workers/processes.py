@@ -34,7 +34,6 @@ from dura.engine import DurableEngine
 from dura.errors import InvalidValue, PoolFailed
 from dura.health import Heartbeat
 from dura.log import logger_of
-from dura.store.sqlite.liveness import PoolLock
 from dura.workers.executor import Handler
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.signals import SignalCounter, catch
@@ -113,7 +112,7 @@ def partition(
     database = options.engine.database
     open_engine = partial(
         type(options.engine),
-        options.engine.db_path,
+        database.address,
         clock=database._clock,  # noqa: SLF001
         busy_timeout_ms=database._busy_timeout_ms,  # noqa: SLF001
         synchronous=database._synchronous,  # noqa: SLF001
@@ -417,7 +416,7 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
         backoff=GilBackoff(),
         concurrency=own.concurrency,
     )
-    lock, signals = PoolLock(engine.db_path), SignalCounter()
+    lock, signals = engine.database.pool_lock(), SignalCounter()
     workers = workers_of_pool(options, lock, own.priorities)
     threading.Thread(target=_obey, args=(connection, parent, options, signals), daemon=True).start()
     try:

@@ -1,6 +1,6 @@
 """Ending the leases of dead processes early, so that other workers continue their runs within two seconds.
 
-Once a second every pool checks whether the pools that hold runs are alive (`store/sqlite/liveness.py`). The lease of a run whose
+Once a second every pool checks whether the pools that hold runs are alive (`Backend.living`). The lease of a run whose
 pool is dead ends at once, or after a delay if the task seems to kill its processes. The next claim of any worker then takes over
 the run, as with every expired lease. A check writes nothing unless it finds such a run.
 """
@@ -12,8 +12,9 @@ from typing import Final
 
 from dura.engine import DurableEngine
 from dura.log import logger_of
+from dura.store.backend import Backend
 from dura.store.holders import LeaseHolder, end_leases, holders
-from dura.store.sqlite.liveness import living, pool_number
+from dura.store.sqlite.liveness import pool_number
 
 logger = logger_of("dura.workers")
 
@@ -29,7 +30,7 @@ def end_leases_of_dead_pools(engine: DurableEngine, after: str = "") -> str:
     database = engine.database
     now = database.now()
     found = database.read(partial(holders, after=max(after, now), limit=_BATCH))
-    dead = _dead(found, engine.db_path, now)
+    dead = _dead(found, database, now)
     if dead:
         for holder in database.write(partial(end_leases, dead=dead), patience=PATIENCE):
             logger.warning(
@@ -39,10 +40,10 @@ def end_leases_of_dead_pools(engine: DurableEngine, after: str = "") -> str:
     return found[-1].expires_at if len(found) == _BATCH else ""
 
 
-def _dead(found: list[LeaseHolder], path: str, now: str) -> list[LeaseHolder]:
+def _dead(found: list[LeaseHolder], database: Backend, now: str) -> list[LeaseHolder]:
     """Return the holders whose pools are dead and whose leases should end earlier."""
     pools = [(holder, pool_number(holder.worker_id)) for holder in found]
-    lives = living(path, {number for _, number in pools if number is not None})
+    lives = database.living({number for _, number in pools if number is not None})
     return [
         holder
         for holder, number in pools

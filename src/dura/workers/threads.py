@@ -22,11 +22,10 @@ from typing import TYPE_CHECKING, Final
 
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
-from dura.store.sqlite.liveness import PoolLock
+from dura.store.backend import PoolLock
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.journal import RunLog, write_journals
 from dura.workers.signals import SignalCounter
-from dura.workers.store_watcher import StoreWatcher
 from dura.workers.takeover import end_leases_of_dead_pools
 from dura.workers.worker import Worker, WorkerOptions
 
@@ -116,7 +115,7 @@ def supervise(
     `look` is called each time as well.
     """
     engine, trouble, after, next_look = options.engine, "", "", 0.0
-    with StoreWatcher(engine) as watcher:
+    with engine.database.watcher() as watcher:
         while not stopped():
             try:
                 if watcher.wait(_STOP_CHECK_SECONDS):

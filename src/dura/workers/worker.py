@@ -23,8 +23,8 @@ from dura.errors import EngineError, InvalidValue, StoreBusy, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.records import ClaimedTask
+from dura.store.backend import PoolLock
 from dura.store.claim import DEFAULT_LEASE_SECONDS, ClaimRequest
-from dura.store.sqlite.liveness import PoolLock
 from dura.store.transitions import Settlement
 from dura.store.work_signal import WorkSignal
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler

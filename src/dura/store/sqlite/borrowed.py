@@ -1,18 +1,15 @@
-"""Writing on a connection of the application: one of `sqlite3`, or the one that Django or SQLAlchemy wraps.
-
-Neither framework is imported here. If the program has not loaded one, it has no connection of it.
-"""
+"""Writing on a connection of the application: one of `sqlite3`, or the one that Django or SQLAlchemy wraps."""
 
 from __future__ import annotations
 
 import os
 import sqlite3
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 from dura.errors import InvalidValue, StoreBusy, raised_by_dura
+from dura.store.frameworks import driver_connection
 from dura.store.sqlite.faults import translating_errors
 from dura.store.sqlite.versions import refuse_newer
 
@@ -61,22 +58,8 @@ def is_connected_to(connection: sqlite3.Connection, path: str) -> bool:
         return False
 
 
-def is_a(value: object, module: str, name: str) -> bool:
-    """`isinstance` that neither imports the class nor evaluates a lazy object."""
-    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
-
-
 def _unwrap(given: Any) -> sqlite3.Connection:
-    found = given
-    if is_a(found, "sqlalchemy.orm", "Session") or is_a(found, "sqlalchemy.orm", "scoped_session"):
-        found = found.connection()
-    if is_a(found, "sqlalchemy.engine", "Connection"):
-        if not found.in_transaction():
-            found.begin()  # Otherwise its `commit` would do nothing.
-        found = found.connection.driver_connection
-    elif hasattr(found, "ensure_connection"):  # Django's, or the proxy for it.
-        found.ensure_connection()
-        found = found.connection
+    found = driver_connection(given)
     if not isinstance(found, sqlite3.Connection):
         raise InvalidValue(
             "using() takes a connection to SQLite: one of sqlite3 or Django, or a Connection or Session of SQLAlchemy, "

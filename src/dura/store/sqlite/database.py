@@ -9,18 +9,17 @@ Engine calls in the function of `update_state`, or in the block of `Database.tra
 
 from __future__ import annotations
 
-import math
 import os
 import sqlite3
 from _thread import start_new_thread
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from operator import attrgetter
 from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar
 
-from dura.clock import Clock, present
+from dura.clock import Clock
 from dura.errors import (
     UNREADABLE,
     CommitUnknown,
@@ -31,14 +30,16 @@ from dura.errors import (
     from_callers_code,
     raised_by_dura,
 )
+from dura.records import Finding
+from dura.store.backend import Backend, PoolLock, Watcher
 from dura.store.counts import has_triggers
+from dura.store.sqlite import liveness, upkeep
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
 from dura.store.sqlite.faults import translate_error, translating_errors
 from dura.store.sqlite.forks import opening_and_closing, owners
 from dura.store.sqlite.versions import NEWER_THAN, VERSION, has_application_tables, refuse_newer
 from dura.store.transaction import (
     Batch,
-    DueCheckTimer,
     RetryIndividually,
     Transaction,
     WriteQueue,
@@ -46,9 +47,7 @@ from dura.store.transaction import (
     by_operation,
     claims_version,
 )
-from dura.store.work_signal import WorkSignal
 
-Q = TypeVar("Q")
 R = TypeVar("R")
 
 _LONGEST_BATCH: Final = 0.02
@@ -58,69 +57,20 @@ _OPERATION_ERRORS: Final = (EngineError, RetryIndividually, sqlite3.Error, *UNRE
 """What operations raise. Anything else was raised by the handler of a signal, and must not reach other callers."""
 
 
-class Database:
+class Database(Backend):
     """Reads and writes one store file, from any number of threads."""
 
     def __init__(self, path: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
-        self.path = path
-        self.now: Callable[[], str] = partial(present, clock)
-        """Returns the clock's time, in the store's format."""
-        self.work_signals: list[WorkSignal] = []
-        """Of the pools in this process. They are notified when a commit has made runs due."""
-        self.due_timer = DueCheckTimer()
-        self.busy_seconds = busy_timeout_ms / 1000
-        """The longest wait for a lock."""
-        self._clock = clock
-        self._busy_timeout_ms = busy_timeout_ms
-        self._synchronous = synchronous
+        super().__init__(path, clock=clock, busy_timeout_ms=busy_timeout_ms, synchronous=synchronous)
         self._reset()
         with opening_and_closing.lock:
             owners.add(self)
-        # The file may be a copy of one in which this process has made claims.
-        claims_version.value += 1
 
     def _reset(self) -> None:
         self._connections = Connections(
             self.path, busy_seconds=self.busy_seconds, synchronous=self._synchronous
         )
         self._queue = WriteQueue()
-
-    def write(
-        self, operation: Callable[[Transaction], R], *, alone: bool = False, patience: float = math.inf
-    ) -> R:
-        """Run an operation in a transaction and return its result once it is committed.
-
-        Args:
-            operation: It may run on another thread, and more than once, so it must not read context variables or call the user's
-                code, unless `alone`.
-            alone: Run it on this thread and its connection, in a transaction of its own.
-            patience: The longest wait for the lock, in seconds, if that is less than the busy timeout.
-
-        Raises:
-            StoreBusy: The lock was not free in time.
-            StoreError: The file cannot be written; the message says why. Nothing was changed.
-            CommitUnknown: The disk failed during the commit.
-            Exception: Whatever the operation raised; its changes are rolled back.
-        """
-        request: WriteRequest[R] = WriteRequest(operation, alone=alone)
-        request.give_up_at = monotonic() + patience
-        return self._serve(request)
-
-    def write_together(
-        self,
-        operation: Callable[[Transaction, Sequence[Q]], Sequence[R]],
-        argument: Q,
-        *,
-        undo: Callable[[R], object] | None = None,
-    ) -> R:
-        """`write`, for an operation that serves many callers at once.
-
-        Args:
-            operation: Is given the arguments of all callers and returns a result for each. If it raises, it is called for each alone.
-            argument: The caller's.
-            undo: Called on another thread with the committed result if an interrupt keeps it from the caller.
-        """
-        return self._serve(WriteRequest(operation, argument, together=True, undo=undo))
 
     def _serve(self, request: WriteRequest[R]) -> R:
         """Run the request in the thread's open transaction, or queue it until it is served or leads."""
@@ -284,13 +234,7 @@ class Database:
                 path=self.path,
             ) from error
         batch.committed = True
-        if transaction.invalidates_claims:
-            claims_version.value += 1
-        if transaction.checked_due:
-            self.due_timer.restart(transaction.now)
-        if transaction.workers_to_wake:
-            for signal in self.work_signals:
-                signal.notify(transaction.workers_to_wake)
+        self._after_commit(transaction)
 
     def _clean_up(self, request: WriteRequest[Any]) -> None:
         """Finish what an interrupted call has left half done."""
@@ -422,9 +366,22 @@ class Database:
                 start_new_thread(slot.disconnect, ())
             raise
 
-    def version(self) -> int:
-        """A number that changes when another connection commits."""
-        return self.read(lambda connection: int(connection.execute("PRAGMA data_version").fetchone()[0]))
+    def watcher(self) -> AbstractContextManager[Watcher]:
+        from dura.store.sqlite.store_watcher import StoreWatcher  # Most commands have no use for it.
+
+        return StoreWatcher(self)
+
+    def pool_lock(self) -> PoolLock:
+        return liveness.PoolLock(self.path)
+
+    def living(self, numbers: Collection[str]) -> dict[str, bool]:
+        return liveness.living(self.path, numbers)
+
+    def findings(self) -> tuple[Finding, ...]:
+        return self.read(upkeep.findings)
+
+    def compact(self) -> tuple[int, int]:
+        return self.read(partial(upkeep.compact, timeout=self.busy_seconds))
 
     def temporary_connection(self, *, mode: str) -> AbstractContextManager[sqlite3.Connection]:
         """A connection for the block alone, opened with the mode `rw`, or `rwc` to make the file if needed."""

@@ -19,7 +19,8 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import Any
 
-from dura.store.sqlite.borrowed import is_a, is_connected_to
+from dura.store.frameworks import is_a
+from dura.store.sqlite.borrowed import is_connected_to
 
 
 def open_transactions(path: str) -> Iterator[sqlite3.Connection]:

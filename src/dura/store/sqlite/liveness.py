@@ -43,7 +43,7 @@ class PoolLock:
         """The end of the ids of the pool's workers, which others need to test the lock; empty if there is no lock."""
         self._descriptor = -1
         if sys.platform == "linux":
-            number = new_id()[-_DIGITS:]
+            number = new_pool_number()
             with suppress(OSError):
                 self._descriptor = _open_directory(path)
                 _open_locks.add(self._descriptor)
@@ -56,6 +56,11 @@ class PoolLock:
         if descriptor in _open_locks:
             _open_locks.remove(descriptor)
             os.close(descriptor)
+
+
+def new_pool_number() -> str:
+    """A random number for a pool, in hexadecimal digits."""
+    return new_id()[-_DIGITS:]
 
 
 def pool_number(worker_id: str) -> str | None:

@@ -26,16 +26,23 @@ def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:
     try:
         damage = [row[0] for row in connection.execute("PRAGMA integrity_check(20)") if row[0] != "ok"]
         found = [Finding(rule="SQLite's integrity check passes", breaches=tuple(damage))] if damage else []
-        with any_text(connection):
-            if unreadable := damaged(connection, _MOST_BREACHES):
-                found.append(Finding(rule="every value can be read", breaches=tuple(unreadable)))
-            found += [Finding(rule=rule, breaches=tuple(ids)) for rule, ids in exceptions(connection)]
-            if miscounted := wrong(connection):
-                found.append(Finding(rule=COUNTERS, breaches=tuple(miscounted[:_MOST_BREACHES])))
+        found += broken_rules(connection)
     finally:
         if begins:
             connection.execute("ROLLBACK")
     return tuple(found)
+
+
+def broken_rules(connection: sqlite3.Connection) -> list[Finding]:
+    """Check the values, the invariants and the counters."""
+    found = []
+    with any_text(connection):
+        if unreadable := damaged(connection, _MOST_BREACHES):
+            found.append(Finding(rule="every value can be read", breaches=tuple(unreadable)))
+        found += [Finding(rule=rule, breaches=tuple(ids)) for rule, ids in exceptions(connection)]
+        if miscounted := wrong(connection):
+            found.append(Finding(rule=COUNTERS, breaches=tuple(miscounted[:_MOST_BREACHES])))
+    return found
 
 
 def compact(connection: sqlite3.Connection, timeout: float) -> tuple[int, int]:

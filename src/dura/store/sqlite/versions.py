@@ -133,11 +133,16 @@ def refuse_newer(connection: sqlite3.Connection, path: str) -> None:
     """
     version = _recorded_version(connection)
     if version > VERSION:
-        raise StoreTooNew(
-            f"{path}: the store was written by a newer dura (its schema is version {version}, this dura knows {VERSION}). "
-            "Nothing was written. Upgrade this installation of dura, and restart the programs that still run the old one.",
-            path=path,
-        )
+        raise too_new(path, version)
+
+
+def too_new(path: str, version: int) -> StoreTooNew:
+    """The error for a store of a newer version."""
+    return StoreTooNew(
+        f"{path}: the store was written by a newer dura (its schema is version {version}, this dura knows {VERSION}). "
+        "Nothing was written. Upgrade this installation of dura, and restart the programs that still run the old one.",
+        path=path,
+    )
 
 
 def migrate(connection: sqlite3.Connection, version: int) -> None:

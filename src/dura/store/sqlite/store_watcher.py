@@ -14,7 +14,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final, Self
 
-from dura.engine import DurableEngine
+from dura.store.backend import Backend
 
 _FIRST_PAUSE: Final = 0.001
 _BUSY_PAUSE: Final = 0.025
@@ -30,10 +30,10 @@ _GONE: Final = 0x4 | 0x400 | 0x800
 class StoreWatcher:
     """Waits for commits of other connections. A context manager, which closes its file descriptor."""
 
-    def __init__(self, engine: DurableEngine) -> None:
-        self._database = engine.database
+    def __init__(self, database: Backend) -> None:
+        self._database = database
         # SQLite follows symbolic links, and keeps the log beside the file itself.
-        self._log = _WatchedFile(f"{os.path.realpath(engine.db_path)}-wal")
+        self._log = _WatchedFile(f"{os.path.realpath(database.path)}-wal")
         self._seen: tuple[object, int] | None = None
         self._pause = _FIRST_PAUSE
 
@@ -67,7 +67,9 @@ class StoreWatcher:
 
     def _version(self) -> tuple[object, int]:
         """The connection and its `data_version`; versions of different connections cannot be compared."""
-        return self._database.read(lambda connection: connection), self._database.version()
+        return self._database.read(
+            lambda connection: (connection, connection.execute("PRAGMA data_version").fetchone()[0])
+        )
 
 
 class _WatchedFile:

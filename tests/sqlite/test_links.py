@@ -12,7 +12,7 @@ import pytest
 from conftest import plain, wait_until
 from dura import DurableEngine, StoreError, StoreNotFound
 from dura.monitor import Monitor
-from dura.workers.store_watcher import StoreWatcher
+from dura.store.sqlite.store_watcher import StoreWatcher
 
 
 def itself(store: Path, _: Path) -> Path:
@@ -93,7 +93,7 @@ def test_all_that_uses_a_store_finds_it_by_any_path(
 @pytest.mark.skipif(sys.platform != "linux", reason="inotify")
 def test_the_log_is_watched_whatever_path_was_given(store: Path, engine: DurableEngine) -> None:
     engine.spawn_task(name="job", params=None)
-    with StoreWatcher(engine) as watcher:
+    with StoreWatcher(engine.database) as watcher:
         wait_until(lambda: watcher.wait(0.01))
         assert watcher._log.watching
         with plain(store) as other:

@@ -18,7 +18,7 @@ import pytest
 from conftest import plain, started, wait_until
 from dura import DurableEngine, StoreBusy, run_workers
 from dura.monitor import Monitor
-from store.openers import spawn_at
+from sqlite.openers import spawn_at
 
 PROCESSES, THREADS, EACH = 3, 3, 15
 

@@ -18,8 +18,8 @@ import pytest
 from conftest import ManualClock, dump, plain, rows
 from dura import ActionRefused, DurableEngine, StoreNeedsUpgrade
 from dura.store.sqlite.versions import VERSION
-from store.conftest import runs_of, task_of
-from store.openers import open_at
+from sqlite.conftest import runs_of, task_of
+from sqlite.openers import open_at
 
 UPGRADED = "upgraded the store from dura 1.3.0"
 

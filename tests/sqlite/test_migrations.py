@@ -18,7 +18,7 @@ from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store.sqlite import versions
 from hostile.entry_points import EVERYTHING
-from store.conftest import RELEASE_1_3_0
+from sqlite.conftest import RELEASE_1_3_0
 
 ADDED = {
     3: (

@@ -9,7 +9,7 @@ import pytest
 
 from conftest import ManualClock, plain, rows
 from dura import DurableEngine
-from store.conftest import runs_of, task_of
+from sqlite.conftest import runs_of, task_of
 
 FOREVER = "9999-12-31T23:59:59.999999+00:00"
 

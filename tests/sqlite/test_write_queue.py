@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, plain, rows, trace, wait_until
+from conftest import ManualClock, file_of, plain, rows, trace, wait_until
 from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
 from dura.clock import present
-from dura.store import transaction
+from dura.store import backend, transaction
 from dura.store.sqlite import database as database_module
 from dura.store.transaction import Transaction, WriteRequest
 
@@ -244,14 +244,14 @@ def test_a_lock_that_another_program_keeps_is_named_and_nothing_is_written(path:
 
 def limit(engine: DurableEngine, path: Path) -> None:
     """Let SQLite believe that the disk has room for a few more pages, on every connection of the engine."""
-    connect = engine.database._connections.open
+    connect = file_of(engine)._connections.open
 
     def with_limit(slot: Any) -> Any:
         connection = connect(slot)
         connection.execute(f"PRAGMA max_page_count={path.stat().st_size // 4096 + 12}")
         return connection
 
-    engine.database._connections.open = with_limit  # type: ignore[method-assign]
+    file_of(engine)._connections.open = with_limit  # type: ignore[method-assign]
 
 
 def test_a_full_disk_is_named_and_only_what_does_not_fit_is_lost(path: Path) -> None:
@@ -277,7 +277,7 @@ def test_a_full_disk_is_named_and_only_what_does_not_fit_is_lost(path: Path) -> 
 
 # --- Ctrl-C in the leader --------------------------------------------------------------------------------------------
 
-FILES = {database_module.__file__, transaction.__file__}
+FILES = {backend, database_module.__file__, transaction.__file__}
 
 
 def interrupted_at(number: int, call: Callable[[], Any]) -> tuple[bool, BaseException | None]:

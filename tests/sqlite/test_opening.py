@@ -26,7 +26,7 @@ from dura import (
 )
 from dura.monitor import Monitor
 from dura.store.sqlite.versions import VERSION
-from store.openers import open_at
+from sqlite.openers import open_at
 
 
 def refused(path: Path | str, kind: type[StoreError] = StoreError, **options: Any) -> StoreError:

@@ -1,0 +1,158 @@
+"""What the engine and its pools need of a database. `sqlite/database.py` and `postgres/database.py` implement it.
+
+Operations and queries are shared. They are written for `sqlite3`, and `postgres/connection.py` offers the part of it that they use.
+"""
+
+from __future__ import annotations
+
+import math
+import sqlite3
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
+from time import monotonic
+from typing import Protocol, TypeVar
+
+from dura.address import without_password
+from dura.clock import Clock, present
+from dura.records import Finding
+from dura.store.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
+from dura.store.work_signal import WorkSignal
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+class Watcher(Protocol):
+    """Waits for commits of other connections."""
+
+    def wait(self, timeout: float) -> bool:
+        """Wait up to `timeout` seconds. Returns whether there may have been a commit since the last call."""
+
+
+class PoolLock(Protocol):
+    """A lock by which others can tell that a pool is alive."""
+
+    suffix: str
+    """The end of the ids of the pool's workers, which names the lock; empty if there is no lock."""
+
+    def release(self) -> None:
+        """Release the lock. It may be called again."""
+
+
+class Backend(ABC):
+    """Reads and writes one store, from any number of threads."""
+
+    def __init__(self, address: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
+        self.address = address
+        """For opening the store again. It may have a password."""
+        self.path = without_password(address)
+        """The store's name in messages."""
+        self.now: Callable[[], str] = partial(present, clock)
+        """Returns the clock's time, in the store's format."""
+        self.work_signals: list[WorkSignal] = []
+        """Of the pools in this process. They are notified when a commit has made runs due."""
+        self.due_timer = DueCheckTimer()
+        self.busy_seconds = busy_timeout_ms / 1000
+        """The longest wait for a lock."""
+        self._queue = WriteQueue()
+        self._clock = clock
+        self._busy_timeout_ms = busy_timeout_ms
+        self._synchronous = synchronous
+        # The store may be a copy of one in which this process has made claims.
+        claims_version.value += 1
+
+    def write(
+        self, operation: Callable[[Transaction], R], *, alone: bool = False, patience: float = math.inf
+    ) -> R:
+        """Run an operation in a transaction and return its result once it is committed.
+
+        Args:
+            operation: It may run on another thread, and more than once, so it must not read context variables or call the user's
+                code, unless `alone`.
+            alone: Run it on this thread and its connection, in a transaction of its own.
+            patience: The longest wait for the lock, in seconds, if that is less than the busy timeout.
+
+        Raises:
+            StoreBusy: The lock was not free in time.
+            StoreError: The store cannot be written; the message says why. Nothing was changed.
+            CommitUnknown: The disk or the connection failed during the commit.
+            Exception: Whatever the operation raised; its changes are rolled back.
+        """
+        request: WriteRequest[R] = WriteRequest(operation, alone=alone)
+        request.give_up_at = monotonic() + patience
+        return self._serve(request)
+
+    def write_together(
+        self,
+        operation: Callable[[Transaction, Sequence[Q]], Sequence[R]],
+        argument: Q,
+        *,
+        undo: Callable[[R], object] | None = None,
+    ) -> R:
+        """`write`, for an operation that serves many callers at once.
+
+        Args:
+            operation: Is given the arguments of all callers and returns a result for each. If it raises, it is called for each alone.
+            argument: The caller's.
+            undo: Called on another thread with the committed result if an interrupt keeps it from the caller.
+        """
+        return self._serve(WriteRequest(operation, argument, together=True, undo=undo))
+
+    @abstractmethod
+    def _serve(self, request: WriteRequest[R]) -> R:
+        """Run the request in the thread's open transaction, or in a new one."""
+
+    def _after_commit(self, transaction: Transaction) -> None:
+        if transaction.invalidates_claims:
+            claims_version.value += 1
+        if transaction.checked_due:
+            self.due_timer.restart(transaction.now)
+        if transaction.workers_to_wake:
+            for signal in self.work_signals:
+                signal.notify(transaction.workers_to_wake)
+
+    @abstractmethod
+    def read(self, query: Callable[[sqlite3.Connection], R]) -> R:
+        """Run a query. It sees what the calling thread's open transaction has changed."""
+
+    @abstractmethod
+    def transaction(self) -> AbstractContextManager[Transaction]:
+        """A write transaction for the block, which the calling thread's reads and writes join."""
+
+    @abstractmethod
+    def in_transaction(self) -> bool:
+        """Whether the calling thread has an open transaction, which may still be rolled back."""
+
+    @abstractmethod
+    def require_open(self, transaction: Transaction) -> None:
+        """Raise `TransactionError` unless this is the calling thread's open transaction."""
+
+    @abstractmethod
+    def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
+        """Run an operation in the transaction of a connection of the application, which commits it."""
+
+    @abstractmethod
+    def watcher(self) -> AbstractContextManager[Watcher]:
+        """Notice commits, inside the block."""
+
+    @abstractmethod
+    def pool_lock(self) -> PoolLock:
+        """Take a lock that is held until it is released or this process ends."""
+
+    @abstractmethod
+    def living(self, numbers: Collection[str]) -> dict[str, bool]:
+        """Whether the lock of each of these pools is held. Empty if that cannot be known."""
+
+    @abstractmethod
+    def findings(self) -> tuple[Finding, ...]:
+        """What is wrong with the store. Reads all of it."""
+
+    @abstractmethod
+    def compact(self) -> tuple[int, int]:
+        """Rewrite the store without its free space. Returns its size before and after, in bytes."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close connections that are not in use. The next call opens one again."""

@@ -1,0 +1,11 @@
+"""A store on a PostgreSQL server. Only programs that open such an address load this package, and psycopg with it."""
+
+from dura.errors import StoreError
+
+try:
+    import psycopg  # noqa: F401
+except ImportError as error:
+    raise StoreError(
+        f"a store on PostgreSQL needs psycopg 3, which cannot be imported ({error}). Install dura with its extra: "
+        "pip install '.[postgres]' in a checkout."
+    ) from error

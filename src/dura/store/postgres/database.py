@@ -1,0 +1,475 @@
+"""Reading and writing a store on a server, from any number of threads.
+
+Threads share commits through the write queue, as with a file (see `store/transaction.py`). The leader makes one attempt for its batch,
+and waits for a lock only briefly. If that fails, each thread repeats its own operation outside the queue, with backoff, until the busy
+timeout. So a locked row delays only the callers that need it, and a restart of the server looks like a long wait.
+
+The main thread never joins the queue. Ctrl-C can interrupt it anywhere, and then only its own connection is closed.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import random
+import sqlite3
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from time import monotonic, sleep
+from typing import Any, Final, TypeVar, cast
+
+import psycopg
+
+from dura.clock import Clock, add_seconds, present, system_clock
+from dura.errors import (
+    UNREADABLE,
+    CommitUnknown,
+    EngineError,
+    InvalidValue,
+    StoreBusy,
+    StoreError,
+    TransactionError,
+)
+from dura.records import Finding
+from dura.store.backend import Backend, PoolLock, Watcher
+from dura.store.checkpoints import keep_all
+from dura.store.damage import TABLES
+from dura.store.frameworks import driver_connection
+from dura.store.postgres import hot_path, schema, sessions
+from dura.store.postgres.connection import ANSWER_SECONDS, LONG_ANSWER_SECONDS, Connection
+from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown
+from dura.store.postgres.server import Server
+from dura.store.postgres.transaction import ServerTransaction
+from dura.store.sqlite import versions
+from dura.store.sqlite.faults import translate_error
+from dura.store.sqlite.upkeep import broken_rules
+from dura.store.transaction import Batch, Transaction, WriteQueue, WriteRequest, by_operation, claims_version
+
+R = TypeVar("R")
+
+Group = Sequence[WriteRequest[Any]]
+"""Requests that one call of their operation serves."""
+
+_SHARED_CONNECTIONS: Final = 8
+"""For reads, and for writes outside the queue. The leader, the main thread and open transactions have one each besides."""
+
+_LEADERS_PATIENCE: Final = 0.2
+"""How many seconds a batch waits for a lock."""
+
+_FIRST_PAUSE: Final = 0.005
+
+_CLOCK_SECONDS: Final = 10.0
+"""How long the server's time is counted on with the monotonic clock."""
+
+_NOT_SERVED: Final = Exception()
+"""In place of the error of a request that its own thread has to run."""
+
+_random: Final = random.SystemRandom()
+
+
+class _CallingThread(threading.local):
+    transaction: ServerTransaction | None = None
+
+
+class ServerDatabase(Backend):
+    """Reads and writes one store on a PostgreSQL server. `Backend` describes the methods."""
+
+    def __init__(self, address: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
+        super().__init__(address, clock=clock, busy_timeout_ms=busy_timeout_ms, synchronous=synchronous)
+        self.server = Server(address)
+        if clock is system_clock:
+            self.now = self._server_time
+        self._time = "", -math.inf
+        """The server's time, and when it was read."""
+        self._notified_at = self._broken_at = -math.inf
+        self._idle: list[Connection] = []
+        self._reset()
+
+    def _reset(self) -> None:
+        self._process = os.getpid()
+        self._queue = WriteQueue()
+        self._calling_thread = _CallingThread()
+        self._permits: SimpleQueue[None] = SimpleQueue()
+        for _ in range(_SHARED_CONNECTIONS):
+            self._permits.put(None)
+
+    def prepare(self, *, create: bool, upgrade: bool) -> tuple[str, ...]:
+        """Create or upgrade the store, if that is needed and allowed. Returns what an upgrade has changed."""
+        return schema.prepare(self.server, self._busy_timeout_ms, create=create, upgrade=upgrade)
+
+    # --- writing ------------------------------------------------------------------------------------------------------
+
+    def _serve(self, request: WriteRequest[R]) -> R:
+        if (outer := self._open_transaction()) is not None:
+            self._join(outer.server, lambda tx: self._run(tx, [request]))
+            return cast("R", request.result)
+        deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
+        request.error = _NOT_SERVED
+        if not request.alone and threading.current_thread() is not threading.main_thread():
+            if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):
+                self._lead(request, min(deadline - monotonic(), _LEADERS_PATIENCE))
+            request.finished, request.batch = True, None
+        # Storing a step's result twice changes nothing.
+        again = (CommitUnknown,) if request.operation is keep_all else ()
+        if request.error is _NOT_SERVED or isinstance(request.error, again):
+            self._repeat(partial(self._commit, [[request]]), deadline, again)
+        if request.error is not None:
+            raise request.error
+        return cast("R", request.result)
+
+    def _lead(self, request: WriteRequest[Any], patience: float) -> None:
+        """Make one attempt for all requests in the queue."""
+        batch = Batch(request, None)
+        try:
+            with self._connection(None) as connection:
+                self._queue.take_followers(batch)
+                self._commit(by_operation(batch.requests), connection, patience)
+        except (Conflict, Unreachable, CommitUnknown):
+            pass
+        except Exception as error:  # noqa: BLE001 - it reaches its own caller, when each runs alone
+            if len(batch.requests) == 1:
+                request.error = error
+        finally:
+            batch.committed = True
+            batch.end()
+            self._queue.leave(request)
+
+    def _commit(self, groups: Sequence[Group], connection: Connection, patience: float) -> None:
+        """Run and commit requests. Each loses its error once it is committed."""
+        try:
+            if all(group[0].operation in hot_path.IN_ONE_STATEMENT for group in groups):
+                groups = self._commit_in_one_exchange(groups, connection, patience)
+            if groups:
+                tx = self._begin(connection, patience)
+                # A client that hangs must not keep its locks for ever.
+                connection.execute("SET LOCAL idle_in_transaction_session_timeout = '60s'")
+                try:
+                    self._calling_thread.transaction = tx if groups[0][0].alone else None
+                    for group in groups:
+                        self._run(tx, group)
+                finally:
+                    self._calling_thread.transaction = None
+                self._end(tx)
+                _set_error(groups, None)
+        except CommitUnknown as error:
+            _set_error(groups, error)
+            raise
+
+    def _commit_in_one_exchange(
+        self, groups: Sequence[Group], connection: Connection, patience: float
+    ) -> Sequence[Group]:
+        """Returns the groups that the hot path has declined."""
+        now = self._given_now() or self._server_time(connection)
+        tx, replies = self._begin(connection, patience), []
+        for group in groups:
+            reply = hot_path.IN_ONE_STATEMENT[group[0].operation](tx, [each.argument for each in group], now)
+            if reply is None:
+                connection.discard()
+                return groups
+            replies.append(reply)
+        self._end(tx)
+        declined = []
+        for group, reply in zip(groups, replies, strict=True):
+            if (results := reply()) is None:
+                declined.append(group)
+            else:
+                for request, result in zip(group, results, strict=True):
+                    request.result, request.error = result, None
+        return declined
+
+    def _run(self, tx: ServerTransaction, group: Group) -> None:
+        operation = group[0].operation
+        try:
+            if group[0].together:
+                results = hot_path.REPLACED.get(operation, operation)(tx, [each.argument for each in group])
+            else:
+                tx.invalidates_claims = True
+                results = [operation(tx)]
+        except UNREADABLE as error:
+            if group[0].alone or (meant := translate_error(error, self.path)) is error:
+                raise
+            raise meant from error
+        for request, result in zip(group, results, strict=True):
+            request.result = result
+
+    def _begin(self, connection: Connection, patience: float) -> ServerTransaction:
+        connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+        return self._begin_writing(connection, patience, durable=self._synchronous == "FULL")
+
+    def _begin_reading(self, connection: Connection, patience: float) -> None:
+        name = self.server.schema
+        connection.answer_seconds = patience + ANSWER_SECONDS
+        connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, max(int(patience * 1000), 1)))
+
+    def _begin_writing(
+        self, connection: Connection, patience: float, *, durable: bool | None
+    ) -> ServerTransaction:
+        self._begin_reading(connection, patience)
+        began = connection.execute("SELECT begin_writing(?, ?)", (versions.VERSION, durable))
+        return ServerTransaction(connection, began, self._given_now(), self.due_timer)
+
+    def _end(self, tx: ServerTransaction) -> None:
+        tx.write_counters()
+        now = monotonic()
+        if notifies := now - self._notified_at >= sessions.NOTIFY_SECONDS:
+            tx.server.execute(f'NOTIFY "{self.server.schema}"')
+        try:
+            tx.server.commit()
+            self._after_commit(tx)
+        except BaseException:
+            claims_version.value += 1
+            raise
+        if notifies:
+            self._notified_at = now
+
+    # --- transactions of the application ------------------------------------------------------------------------------
+
+    @contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        if self.in_transaction():
+            raise TransactionError(f"{self.path}: this thread has a transaction open already. Use that one.")
+        # Waits for a server that restarts, since the block cannot be repeated.
+        self.read(lambda _: None)
+        with self._connection(None) as connection:
+            connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+            connection.execute(
+                "SELECT set_config('lock_timeout', ?, true)", (str(max(self._busy_timeout_ms, 1)),)
+            )
+            tx = self._join(connection, lambda tx: tx, durable=self._synchronous == "FULL")
+            tx.invalidates_claims = True
+            try:
+                self._calling_thread.transaction = tx
+                yield tx
+                self.require_open(tx)
+            finally:
+                self._calling_thread.transaction = None
+            try:
+                # By the driver, whose errors about the application's constraints are raised as they are.
+                connection.driver.commit()
+            except psycopg.OperationalError as error:
+                raise commit_unknown(self.path, str(error)) from None
+            finally:
+                self._after_commit(tx)
+
+    def in_transaction(self) -> bool:
+        return self._open_transaction() is not None
+
+    def require_open(self, transaction: Transaction) -> None:
+        tx = self._open_transaction()
+        if tx is None or tx is not transaction or tx.server.driver.info.transaction_status.name != "INTRANS":
+            raise TransactionError(
+                f"{self.path}: the transaction has ended, was rolled back by an error, or belongs to another thread. Begin a new one."
+            )
+
+    def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
+        driver = driver_connection(connection)
+        if not isinstance(driver, psycopg.Connection):
+            raise InvalidValue(
+                "using() takes a connection of psycopg 3: its own, one of Django, or a Connection or Session of SQLAlchemy, "
+                f"not {type(driver).__module__}.{type(driver).__name__}"
+            )
+        borrowed = Connection(driver, self.path)
+        if driver.autocommit and not borrowed.in_transaction:
+            return self.write(operation)
+        # By the driver, which begins a transaction if there is none.
+        with driver.cursor(row_factory=psycopg.rows.tuple_row) as cursor:
+            [(*identity, isolation)] = cursor.execute(
+                f"{_IDENTITY}, current_setting('transaction_isolation')"
+            ).fetchall()
+        if tuple(identity) != self.read(lambda own: own.execute(_IDENTITY).fetchone()):
+            raise InvalidValue(
+                f"the connection is to another database than {self.path}, so they cannot share a transaction."
+            )
+        if isolation != "read committed" or driver.info.encoding != "utf-8":
+            raise TransactionError(
+                f"{self.path}: dura can only join a transaction that is READ COMMITTED, on a connection in UTF8. This one is "
+                f"{isolation.upper()}, in {driver.info.encoding}. Nothing was written."
+            )
+        return self._join(borrowed, operation)
+
+    def _open_transaction(self) -> ServerTransaction | None:
+        if self._process != os.getpid():
+            self._reset()
+        return self._calling_thread.transaction
+
+    def _join(
+        self,
+        connection: Connection,
+        operation: Callable[[ServerTransaction], R],
+        *,
+        durable: bool | None = None,
+    ) -> R:
+        """Run an operation in a savepoint of an open transaction, and leave that transaction's settings as they were."""
+        repeated = False
+        while True:
+            connection.execute("SAVEPOINT dura")
+            settings = connection.execute(f'SELECT "{self.server.schema}".settings()').fetchone()
+            try:
+                tx = self._begin_writing(connection, self.busy_seconds, durable=durable)
+                result = operation(tx)
+                tx.write_counters()
+                if tx.workers_to_wake:
+                    connection.execute(f'NOTIFY "{self.server.schema}"')
+                connection.execute("SELECT set_config(key, value, true) FROM json_each_text(?)", settings)
+                connection.execute("RELEASE dura")
+                connection.send()
+            except BaseException as error:
+                connection.discard()
+                if connection.in_transaction:
+                    connection.execute_script("ROLLBACK TO dura; RELEASE dura")
+                # Once is enough for a key that another transaction has inserted first. This one keeps its other locks anyway.
+                if repeated or not isinstance(error, Conflict):
+                    raise
+                repeated = True
+            else:
+                return result
+
+    # --- reading ------------------------------------------------------------------------------------------------------
+
+    def read(self, query: Callable[[sqlite3.Connection], R]) -> R:
+        def attempt(connection: Connection, patience: float) -> R:
+            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            self._begin_reading(connection, patience)
+            result = query(cast("sqlite3.Connection", connection))
+            connection.execute("COMMIT")
+            connection.send()
+            return result
+
+        try:
+            if (outer := self._open_transaction()) is not None:
+                return self._join(outer.server, lambda tx: query(tx.connection))
+            return self._repeat(attempt, monotonic() + self.busy_seconds)
+        except UNREADABLE as error:
+            if (meant := translate_error(error, self.path)) is error:
+                raise
+            raise meant from error
+
+    def _given_now(self) -> str | None:
+        return None if self._clock is system_clock else present(self._clock)
+
+    def _server_time(self, connection: Any = None) -> str:
+        """The server's time, to within an exchange with it. What is stored uses `Transaction.now` instead."""
+        if monotonic() - self._time[1] > _CLOCK_SECONDS:
+            if connection is None:
+                return self.read(self._server_time)
+            (now,) = connection.execute(
+                f'SELECT "{self.server.schema}".time_text(clock_timestamp())'
+            ).fetchone()
+            self._time = now, monotonic()
+        then, read_at = self._time
+        return add_seconds(then, monotonic() - read_at)
+
+    # --- connections --------------------------------------------------------------------------------------------------
+
+    def _repeat(
+        self,
+        attempt: Callable[[Connection, float], R],
+        deadline: float,
+        also: tuple[type[StoreError], ...] = (),
+    ) -> R:
+        """Make attempts on a connection, each with the seconds that are left, while conflicts and broken connections prevent them."""
+        pause, on_main = _FIRST_PAUSE, threading.current_thread() is threading.main_thread()
+        while True:
+            try:
+                with self._connection(None if on_main else deadline) as connection:
+                    return attempt(connection, max(deadline - monotonic(), 0))
+            except StoreError as error:
+                if not isinstance(error, (Conflict, Unreachable, *also)):
+                    raise
+                if monotonic() + pause >= deadline:
+                    raise (
+                        error if isinstance(error, also) else StoreBusy(str(error), path=self.path)
+                    ) from None
+            sleep(_random.uniform(pause / 2, pause))
+            pause = min(2 * pause, sessions.LONGEST_PAUSE)
+
+    @contextmanager
+    def _connection(self, deadline: float | None) -> Iterator[Connection]:
+        """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
+        permits, connection = self._permits, None
+        if deadline is not None:
+            try:
+                permits.get(timeout=max(deadline - monotonic(), 0))
+            except Empty:
+                raise StoreBusy(
+                    f"{self.path}: all {_SHARED_CONNECTIONS} connections of this process were in use until the busy timeout. "
+                    "Nothing was written; try again.",
+                    path=self.path,
+                ) from None
+        try:
+            connection = self._idle_connection() or self.server.connect()
+            yield connection
+        except (Unreachable, CommitUnknown):
+            self._broken_at = monotonic()
+            raise
+        finally:
+            if connection is not None:
+                self._put_back(connection)
+            if deadline is not None:
+                permits.put(None)
+
+    def _idle_connection(self) -> Connection | None:
+        with suppress(IndexError):
+            while not (connection := self._idle.pop()).is_idle():
+                self._broken_at = monotonic()
+                connection.close()
+            return connection
+        return None
+
+    def _put_back(self, connection: Connection) -> None:
+        connection.discard()
+        if connection.in_transaction:
+            with suppress(EngineError):
+                connection.execute_script("ROLLBACK")
+        if connection.driver.closed or len(self._idle) > _SHARED_CONNECTIONS:
+            connection.close()
+        else:
+            self._idle.append(connection)
+
+    def close(self) -> None:
+        while (connection := self._idle_connection()) is not None:
+            connection.close()
+
+    # --- pools and upkeep ---------------------------------------------------------------------------------------------
+
+    def watcher(self) -> AbstractContextManager[Watcher]:
+        return closing(sessions.Listener(self.server))
+
+    def pool_lock(self) -> PoolLock:
+        return sessions.SessionLock(self.server)
+
+    def living(self, numbers: Collection[str]) -> dict[str, bool]:
+        found = self.read(partial(sessions.living, numbers=numbers)) if numbers else {}
+        # What has broken a connection of this process has probably broken those of the others too.
+        return found if monotonic() - self._broken_at > sessions.RECONNECT_SECONDS else {}
+
+    def findings(self) -> tuple[Finding, ...]:
+        def check(connection: Any) -> tuple[Finding, ...]:
+            connection.answer_seconds = LONG_ANSWER_SECONDS
+            connection.execute("SET LOCAL enable_seqscan = on")
+            connection.execute("SET LOCAL enable_hashjoin = on")
+            return tuple(broken_rules(connection))
+
+        return self.read(check)
+
+    def compact(self) -> tuple[int, int]:
+        def rewrite(tx: Transaction) -> None:
+            tx.lock_store()
+            for table in TABLES:
+                tx.execute(f"CLUSTER {table} USING {table}_rowid_key")
+
+        before = self.read(schema.size)
+        self.write(rewrite, alone=True)
+        return before, self.read(schema.size)
+
+
+_IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
+
+
+def _set_error(groups: Sequence[Group], error: Exception | None) -> None:
+    for group in groups:
+        for request in group:
+            request.error = error

@@ -1,0 +1,51 @@
+"""Translates the shared statements, which are written for SQLite. Functions that only SQLite has are in dialect.sql."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from dura.store.postgres.counters import STATEMENTS
+
+_SPELLINGS: Final = [
+    (re.compile(pattern), replacement)
+    for pattern, replacement in (
+        (r" INDEXED BY \w+|\bmain\.", ""),
+        (r"CROSS JOIN(?= \w+(?: \w+)?\s+ON\b)", "JOIN"),
+        # No index is to be used for this column.
+        (r"(?<=[\s(])\+([a-z_.]+)", r"(\1 || '')"),
+        (r"\bIS (?!NULL|NOT\b)", "IS NOT DISTINCT FROM "),
+        (r"\bLIKE\b", "ILIKE"),
+        (r"\bAS INTEGER\)", "AS bigint)"),
+        (r"CAST\(([\w.]+) AS BLOB\)", r"convert_to(\1, 'UTF8')"),
+        (r"\bjson_(?=(?:array|each|extract|quote|type|valid)\()", "sqlite_json_"),
+        (r"^PRAGMA auto_vacuum$", "SELECT 0"),
+        (
+            r"^PRAGMA table_info\((\w+)\)$",
+            "SELECT attnum, attname, CASE atttypid WHEN 'bigint'::regtype THEN 'INTEGER' ELSE 'TEXT' END, attnotnull, NULL, 0 "
+            r"FROM pg_attribute WHERE attrelid = '\1'::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum",
+        ),
+    )
+]
+
+_QUOTED: Final = re.compile(r"""('[^']*'|"[^"]*"|--[^\n]*)""")
+_PLACEHOLDER: Final = re.compile(r"\?|(?<![:\w]):([A-Za-z_]\w*)")
+
+
+@lru_cache(1024)
+def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
+    """A shared statement for PostgreSQL, with `%s` for each value; and the names of the values, if they have names."""
+    parts = _QUOTED.split(STATEMENTS.get(sql, sql))
+    for pattern, replacement in _SPELLINGS:
+        parts[::2] = [pattern.sub(replacement, part) for part in parts[::2]]
+    text, names = with_percent_signs("".join(parts))
+    return text.encode(), names
+
+
+def with_percent_signs(sql: str) -> tuple[str, tuple[str, ...]]:
+    """A statement with `%s` in place of each `?` and `:name`, and the names."""
+    parts = _QUOTED.split(sql.replace("%", "%%"))
+    names = tuple(name for part in parts[::2] for name in _PLACEHOLDER.findall(part) if name)
+    parts[::2] = [_PLACEHOLDER.sub("%s", part) for part in parts[::2]]
+    return "".join(parts), names

@@ -1,0 +1,76 @@
+"""Translates the server's errors into errors that name the store and say what to do."""
+
+from __future__ import annotations
+
+from dura.errors import (
+    CommitUnknown,
+    DamagedValue,
+    EngineError,
+    NotStorable,
+    StoreBusy,
+    StoreError,
+    StoreNotFound,
+)
+from dura.store.sqlite.versions import too_new
+
+
+class Conflict(StoreBusy):
+    """Another transaction was in the way. Nothing was written, and the call can be repeated."""
+
+
+class Unreachable(StoreBusy):
+    """There is no connection to a server that accepts writes. Nothing was written, and the call can be repeated."""
+
+
+def server_error(path: str, code: str, message: str) -> EngineError:
+    """The error for a statement that the server has refused. `code` is the SQLSTATE."""
+    # A serialization failure, a deadlock, a lock timeout, or a key that another transaction has inserted first.
+    if code in ("40001", "40P01", "55P03", "23505"):
+        return Conflict(
+            f"{path} is locked: another transaction was in the way ({message}). Nothing was written. Try again; if it stays locked, "
+            "look in pg_stat_activity for a transaction that stays open.",
+            path=path,
+        )
+    if code == "25006":
+        return unreachable(path, "it only accepts reads")
+    if code == "DU001":
+        return too_new(path, int(message))
+    if code == "54000":
+        return NotStorable(
+            f"a name or key is too long for PostgreSQL ({message}). Keep them below 2,000 bytes."
+        )
+    if code in ("3F000", "42P01"):
+        return StoreNotFound(
+            f"{path}: the store is not there any more ({message}). Nothing was written.", path=path
+        )
+    if code.startswith("23"):
+        return DamagedValue(
+            f"{path} contains an invalid value ({message}). `dura check` says where. Nothing was written.",
+            path=path,
+        )
+    advice = (
+        "Grant the permission, or connect as another user"
+        if code == "42501"
+        else "The server's log says more"
+    )
+    return StoreError(
+        f"{path}: the server has refused a statement ({code}: {message}). Nothing was written. {advice}.",
+        path=path,
+    )
+
+
+def unreachable(path: str, why: str) -> Unreachable:
+    """The error for a connection that cannot be made, or that broke before a commit was sent."""
+    return Unreachable(
+        f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. Check the address, and that the server runs.",
+        path=path,
+    )
+
+
+def commit_unknown(path: str, why: str) -> CommitUnknown:
+    """The error for a connection that broke after a commit was sent."""
+    return CommitUnknown(
+        f"{path}: the connection broke during a commit ({' '.join(why.split())}). Whether the change was kept is unknown: "
+        "read it back before repeating the call.",
+        path=path,
+    )

@@ -1,0 +1,120 @@
+"""The two frequent operations, each as one statement for all waiting workers: a turn, and storing the result of a step.
+
+The functions in hot_path.sql serve only the plain case, in one exchange with the server, commit included. They decline everything else
+without a change, and the shared operation does it: failures, lost claims, children, limits per key, runs that have become due.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import zip_longest
+from typing import Any, Final
+
+from dura.store import claim
+from dura.store.checkpoints import Result, keep_all
+from dura.store.claim import ClaimRequest, Outcome, Turn, take_turns
+from dura.store.outcomes import Stored
+from dura.store.postgres.connection import Rows
+from dura.store.postgres.transaction import ServerTransaction
+from dura.store.transaction import Transaction
+from dura.store.transitions import Claim, Settlement
+
+Reply = Callable[[], Sequence[Any] | None]
+"""Returns the result for each caller after the commit; None if the server has declined."""
+
+
+def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply | None:
+    done = [turn.settlement for turn in turns if turn.settlement is not None]
+    requests = [turn.request for turn in turns if turn.request is not None]
+    if len(requests) < len(turns) or len(set(map(_kind, requests))) > 1:
+        return None
+    if any(each.result is None or each.token is None or each.linked for each in done):
+        return None
+    check_due = tx.due_timer.is_due(now)
+    rows = _call_take_turns(tx, done, requests, check_due=check_due)
+
+    def reply() -> list[Outcome] | None:
+        (answer,) = rows.fetchone()
+        if answer is None:
+            return None
+        claims, more = _claims(answer, requests)
+        if more:
+            tx.due_timer.expire()
+        elif check_due or len(claims) < len(turns):
+            tx.due_timer.restart(now)
+        return [Outcome(None, each, more) for each, _ in zip_longest(claims, turns)]
+
+    return reply
+
+
+def _send_results(tx: ServerTransaction, results: Sequence[Result], now: str) -> Reply | None:
+    if any(each.lease_seconds is not None and each.renew_at < now for each in results):
+        return None
+    steps, values, run_ids, task_ids, tokens, cached, *_ = zip(*results, strict=True)
+    tx.invalidates_claims |= not all(cached)
+    rows = tx.server.execute(
+        "SELECT keep_steps(?, ?, ?, ?, ?, ?)", (tx.given_now, steps, values, run_ids, task_ids, tokens)
+    )
+    return lambda: [Stored(each.value, each.renew_at) for each in results] if rows.fetchone()[0] else None
+
+
+def _claim_pending(
+    tx: Transaction, requests: Sequence[ClaimRequest | None], claims: list[Claim | None]
+) -> None:
+    """Add the missing claims, as far as there are pending runs that nobody else has locked."""
+    assert isinstance(tx, ServerTransaction)
+    alike: dict[object, dict[int, ClaimRequest]] = {}
+    for number, request in enumerate(requests):
+        if request is not None and claims[number] is None:
+            alike.setdefault(_kind(request), {})[number] = request
+    for group in alike.values():
+        wanted = list(group.values())
+        made, _ = _claims(_call_take_turns(tx, [], wanted, check_due=False).fetchone()[0], wanted)
+        for number, each in zip(group, made, strict=False):
+            claims[number] = each
+
+
+def _kind(request: ClaimRequest) -> object:
+    return request.queues, request.max_priority, request.lease_seconds
+
+
+def _call_take_turns(
+    tx: ServerTransaction, done: Sequence[Settlement], requests: Sequence[ClaimRequest], *, check_due: bool
+) -> Rows:
+    first = requests[0]
+    return tx.server.execute(
+        "SELECT take_turns(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        (
+            tx.given_now,
+            check_due,
+            [each.run_id for each in done],
+            [each.task_id for each in done],
+            [each.token for each in done],
+            [each.result for each in done],
+            None if first.queues is None else sorted(set(first.queues)),
+            claim.ANY_PRIORITY if first.max_priority is None else first.max_priority,
+            float(first.lease_seconds),
+            claim.token_step(),
+            [each.worker_id for each in requests],
+        ),
+    )
+
+
+def _claims(answer: str, requests: Sequence[ClaimRequest]) -> tuple[list[Claim], bool]:
+    expires_at, rows, more = json.loads(answer)
+    pairs = zip(rows or (), requests, strict=False)
+    return [Claim._make((*row, each.worker_id, each.lease_seconds, expires_at)) for row, each in pairs], more
+
+
+IN_ONE_STATEMENT: Final[dict[object, Callable[[ServerTransaction, Any, str], Reply | None]]] = {
+    take_turns: _send_turns,
+    keep_all: _send_results,
+}
+"""By the operation that they stand for. They return None if they see at once that the case is not a plain one."""
+
+REPLACED: Final[dict[object, Callable[..., Any]]] = {
+    take_turns: partial(take_turns, claim_pending=_claim_pending)
+}
+"""Shared operations that need another part on a server."""

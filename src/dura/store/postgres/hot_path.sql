@@ -1,0 +1,123 @@
+-- Settling, claiming and storing steps for all waiting workers of a process in one statement (see hot_path.py). This file runs after
+-- every migration.
+--
+-- Each function locks first and reads afterwards, in a statement of its own, which sees what it has waited for. `given_now` is the
+-- time of an injected clock, or NULL. Rows are found with `= ANY`, not with joins, so that a plan made for empty tables stays good.
+-- `state || ''` keeps the planner from looking for one run in a partial index that is full of dead entries.
+
+CREATE OR REPLACE FUNCTION is_anything_due(now text) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
+    RETURN EXISTS (SELECT FROM runs WHERE state = 'running' AND claim_expires_at <= now)
+        OR EXISTS (SELECT FROM runs WHERE state = 'sleeping' AND available_at <= now)
+        OR EXISTS (SELECT FROM state WHERE namespace IN ('dura.cancels', 'dura.wakes'));
+END $$;
+
+-- Lock the tasks of the best pending runs, and return the ids of the runs, the best first. `queues`: NULL for all.
+CREATE OR REPLACE FUNCTION lock_best_runs(queues text[], max_priority bigint, wanted integer) RETURNS text[] LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+    room bigint;
+    best text[] := '{}';
+BEGIN
+    IF queues IS NULL THEN
+        -- From the end, since dead entries gather at the front of each queue.
+        queues := '{}';
+        SELECT queue INTO name FROM runs WHERE state = 'pending' ORDER BY queue DESC LIMIT 1;
+        WHILE name IS NOT NULL LOOP
+            queues := name || queues;
+            SELECT queue INTO name FROM runs WHERE state = 'pending' AND queue < name ORDER BY queue DESC LIMIT 1;
+        END LOOP;
+    END IF;
+    FOREACH name IN ARRAY queues LOOP
+        SELECT CASE WHEN namespace = 'dura.paused' THEN 0 ELSE value::bigint END INTO room
+        FROM state WHERE namespace IN ('dura.paused', 'dura.concurrency') AND key = name ORDER BY namespace DESC;
+        IF room > 0 THEN
+            PERFORM lock_name('dura.queue:' || name, false);
+            SELECT room - count(*) INTO room FROM runs WHERE state = 'running' AND queue = name;
+        END IF;
+        CONTINUE WHEN room <= 0;
+        best := best || ARRAY(
+            SELECT r.run_id FROM runs r, LATERAL (
+                SELECT FROM tasks t WHERE t.task_id = r.task_id AND t.state || '' = 'pending' AND t.last_attempt_run = r.run_id
+                FOR UPDATE SKIP LOCKED) t
+            WHERE r.state = 'pending' AND r.queue = name AND r.priority <= max_priority
+            ORDER BY r.priority DESC, r.available_at, r.rowid LIMIT least(wanted, room));
+    END LOOP;
+    IF cardinality(queues) > 1 THEN
+        best := ARRAY(SELECT run_id FROM runs WHERE run_id = ANY (best) ORDER BY priority DESC, available_at, rowid LIMIT wanted);
+    END IF;
+    RETURN best;
+END $$ SET enable_sort = off;
+
+-- Complete runs, and claim one for each worker. Returns the end of the leases, the claims (see `Claim` in transitions.py), and whether something
+-- else is due. Returns NULL and changes nothing if a completion is not a plain one, or if `check_due` finds something to make pending.
+CREATE OR REPLACE FUNCTION take_turns(
+    given_now text, check_due boolean, done_runs text[], done_tasks text[], tokens bigint[], results text[],
+    queues text[], max_priority bigint, lease float8, token_step bigint, workers text[]
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    now text := lock_tasks(done_tasks);
+    best text[];
+    expires_at text;
+    least_token bigint;
+    claims json;
+BEGIN
+    now := COALESCE(given_now, now);
+    IF check_due AND is_anything_due(now) THEN
+        RETURN NULL;
+    END IF;
+    IF done_runs != '{}' THEN
+        IF cardinality(done_runs) != (
+            SELECT count(*) FROM runs WHERE run_id = ANY (done_runs) AND state || '' = 'running'
+            AND claim_token = tokens[array_position(done_runs, run_id)])
+        OR EXISTS (SELECT FROM tasks WHERE task_id = ANY (done_tasks) AND ending IS NOT NULL)
+        OR EXISTS (SELECT FROM waits WHERE task_id = ANY (done_tasks)) THEN
+            RETURN NULL;
+        END IF;
+        UPDATE runs SET state = 'completed', completed_at = now, result = results[array_position(done_runs, run_id)], claim_expires_at = NULL
+        WHERE run_id = ANY (done_runs);
+    END IF;
+
+    best := lock_best_runs(queues, max_priority, cardinality(workers));
+    expires_at := time_text(COALESCE(given_now::timestamptz, clock_timestamp()) + make_interval(secs => least(lease, 4e11)));
+    least_token := least(extract(epoch FROM now::timestamptz) * 1000000, 4503599627370496);
+    WITH claimed AS (
+        UPDATE runs SET state = 'running', claimed_by = workers[array_position(best, run_id)], claim_expires_at = expires_at,
+                        claim_token = greatest(claim_token, least_token) + token_step, started_at = COALESCE(started_at, now)
+        WHERE run_id = ANY (best)
+        RETURNING rowid, run_id, task_id, attempt, claim_token, queue, reclaims, deferrals
+    ), changed AS (
+        UPDATE tasks SET state = CASE state WHEN 'pending' THEN 'running' ELSE 'completed' END,
+                         first_started_at = COALESCE(first_started_at, now), terminal_at = CASE state WHEN 'running' THEN now END,
+                         completed_payload = results[array_position(done_tasks, task_id)]
+        WHERE task_id = ANY (done_tasks || ARRAY(SELECT task_id FROM claimed))
+        RETURNING rowid, task_id, task_name, queue, state, params, deadline_at, ending,
+                  CASE WHEN limit_key IS NOT NULL THEN 2 WHEN parent_id IS NOT NULL THEN 1 ELSE 0 END AS linked
+    ), counted AS (
+        INSERT INTO task_count_shards AS c (queue, task_name, state, tasks)
+        SELECT t.queue, t.task_name, moved.state, sum(moved.tasks) FROM changed t, LATERAL (
+            VALUES (t.state, 1), (CASE t.state WHEN 'running' THEN 'pending' ELSE 'running' END, -1)) moved (state, tasks)
+        GROUP BY 1, 2, 3 HAVING sum(moved.tasks) != 0
+        ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks
+    )
+    SELECT json_agg(json_build_array(
+        r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, r.claim_token, r.queue, r.reclaims, r.deferrals,
+        -- Not EXISTS, for which the planner may hash the whole table.
+        COALESCE((SELECT 0 FROM checkpoints WHERE task_id = r.task_id LIMIT 1), (SELECT 0 FROM waits WHERE task_id = r.task_id LIMIT 1), 1),
+        COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), t.linked) ORDER BY array_position(best, r.run_id))
+    INTO claims FROM claimed r JOIN changed t ON t.task_id = r.task_id;
+    RETURN json_build_array(expires_at, claims, NOT check_due AND cardinality(best) < cardinality(workers) AND is_anything_due(now));
+END $$;
+
+-- Store the results of steps. Returns false and changes nothing if a claim is not live, or a step was used before.
+CREATE OR REPLACE FUNCTION keep_steps(given_now text, steps text[], results text[], run_ids text[], task_ids text[], tokens bigint[])
+RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE now text := lock_tasks(task_ids);
+BEGIN
+    INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at)
+    SELECT *, COALESCE(given_now, now) FROM unnest(task_ids, steps, results, run_ids) WHERE NOT EXISTS (
+        SELECT FROM unnest(task_ids, steps, run_ids, tokens) done (task_id, step, run_id, token)
+        WHERE (SELECT state = 'running' AND task_id = done.task_id AND claim_token = done.token FROM runs WHERE run_id = done.run_id) IS NOT TRUE
+           OR (SELECT true FROM checkpoints WHERE task_id = done.task_id AND checkpoint_name = done.step)
+           OR (SELECT true FROM waits WHERE task_id = done.task_id AND step_name = done.step));
+    RETURN FOUND;
+END $$;

@@ -1,0 +1,102 @@
+"""Creating and upgrading a store in a schema of its own. Versions are those of files."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
+from dura.store.postgres.connection import Connection
+from dura.store.postgres.server import Server
+from dura.store.postgres.transaction import lock_store
+from dura.store.sqlite import versions
+
+SCRIPTS: Final = Path(__file__).parent
+
+_FIRST_VERSION: Final = 7
+
+_FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql")
+"""They are replaced by each upgrade, so a change to one of them needs a new version."""
+
+
+def prepare(server: Server, busy_timeout_ms: int, *, create: bool, upgrade: bool) -> tuple[str, ...]:
+    """Make sure that there is a store of the newest version. Returns what an upgrade has changed."""
+    with closing(server.connect()) as connection:
+        if require_store(connection, server, create=create, upgrade=upgrade) == versions.VERSION:
+            return ()
+        connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+        connection.execute("SELECT set_config('lock_timeout', ?, true)", (str(max(busy_timeout_ms, 1)),))
+        lock_store(connection, server.schema)
+        # Another process may have been first.
+        version = require_store(connection, server, create=create, upgrade=upgrade)
+        if version < versions.VERSION:
+            _migrate(connection, server.schema, version)
+        connection.commit()
+    return (
+        (f"upgraded the store from version {version} to {versions.VERSION}",)
+        if 0 < version < versions.VERSION
+        else ()
+    )
+
+
+def require_store(
+    connection: Connection, server: Server, *, create: bool = False, upgrade: bool = False
+) -> int:
+    """Return the version of the store; 0 if it does not exist yet.
+
+    Raises:
+        StoreError: The schema holds something else or a newer store, or the store may not be created or upgraded.
+    """
+    path, schema = server.path, server.schema
+    tables = {
+        name
+        for (name,) in connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = ?", (schema,))
+    }
+    if not tables:
+        if create:
+            return 0
+        raise StoreNotFound(
+            f"{path}: this database has no store in the schema {schema!r}. Check the address, or start the application that creates it.",
+            path=path,
+        )
+    if not tables >= {*versions.COLUMNS_1_3_0, "task_count_shards"}:
+        raise NotADuraStore(
+            f"{path}: the schema {schema!r} has tables that are not a dura store. Nothing was written. Name another one: ?schema=NAME",
+            path=path,
+        )
+    row = connection.execute(
+        f"""SELECT value FROM "{schema}".state WHERE namespace = 'dura.schema' AND key = 'version'"""  # noqa: S608 - a checked name
+    ).fetchone()
+    version = _FIRST_VERSION if row is None else int(row[0])
+    if version > versions.VERSION:
+        raise versions.too_new(path, version)
+    if version < versions.VERSION and not upgrade:
+        raise StoreNeedsUpgrade(
+            f"{path}: an older dura wrote this store. Run `dura upgrade {shlex.quote(path)}`.", path=path
+        )
+    return version
+
+
+def size(connection: Any) -> int:
+    """The size of the store's tables and indexes, in bytes."""
+    found = connection.execute(
+        "SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE relnamespace = to_regnamespace(current_schema()) AND relkind = 'r'"
+    )
+    return int(found.fetchone()[0])
+
+
+def _migrate(connection: Connection, schema: str, version: int) -> None:
+    # IF NOT EXISTS would need the right to create schemas, also if an administrator has made this one.
+    if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = ?", (schema,)).fetchone():
+        connection.execute(f'CREATE SCHEMA "{schema}"')
+    connection.execute(f'SET LOCAL search_path = "{schema}"')
+    numbers = range(max(version + 1, _FIRST_VERSION), versions.VERSION + 1)
+    for script in (*(f"migrations/{number:04}.sql" for number in numbers), *_FUNCTIONS):
+        connection.execute_script((SCRIPTS / script).read_text("utf-8"))
+    connection.execute(
+        "INSERT INTO state VALUES ('dura.schema', 'version', ?, time_text(now())) "
+        "ON CONFLICT (namespace, key) DO UPDATE SET value = excluded.value, updated_at = excluded.updated_at",
+        (str(versions.VERSION),),
+    )

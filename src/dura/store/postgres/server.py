@@ -1,0 +1,114 @@
+"""Where a store is on a server, and how to connect to it."""
+
+from __future__ import annotations
+
+import os
+import re
+import weakref
+from contextlib import suppress
+from typing import Any, Final
+from urllib.parse import unquote
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+
+from dura.address import without_password
+from dura.errors import StoreError
+from dura.store.postgres.connection import Connection
+from dura.store.postgres.faults import unreachable
+
+_DEFAULTS: Final = {
+    "fallback_application_name": "dura",
+    "connect_timeout": "5",
+    # A machine that has vanished is noticed within a quarter of a minute.
+    "keepalives_idle": "5",
+    "keepalives_interval": "2",
+    "keepalives_count": "5",
+    "tcp_user_timeout": "15000",
+}
+
+_OLDEST_SERVER: Final = 14
+
+_SCHEMA: Final = re.compile(r"(?<=[?&])schema=([^&]*)&?")
+
+_connections: Final[weakref.WeakSet[Connection]] = weakref.WeakSet()
+
+
+class Server:
+    """A URL as libpq takes it, with one more option: `schema`, by default `dura`.
+
+    Args:
+        address: The URL.
+        writes: Whether to choose the one of its hosts that accepts writes.
+
+    Raises:
+        StoreError: The address cannot be read.
+    """
+
+    def __init__(self, address: str, *, writes: bool = True) -> None:
+        self.path = without_password(address)
+        named = _SCHEMA.search(address)
+        self.schema = unquote(named[1]) if named else "dura"
+        if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
+            raise StoreError(
+                f"{self.path}: the name of a schema has up to 63 small letters, digits and underscores.",
+                path=self.path,
+            )
+        given, shown = _options(address), _options(self.path)
+        # libpq's messages would quote what it has taken for the host or the database, which may be a part of the password.
+        if (
+            given is None
+            or shown is None
+            or any(given.get(key) != shown.get(key) for key in ("host", "port", "user", "dbname"))
+        ):
+            raise StoreError(
+                f"{self.path} cannot be read as an address. Write postgresql://USER@HOST:PORT/DATABASE?schema=NAME, with libpq's options "
+                "only, and escape special characters in a password (%40 for @).",
+                path=self.path,
+            )
+        wanted = {"target_session_attrs": "read-write"} if writes else {}
+        self._options: dict[str, Any] = _DEFAULTS | wanted | given | {"client_encoding": "UTF8"}
+
+    def connect(self) -> Connection:
+        """Open a connection in autocommit mode.
+
+        Raises:
+            StoreError: The server cannot be used (`Unreachable`), or is too old.
+        """
+        try:
+            # No prepared statements: behind PgBouncer, the next transaction may have another session.
+            driver = psycopg.connect(autocommit=True, prepare_threshold=None, **self._options)
+        except psycopg.Error as error:
+            raise unreachable(self.path, str(error)) from None
+        connection = Connection(driver, self.path)
+        _connections.add(connection)
+        weakref.finalize(connection, driver.close).atexit = False
+        if (
+            driver.info.server_version < _OLDEST_SERVER * 10_000
+            or driver.info.parameter_status("server_encoding") != "UTF8"
+        ):
+            connection.close()
+            raise StoreError(
+                f"{self.path}: dura needs PostgreSQL {_OLDEST_SERVER} or later, and a database in UTF8.",
+                path=self.path,
+            )
+        return connection
+
+
+def _options(address: str) -> dict[str, Any] | None:
+    try:
+        return conninfo_to_dict(_SCHEMA.sub("", address).rstrip("?&"))
+    except (psycopg.Error, UnicodeError):
+        return None
+
+
+def _close_in_child() -> None:
+    """Close a forked child's copies of all connections, without a word to the server, whose sessions are the parent's."""
+    with open(os.devnull, "rb") as nothing:
+        for connection in list(_connections):
+            with suppress(psycopg.Error):
+                os.dup2(nothing.fileno(), connection.driver.fileno(), inheritable=False)
+            connection.close()
+
+
+os.register_at_fork(after_in_child=_close_in_child)

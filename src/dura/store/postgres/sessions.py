@@ -1,0 +1,149 @@
+"""What needs a session of its own: listening for commits, and the lock that shows that a pool is alive.
+
+Behind a pooler such as PgBouncer there are no sessions. Then commits are found by polling, and leases alone decide who is dead.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection
+from contextlib import suppress
+from time import monotonic, sleep
+from typing import Any, Final
+
+import psycopg
+
+from dura.errors import StoreError
+from dura.store.postgres.connection import Connection
+from dura.store.postgres.server import Server
+from dura.store.sqlite.liveness import new_pool_number
+
+NOTIFY_SECONDS: Final = 0.05
+"""A process notifies at most this often, because the server commits notifying transactions one after the other."""
+
+RECONNECT_SECONDS: Final = 10.0
+"""How long pools have to take their locks again after a restart or a failover, before they count as dead."""
+
+LONGEST_PAUSE: Final = 1.0
+"""Seconds between two attempts to reach the server."""
+
+_BUSY_PAUSE: Final = 0.025
+"""Seconds between two looks after a notification, for the commits that follow without one."""
+
+_RELEASE_SECONDS: Final = 0.2
+
+
+def _open_session(server: Server) -> Connection | None:
+    """A connection that keeps its session; None behind a pooler, which tells its clients process ids of its own."""
+    connection = server.connect()
+    if connection.execute("SELECT pg_backend_pid()").fetchone()[0] != connection.driver.info.backend_pid:
+        connection.close()
+        return None
+    connection.execute_script(
+        "SET idle_session_timeout = 0; SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 5"
+    )
+    return connection
+
+
+class Listener:
+    """Waits for notifications of commits. Those that get lost are made up for by the poll interval of its users."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._connection: Connection | None = None
+        self._polls = False
+        self._busy_until = 0.0
+
+    def wait(self, timeout: float) -> bool:
+        """Wait up to `timeout` seconds. Returns whether there may have been a commit since the last call.
+
+        Raises:
+            StoreError: The server cannot be reached.
+        """
+        if self._polls or monotonic() < self._busy_until:
+            sleep(timeout if self._polls else min(timeout, _BUSY_PAUSE))
+            return True
+        try:
+            if self._connection is None:
+                self._listen()
+            elif self._connection.wait(timeout):
+                list(self._connection.driver.notifies(timeout=0))
+            else:
+                return False
+        except (StoreError, psycopg.Error) as error:
+            self.close()
+            raise StoreError(str(error), path=self._server.path) from None
+        self._busy_until = monotonic() + NOTIFY_SECONDS + _BUSY_PAUSE
+        return True
+
+    def _listen(self) -> None:
+        self._connection = _open_session(self._server)
+        self._polls = self._connection is None
+        if self._connection is not None:
+            self._connection.execute_script(f'LISTEN "{self._server.schema}"')
+
+    def close(self) -> None:
+        """Stop listening."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+
+class SessionLock:
+    """An advisory lock, which the server releases when the pool's process ends. A thread takes it again if the connection breaks."""
+
+    def __init__(self, server: Server) -> None:
+        self.suffix = ""
+        self._server = server
+        self._number = new_pool_number()
+        self._released = threading.Event()
+        self._thread: threading.Thread | None = None
+        if (connection := self._take()) is not None:
+            self.suffix = f"~{self._number}"
+            self._thread = threading.Thread(
+                target=self._keep, args=(connection,), name="dura-pool-lock", daemon=True
+            )
+            self._thread.start()
+
+    def release(self) -> None:
+        """Release the lock. It may be called again."""
+        self._released.set()
+        if self._thread is not None:
+            self._thread.join(LONGEST_PAUSE)
+
+    def _take(self) -> Connection | None:
+        with suppress(StoreError):
+            if (connection := _open_session(self._server)) is not None:
+                # Shared, since the server may not have noticed yet that the last session is gone.
+                connection.execute(
+                    "SELECT pg_advisory_lock_shared(hashtext(? || ' pools'), ?)",
+                    (self._server.schema, int(self._number, 16)),
+                )
+                connection.send()
+                return connection
+        return None
+
+    def _keep(self, connection: Connection | None) -> None:
+        pause = _BUSY_PAUSE
+        while not self._released.is_set():
+            if connection is None:
+                self._released.wait(pause)
+                connection, pause = self._take(), min(2 * pause, LONGEST_PAUSE)
+            elif connection.wait(_RELEASE_SECONDS):
+                broken, connection, pause = connection, self._take(), _BUSY_PAUSE
+                broken.close()
+        if connection is not None:
+            connection.close()
+
+
+def living(connection: Any, numbers: Collection[str]) -> dict[str, bool]:
+    """Whether a session holds the lock of each pool. Empty on a replica, and on a server that has just started."""
+    row = connection.execute(
+        """
+        SELECT ARRAY(SELECT objid::bigint FROM pg_locks
+                     WHERE locktype = 'advisory' AND classid = hashtext(current_schema() || ' pools')::oid AND objsubid = 2)
+        WHERE NOT pg_is_in_recovery() AND pg_postmaster_start_time() < now() - make_interval(secs => ?)
+        """,
+        (RECONNECT_SECONDS,),
+    ).fetchone()
+    return {} if row is None else {number: int(number, 16) in row[0] for number in numbers}

@@ -1,0 +1,116 @@
+"""A write transaction among others. It is READ COMMITTED, so each statement sees what was committed before it.
+
+An operation locks what its decision depends on before it reads it:
+
+- **A task's row** stands for the task, its runs, its steps and its waits. Several are locked in the order of their ids.
+- **A name** stands for what may have no row yet: an event, the end of a group of children, the key of a limit, a key of the state.
+  A step that begins to wait shares the lock of its event, and `emit` takes it alone, so one of them sees the other.
+
+A deadlock is still possible, for example between cancelling a parent and the end of its last child. One of the two is then repeated.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping, Sequence
+from typing import Any, cast
+
+from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection, Rows, Values
+from dura.store.postgres.counters import ADD_TO_COUNTER
+from dura.store.postgres.dialect import with_percent_signs
+from dura.store.transaction import DueCheckTimer, Transaction
+
+
+def lock_store(connection: Connection, schema: str | None = None) -> None:
+    """Wait until no other transaction writes, and keep new ones waiting until this one ends."""
+    connection.answer_seconds = LONG_ANSWER_SECONDS
+    connection.execute(
+        "SELECT pg_advisory_xact_lock(hashtext(COALESCE(?, current_schema()) || ' store'), 0)", (schema,)
+    )
+
+
+class ServerTransaction(Transaction):
+    """An open write transaction.
+
+    Args:
+        server: The connection.
+        began: The result of `begin_writing`.
+        given_now: The time of an injected clock; None for the server's.
+        due_timer: Of the database.
+    """
+
+    def __init__(
+        self, server: Connection, began: Rows, given_now: str | None, due_timer: DueCheckTimer
+    ) -> None:
+        super().__init__(cast("sqlite3.Connection", server), "", due_timer, counted_by_triggers=False)
+        self.server = server
+        self.given_now = given_now
+        self._time: Rows | str = began
+        self._locked: set[object] = set()
+        """Ids of tasks and runs, rowids of tasks, and pairs of a name and whether its lock is shared."""
+
+    @property
+    def now(self) -> str:
+        """The server's time when the transaction got its latest lock."""
+        if self.given_now is not None:
+            return self.given_now
+        if not isinstance(self._time, str):
+            self._time = str(self._time.fetchone()[0])
+        return self._time
+
+    @now.setter
+    def now(self, value: str) -> None:
+        self._time = value
+
+    def lock_tasks(self, task_ids: Sequence[str]) -> None:
+        self._lock("SELECT lock_tasks(?)", task_ids)
+
+    def lock_runs(self, run_ids: Sequence[str]) -> None:
+        self._lock("SELECT lock_runs(?)", run_ids)
+
+    def lock_name(self, name: str, *, shared: bool = False) -> None:
+        if (name, shared) not in self._locked:
+            self._locked.add((name, shared))
+            self._time = self.server.execute("SELECT lock_name(?, ?)", (name, shared))
+
+    def lock_store(self) -> None:
+        lock_store(self.server)
+
+    def locked_rows(self, sql: str, values: Sequence[Any], task: int, *, skip: bool = False) -> list[Any]:
+        """Read, lock, and read again: until all tasks that are found were locked before, or with `skip` only once."""
+        rows = self.server.execute(sql, values).fetchall()
+        while new := [row[task] for row in rows if row[task] not in self._locked]:
+            if skip:
+                free = self.server.execute(
+                    "SELECT task_id FROM tasks WHERE task_id = ANY (?) FOR UPDATE SKIP LOCKED", (new,)
+                )
+                rows = self.server.execute(sql, values).fetchall()
+                self._locked.update(task_id for (task_id,) in free)
+                return [row for row in rows if row[task] in self._locked]
+            if isinstance(new[0], int):
+                self._lock("SELECT lock_tasks(ARRAY(SELECT task_id FROM tasks WHERE rowid = ANY (?)))", new)
+            else:
+                self.lock_tasks(new)
+            rows = self.server.execute(sql, values).fetchall()
+        return rows
+
+    def write_counters(self) -> None:
+        self.server.executemany(
+            ADD_TO_COUNTER, [(*counted, tasks) for counted, tasks in self.counters.items() if tasks]
+        )
+        self.counters.clear()
+
+    def execute_for_application(self, sql: str, values: Values) -> list[Any]:
+        """Its placeholders may be those of `sqlite3` or of psycopg."""
+        text, names = with_percent_signs(sql)
+        if values and "%s" in text.replace("%%", ""):
+            sql, values = text, [values[name] for name in names] if isinstance(values, Mapping) else values
+        with self.server.driver.cursor() as cursor:
+            # In binary, the server takes only one statement, so none can hide a COMMIT.
+            cursor.execute(sql, values or None, binary=not values)
+            return cursor.fetchall() if cursor.description else []
+
+    def _lock(self, sql: str, keys: Sequence[object]) -> None:
+        if not self._locked.issuperset(keys):
+            self._locked.update(keys)
+            self._time = self.server.execute(sql, (keys,))

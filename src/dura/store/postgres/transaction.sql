@@ -1,0 +1,61 @@
+-- How transactions begin, and how they lock (see transaction.py). This file runs after every migration.
+
+CREATE OR REPLACE FUNCTION time_text(timestamptz) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT to_char(least($1, '9999-12-31 23:59:59.999998+00') AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"+00:00"')
+$$;
+
+-- Like SET LOCAL, since PgBouncer keeps no session. The planner's settings are what INDEXED BY is in SQLite: statements follow
+-- indexes, whatever the statistics say of tables that are empty one minute and full the next.
+CREATE OR REPLACE FUNCTION begin_reading(store text, lock_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE unused text;
+BEGIN
+    unused := set_config('search_path', quote_ident(store) || ', pg_temp', true) || set_config('lock_timeout', lock_ms::text, true)
+        || set_config('enable_seqscan', 'off', true) || set_config('enable_bitmapscan', 'off', true)
+        || set_config('enable_hashjoin', 'off', true) || set_config('enable_mergejoin', 'off', true)
+        || set_config('enable_material', 'off', true) || set_config('join_collapse_limit', '1', true)
+        || set_config('jit', 'off', true) || set_config('max_parallel_workers_per_gather', '0', true)
+        || set_config('plan_cache_mode', 'force_generic_plan', true);
+END $$;
+
+-- What begin_reading changes. A transaction of the application gets it back.
+CREATE OR REPLACE FUNCTION settings() RETURNS text LANGUAGE sql AS $$
+    SELECT json_object_agg(name, current_setting(name))::text FROM unnest(ARRAY[
+        'search_path', 'lock_timeout', 'enable_seqscan', 'enable_bitmapscan', 'enable_hashjoin', 'enable_mergejoin',
+        'enable_material', 'join_collapse_limit', 'jit', 'max_parallel_workers_per_gather', 'plan_cache_mode']) name
+$$;
+
+-- Every writer shares a lock on the store, which upgrades and repairs take alone.
+CREATE OR REPLACE FUNCTION begin_writing(known_version integer, durable boolean) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    unused text := pg_advisory_xact_lock_shared(hashtext(current_schema() || ' store'), 0);
+    version text;
+BEGIN
+    SELECT value INTO version FROM state WHERE namespace = 'dura.schema' AND key = 'version';
+    IF version::integer > known_version THEN
+        RAISE USING ERRCODE = 'DU001', MESSAGE = version;
+    END IF;
+    -- A stronger setting of the server stays.
+    IF durable = (current_setting('synchronous_commit') = 'off') THEN
+        unused := set_config('synchronous_commit', CASE WHEN durable THEN 'on' ELSE 'off' END, true);
+    END IF;
+    RETURN time_text(clock_timestamp());
+END $$;
+
+-- These return the time at which they had their locks.
+
+CREATE OR REPLACE FUNCTION lock_tasks(ids text[]) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM FROM tasks WHERE task_id = ANY (ids) ORDER BY task_id FOR UPDATE;
+    RETURN time_text(clock_timestamp());
+END $$;
+
+CREATE OR REPLACE FUNCTION lock_runs(ids text[]) RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+    RETURN lock_tasks(ARRAY(SELECT task_id FROM runs WHERE run_id = ANY (ids)) COLLATE "default");
+END $$;
+
+CREATE OR REPLACE FUNCTION lock_name(name text, shared boolean) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    id bigint := hashtextextended(name, hashtext(current_schema()));
+    unused text := CASE WHEN shared THEN pg_advisory_xact_lock_shared(id) ELSE pg_advisory_xact_lock(id) END;
+BEGIN
+    RETURN time_text(clock_timestamp());
+END $$;
