@@ -277,7 +277,7 @@ def test_a_full_disk_is_named_and_only_what_does_not_fit_is_lost(path: Path) -> 
 
 # --- Ctrl-C in the leader --------------------------------------------------------------------------------------------
 
-FILES = {backend, database_module.__file__, transaction.__file__}
+FILES = {backend.__file__, database_module.__file__, transaction.__file__}
 
 
 def interrupted_at(number: int, call: Callable[[], Any]) -> tuple[bool, BaseException | None]:
