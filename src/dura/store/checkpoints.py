@@ -133,7 +133,7 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
         values += (step, value, tx.now, run_id, task_id, token)
         stored.append(Stored(value, renew_at))
         tx.invalidates_claims |= not cached
-    if _RESULTS.execute(tx, values) == len(results):
+    if sum(each.rowcount for each in _RESULTS.execute(tx, values)) == len(results):
         return stored
     if len(results) > 1:
         raise RetryIndividually

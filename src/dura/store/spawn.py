@@ -89,6 +89,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 tasks += (*new[: len(_COLUMNS)], state, tx.now, deadline_at)
                 runs += (run_id, new.task_id, state, available_at, new.priority, new.queue, cause)
                 tx.count_transition(new.queue, name, None, state)
+                tx.workers_to_wake += 1
                 if new.limit_key is not None and cause is None:
                     limited.append(new.task_id)
                 ref = TaskRef(task_id=new.task_id, run_id=run_id, attempt=1, created=True)
@@ -96,7 +97,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                     made[key] = name, replace(ref, created=False)
             spawned.append(ref)
     _TASKS.execute(tx, tasks)
-    tx.workers_to_wake += _RUNS.execute(tx, runs)
+    _RUNS.execute(tx, runs)
     for task_id in limited:
         apply_limit(tx, task_id)
     return refs

@@ -180,22 +180,22 @@ class Insert:
         }
         """By the number of rows."""
 
-    def execute(self, tx: Transaction, values: Sequence[Any]) -> int:
-        """Insert rows, given as the values of the first row, then of the second, and so on. Returns how many were inserted."""
-        width, start, inserted = self._width, 0, 0
+    def execute(self, tx: Transaction, values: Sequence[Any]) -> list[sqlite3.Cursor]:
+        """Insert rows, given as the values of the first row, then of the second, and so on. Returns each statement's cursor."""
+        width, start, cursors = self._width, 0, []
         if len(values) == width:
-            return tx.execute(self._statements[1], values).rowcount
+            return [tx.execute(self._statements[1], values)]
         while start < len(values):
             rows = (len(values) - start) // width
             rows = _LARGEST_INSERT if rows >= _LARGEST_INSERT else min(rows, _EXACT_INSERTS)
             batch = values[start : start + rows * width]
             if sum(map(getsizeof, batch)) <= _MOST_BYTES:
-                inserted += tx.execute(self._statements[rows], batch).rowcount
+                cursors.append(tx.execute(self._statements[rows], batch))
             else:
                 each = [batch[first : first + width] for first in range(0, len(batch), width)]
-                inserted += tx.executemany(self._statements[1], each).rowcount
+                cursors.append(tx.executemany(self._statements[1], each))
             start += len(batch)
-        return inserted
+        return cursors
 
 
 class Batch:

@@ -11,6 +11,12 @@ ADD_TO_COUNTER: Final = """
     ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks
 """
 
+ADD_AT_COMMIT: Final = """
+    INSERT INTO task_count_shards AS c (queue, task_name, state, tasks, shard) VALUES (?, ?, ?, ?, -1 - random() * 2e9)
+    ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks
+"""
+"""For one of any number of calls in a transaction (see `merge_counts` in the first migration)."""
+
 
 def _removing_zeros(table: str, key: str, is_zero: str) -> str:
     """Shards that add up to nothing can go, whatever happens to the other shards of their counter."""

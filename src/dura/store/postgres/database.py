@@ -40,6 +40,7 @@ from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
 from dura.store.postgres import hot_path, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, LONG_ANSWER_SECONDS, Connection
+from dura.store.postgres.counters import ADD_AT_COMMIT
 from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import ServerTransaction
@@ -305,12 +306,14 @@ class ServerDatabase(Backend):
         """Run an operation in a savepoint of an open transaction, and leave that transaction's settings as they were."""
         repeated = False
         while True:
-            connection.execute("SAVEPOINT dura")
-            settings = connection.execute(f'SELECT "{self.server.schema}".settings()').fetchone()
+            connection.send()
             try:
+                connection.execute("SAVEPOINT dura")
+                saved = connection.execute(f'SELECT "{self.server.schema}".settings()')
                 tx = self._begin_writing(connection, self.busy_seconds, durable=durable)
+                settings = saved.fetchone()
                 result = operation(tx)
-                tx.write_counters()
+                tx.write_counters(ADD_AT_COMMIT)
                 if tx.workers_to_wake:
                     connection.execute(f'NOTIFY "{self.server.schema}"')
                 connection.execute("SELECT set_config(key, value, true) FROM json_each_text(?)", settings)
@@ -318,7 +321,8 @@ class ServerDatabase(Backend):
                 connection.send()
             except BaseException as error:
                 connection.discard()
-                if connection.in_transaction:
+                # After Ctrl-C there may be no savepoint. Then the whole transaction fails.
+                with suppress(EngineError):
                     connection.execute_script("ROLLBACK TO dura; RELEASE dura")
                 # Once is enough for a key that another transaction has inserted first. This one keeps its other locks anyway.
                 if repeated or not isinstance(error, Conflict):

@@ -94,9 +94,9 @@ class ServerTransaction(Transaction):
             rows = self.server.execute(sql, values).fetchall()
         return rows
 
-    def write_counters(self) -> None:
+    def write_counters(self, statement: str = ADD_TO_COUNTER) -> None:
         self.server.executemany(
-            ADD_TO_COUNTER, [(*counted, tasks) for counted, tasks in self.counters.items() if tasks]
+            statement, [(*counted, tasks) for counted, tasks in self.counters.items() if tasks]
         )
         self.counters.clear()
 

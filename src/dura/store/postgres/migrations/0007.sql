@@ -169,6 +169,25 @@ CREATE TABLE task_count_shards (
     PRIMARY KEY (queue, task_name, state, shard)
 ) WITH (fillfactor = 30);
 
+-- Each change of a row in one transaction is slower than the last. So each call in a transaction of the application counts in a row
+-- of its own, with a negative shard, and the commit adds these up. Without this, the 5,000th spawn took five times as long as the first.
+CREATE FUNCTION merge_counts() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE unused text := set_config('search_path', quote_ident(TG_TABLE_SCHEMA) || ', pg_temp', true);
+BEGIN
+    PERFORM FROM task_count_shards WHERE (queue, task_name, state, shard) = (NEW.queue, NEW.task_name, NEW.state, NEW.shard);
+    IF FOUND THEN
+        WITH calls AS (
+            DELETE FROM task_count_shards WHERE (queue, task_name, state) = (NEW.queue, NEW.task_name, NEW.state) AND shard < 0
+            RETURNING tasks)
+        INSERT INTO task_count_shards AS c SELECT NEW.queue, NEW.task_name, NEW.state, sum(tasks) FROM calls
+        ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks;
+    END IF;
+    RETURN NULL;
+END $$ SET search_path = '' SET enable_seqscan = off SET enable_bitmapscan = off;
+
+CREATE CONSTRAINT TRIGGER merge_counts AFTER INSERT ON task_count_shards INITIALLY DEFERRED
+FOR EACH ROW WHEN (NEW.shard < 0) EXECUTE FUNCTION merge_counts();
+
 CREATE TABLE failure_count_shards (
     period    text COLLATE "C" NOT NULL,
     error     text COLLATE "C" NOT NULL,
