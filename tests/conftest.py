@@ -228,6 +228,12 @@ def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:
 
 def trace(engine: DurableEngine, note: Callable[[str], object] | None) -> None:
     """Let `note` be told of every statement that this thread's calls execute; None ends it."""
+    if is_server(engine.db_path):
+        from postgres.server import trace_connection
+
+        # A thread that is alone always gets the same connection.
+        engine.database.read(lambda connection: trace_connection(connection, note))
+        return
     engine.database.read(lambda connection: connection.set_trace_callback(note))
     engine.database.write(lambda tx: tx.connection.set_trace_callback(note))
 

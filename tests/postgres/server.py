@@ -8,7 +8,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from importlib.util import find_spec
 from itertools import count
@@ -21,6 +21,7 @@ from dura import DurableEngine
 from dura.store.damage import TABLES
 from dura.store.postgres.connection import Connection, Rows
 from dura.store.postgres.server import Server
+from dura.store.postgres.transaction import lock_store
 
 AS_NOBODY: Final[dict[str, Any]] = {"user": "nobody", "cwd": "/"} if os.geteuid() == 0 else {}
 """Arguments of `subprocess`: PostgreSQL refuses to run as root."""
@@ -45,6 +46,7 @@ class LocalServer:
         self.settings = {"listen_addresses": "", "unix_socket_directories": self.folder, **settings}
         self.url = f"postgresql://dura@/postgres?host={self.folder}"
         self._numbers = count(1)
+        self._spares: list[str] = []
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:
@@ -110,9 +112,9 @@ class LocalServer:
         """Put an empty store at an address, inside the block. Emptying and renaming the last one is quicker than making one."""
         schema = Server(address).schema
         with psycopg.connect(self.url, autocommit=True) as admin:
-            try:
-                admin.execute(f"ALTER SCHEMA spare RENAME TO {schema}")
-            except psycopg.errors.InvalidSchemaName:
+            if self._spares:
+                admin.execute(f"ALTER SCHEMA {self._spares.pop()} RENAME TO {schema}")
+            else:
                 DurableEngine(address).close()
             yield
             statements = [
@@ -123,13 +125,18 @@ class LocalServer:
                     for table in {*TABLES, "task_count_shards", "failure_count_shards"} - {"state"}
                 ),
                 *(f"SELECT setval('{table}_rowid_seq', 1, {table == 'state'})" for table in TABLES),
-                f"ALTER SCHEMA {schema} RENAME TO spare",
+                f"ALTER SCHEMA {schema} RENAME TO spare_{schema}",
             ]
             admin.execute("; ".join(statements))
+            self._spares.append(f"spare_{schema}")
 
 
 class _AtOnce(Connection):
     def executemany(self, sql: str, each: Any) -> Rows:
+        if sql == "BEGIN IMMEDIATE":
+            rows = super().executemany("BEGIN", each)
+            lock_store(self)
+            return rows
         rows = super().executemany(sql, each)
         self.send()
         return rows
@@ -142,3 +149,16 @@ def plain_connection(address: str) -> Iterator[Any]:
     with closing(server.connect()) as opened:
         opened.execute_script(f"SET search_path = {server.schema}")
         yield _AtOnce(opened.driver, server.path)
+
+
+def trace_connection(connection: Any, note: Callable[[str], object] | None) -> None:
+    """Tell `note` of each statement before it is sent, like `set_trace_callback`."""
+
+    def exchange(text: bytes, **options: Any) -> Any:
+        if note is not None:
+            for statement in text.decode().split("\n;"):
+                note(statement)
+        return Connection._exchange(connection, text, **options)
+
+    connection.send()
+    connection._exchange = exchange
