@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from inspect import iscoroutinefunction
 from typing import Final, TypeVar
 
+from dura.address import is_server, without_password
 from dura.clock import Clock, system_clock
 from dura.errors import InvalidValue, StoreNotFound, shown
 
@@ -39,11 +40,14 @@ def check_path(value: str | os.PathLike[str], what: str) -> str:
 def absolute(path: str) -> str:
     """Make a path absolute, so that it leads to the same file when the program changes its working folder.
 
-    Symbolic links are kept, unless the path has a `..`, which leads out of the folder that a link points to.
+    Symbolic links are kept, unless the path has a `..`, which leads out of the folder that a link points to. The address of a
+    server is returned without its password.
 
     Raises:
         StoreNotFound: The path is relative, and the working folder has been deleted.
     """
+    if is_server(path):
+        return without_password(path)
     try:
         folder, name = os.path.split(path)
         if os.pardir in folder.split(os.sep):

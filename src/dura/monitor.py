@@ -15,8 +15,9 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from types import TracebackType
-from typing import Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self, TypeVar
 
+from dura.address import is_server
 from dura.checks import absolute, check_clock, check_integer, check_path, check_text
 from dura.clock import Clock
 from dura.errors import InvalidValue, shown
@@ -29,6 +30,9 @@ from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks
 from dura.store.sqlite.reading import FileStatus, Reader
 
+if TYPE_CHECKING:
+    from dura.store.postgres.reading import ServerReader
+
 R = TypeVar("R")
 
 _JUST_THE_COUNTS: Final = Want()
@@ -38,8 +42,8 @@ class Monitor:
     """Reads one store while others write it. Any thread may use it, one at a time; the first call opens the file.
 
     Args:
-        path: The store's file.
-        clock: The engine's clock; by default the machine's.
+        path: The store's file, or the address of a PostgreSQL database.
+        clock: The engine's clock; by default the machine's, or the server's.
         redaction: Hides secrets in values and messages; by default nothing is hidden.
     """
 
@@ -50,13 +54,20 @@ class Monitor:
         clock: Clock | None = None,
         redaction: Redaction | None = None,
     ) -> None:
-        self.path: Final = absolute(check_path(path, "path"))
-        """The store's file."""
+        address = check_path(path, "path")
+        self.path: Final = absolute(address)
+        """The store's file, or its address without the password."""
         self._clock = check_clock(clock, "clock")
         if redaction is not None and not isinstance(redaction, Redaction):
             raise InvalidValue(f"redaction must be a dura.redaction.Redaction, not {shown(redaction)}")
         self._redaction = redaction
-        self._reader = Reader(self.path)
+        self._reader: Reader | ServerReader
+        if is_server(address):
+            from dura.store.postgres import reading
+
+            self._reader = reading.ServerReader(address, self._clock)
+        else:
+            self._reader = Reader(self.path)
         self._step_totals = StepTotals()
 
     def snapshot(self, want: Want = _JUST_THE_COUNTS) -> Snapshot:
@@ -80,9 +91,10 @@ class Monitor:
         return replace(found, hidden=found is not taken, read_seconds=time.perf_counter() - began)
 
     def changed(self) -> bool:
-        """Return whether something was committed since the last call, or the next one will fail: one `PRAGMA data_version`.
+        """Return whether something was committed since the last call, or the next one will fail. It costs one small statement.
 
-        While it is false, a new snapshot differs from the last only in what has become due.
+        While it is false, a new snapshot differs from the last only in what has become due. On a server, commits to other
+        tables count too, and on a replica it is always true.
         """
         return self._reader.changed()
 
@@ -120,4 +132,6 @@ class Monitor:
         return found if self._redaction is None else redacted(found, self._redaction)
 
     def _read(self, query: Callable[[ReadTransaction, FileStatus], R]) -> R:
-        return self._reader.read(in_read_transaction(query, self.path, self._clock))
+        if isinstance(self._reader, Reader):
+            return self._reader.read(in_read_transaction(query, self.path, self._clock))
+        return self._reader.read(query)

@@ -22,6 +22,10 @@ class Unreachable(StoreBusy):
     """There is no connection to a server that accepts writes. Nothing was written, and the call can be repeated."""
 
 
+class StatementCancelledError(StoreError):
+    """A statement took longer than `statement_timeout`, or somebody has cancelled it."""
+
+
 def server_error(path: str, code: str, message: str) -> EngineError:
     """The error for a statement that the server has refused. `code` is the SQLSTATE."""
     # A serialization failure, a deadlock, a lock timeout, or a key that another transaction has inserted first.
@@ -53,7 +57,7 @@ def server_error(path: str, code: str, message: str) -> EngineError:
         if code == "42501"
         else "The server's log says more"
     )
-    return StoreError(
+    return (StatementCancelledError if code == "57014" else StoreError)(
         f"{path}: the server has refused a statement ({code}: {message}). Nothing was written. {advice}.",
         path=path,
     )

@@ -17,7 +17,7 @@ SCRIPTS: Final = Path(__file__).parent
 
 _FIRST_VERSION: Final = 7
 
-_FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql")
+_FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql", "reading.sql")
 """They are replaced by each upgrade, so a change to one of them needs a new version."""
 
 

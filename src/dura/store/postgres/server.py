@@ -39,7 +39,7 @@ class Server:
 
     Args:
         address: The URL.
-        writes: Whether to choose the one of its hosts that accepts writes.
+        writes: Whether to choose the one of its hosts that accepts writes. If not, `target_session_attrs` may choose a replica.
 
     Raises:
         StoreError: The address cannot be read.
@@ -66,8 +66,11 @@ class Server:
                 "only, and escape special characters in a password (%40 for @).",
                 path=self.path,
             )
-        wanted = {"target_session_attrs": "read-write"} if writes else {}
-        self._options: dict[str, Any] = _DEFAULTS | wanted | given | {"client_encoding": "UTF8"}
+        if writes:
+            given["target_session_attrs"] = "read-write"
+        elif "," in given.get("host", ""):
+            given.setdefault("target_session_attrs", "primary")
+        self._options: dict[str, Any] = _DEFAULTS | given | {"client_encoding": "UTF8"}
 
     def connect(self) -> Connection:
         """Open a connection in autocommit mode.

@@ -67,7 +67,7 @@ _COLUMNS: Final = f"""
 """
 
 _FINISHED_STEPS: Final = """
-    (SELECT json_group_array(json_array(CAST(updated_at AS TEXT), CAST(checkpoint_name AS TEXT)))
+    (SELECT '[' || group_concat(json_array(CAST(updated_at AS TEXT), CAST(checkpoint_name AS TEXT)), ',') || ']'
      FROM (SELECT updated_at, checkpoint_name FROM checkpoints c WHERE c.task_id = r.task_id LIMIT 200) c
      WHERE c.updated_at <= r.failed_at)
 """
@@ -91,7 +91,8 @@ def attempts_with_tasks(
     finished = _FINISHED_STEPS if by == "step" else "NULL"
     sql = f"""
         {_COLUMNS}, {finished} AS finished
-        FROM {rows} AND r.state = 'failed' AND {order} IS NOT NULL AND {matching} ORDER BY {order} DESC LIMIT :limit
+        FROM {rows} AND r.state = 'failed' AND {order} IS NOT NULL AND {matching} ORDER BY {order} DESC
+        {"" if limit < 0 else "LIMIT :limit"}
     """
     try:
         yield from tx.stream(sql, values | {"limit": limit})

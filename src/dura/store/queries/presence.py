@@ -7,13 +7,14 @@ import socket
 from collections.abc import Collection
 from pathlib import Path
 
-from dura.store.sqlite.liveness import living, pool_number
+from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.sqlite.liveness import pool_number
 
 
-def presences(path: str, worker_ids: Collection[str]) -> dict[str, str]:
+def presences(tx: ReadTransaction, worker_ids: Collection[str]) -> dict[str, str]:
     """Return for each worker of a store `alive`, `gone` or `unknown`."""
     pools = {worker_id: pool_number(worker_id) for worker_id in worker_ids}
-    alive = living(path, {pool for pool in pools.values() if pool is not None})
+    alive = tx.living({pool for pool in pools.values() if pool is not None})
     return {worker_id: _presence(worker_id, alive.get(pool or "")) for worker_id, pool in pools.items()}
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import sqlite3
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import fields
 from datetime import UTC, datetime
@@ -20,7 +20,7 @@ from dura.clock import Clock, moment_or_never, to_text
 from dura.errors import NotADuraStore
 from dura.records import Progress
 from dura.store.counts import has_triggers
-from dura.store.sqlite import versions
+from dura.store.sqlite import liveness, versions
 from dura.store.sqlite.reading import FileStatus
 
 PART_SECONDS: Final = 0.5
@@ -59,6 +59,21 @@ class ReadTransaction:
     def __init__(
         self, connection: sqlite3.Connection, path: str, moment: datetime, part_seconds: float = PART_SECONDS
     ) -> None:
+        self.path = path
+        self.moment = moment
+        self.now = to_text(moment)
+        """`moment` in the store's format."""
+        self.truncated = False
+        """Whether the current part holds less than there is."""
+        self.truncated_parts: list[str] = []
+        self._connection = connection
+        self._part_seconds = part_seconds
+        self._deadline = time.monotonic() + part_seconds
+        self._begin()
+
+    def _begin(self) -> None:
+        """Find out what the store has, and set up the time limit."""
+        connection, path = self._connection, self.path
         version = versions.store_version(connection, path)
         if version == 0:
             raise NotADuraStore(
@@ -66,20 +81,10 @@ class ReadTransaction:
                 "that fills it.",
                 path=path,
             )
-        self.path = path
-        self.moment = moment
-        self.now = to_text(moment)
-        """`moment` in the store's format."""
         self.origin = "1.3.0" if version == 1 else "dura"
         self.has_counters = version > 1
         self.counts_failures = version >= versions.FIRST_WITH_ALL_COUNTERS and not has_triggers(connection)
         """Whether the table `failure_counts` is kept."""
-        self.truncated = False
-        """Whether the current part holds less than there is."""
-        self.truncated_parts: list[str] = []
-        self._connection = connection
-        self._part_seconds = part_seconds
-        self._deadline = time.monotonic() + part_seconds
         self.indexes = frozenset(
             row[0] for row in self.rows("SELECT name FROM sqlite_master WHERE type = 'index'")
         )
@@ -142,6 +147,14 @@ class ReadTransaction:
         """Return the number that a `SELECT COUNT(*)` finds; 0 if the time is over."""
         row = self.first(sql, values)
         return int(row[0]) if row else 0
+
+    def counts(self, sql: str, each: Sequence[Sequence[Any]]) -> list[int | None]:
+        """Return what a `SELECT COUNT(*)` finds for each set of values; None where the time was over."""
+        return [row[0] if (row := self.first(sql, values)) else None for values in each]
+
+    def living(self, pools: Collection[str]) -> dict[str, bool]:
+        """Return whether each pool holds its lock, by the pool's number; empty if that cannot be known."""
+        return liveness.living(self.path, pools)
 
     def _out_of_time(self) -> bool:
         return time.monotonic() > self._deadline

@@ -102,7 +102,7 @@ def _ended_by(tx: ReadTransaction, latest: str, values: dict[str, str | int]) ->
     rows = tx.rows(
         f"""
         SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at, count(CASE WHEN at >= :lately THEN 1 END) AS lately
-        FROM ({latest}) WHERE at >= :since GROUP BY key
+        FROM ({latest}) latest WHERE at >= :since GROUP BY key
         """,  # noqa: S608 - constants
         {**values, "lately": add_seconds(tx.now, -RATE_SECONDS)},
     )
@@ -207,11 +207,7 @@ def _part(values: list[float], part: float) -> float:
 
 def _counted(tx: ReadTransaction, sql: str, edges: list[str]) -> list[int | None]:
     """Count along an index, the latest period first; None where the time was over."""
-    found: list[int | None] = []
-    for end, start in pairwise(edges):
-        row = tx.first(sql, (start, end))
-        found.append(row[0] if row else None)
-    return found
+    return tx.counts(sql, [(start, end) for end, start in pairwise(edges)])
 
 
 def _sampled(tx: ReadTransaction, ends: list[str], edges: list[str]) -> list[int | None]:

@@ -132,7 +132,12 @@ def snapshot(tx: ReadTransaction, source: FileStatus, want: Want, totals: StepTo
     if want.removable is not None:
         read("removable", removable, want.removable)
     file = StoreFile(
-        path=tx.path, origin=tx.origin, size=source.size, wal_size=source.wal_size, reading=source.reading
+        path=tx.path,
+        origin=tx.origin,
+        size=source.size,
+        wal_size=source.wal_size,
+        reading=source.reading,
+        server=source.server,
     )
     return Snapshot(
         taken_at=tx.moment,

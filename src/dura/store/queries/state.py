@@ -33,13 +33,15 @@ _AUDIT_FIELDS: Final = ("actor", "action", "target", "text")
 
 def namespaces(tx: ReadTransaction) -> tuple[NamespaceRow, ...]:
     """Return namespaces by name, the engine's own (`dura.…`) included, with how many keys each has."""
-    found = []
-    for name in distinct(tx, "namespace", "state WHERE namespace IS NOT NULL", _MOST_NAMESPACES):
-        keys = tx.count(
-            "SELECT COUNT(*) FROM (SELECT 1 FROM state WHERE namespace = ? LIMIT ?) s", (name, _MOST_COUNTED)
-        )
-        found.append(NamespaceRow(namespace=name, keys=keys, capped=keys == _MOST_COUNTED or not keys))
-    return tuple(found)
+    names = distinct(tx, "namespace", "state WHERE namespace IS NOT NULL", _MOST_NAMESPACES)
+    counts = tx.counts(
+        "SELECT COUNT(*) FROM (SELECT 1 FROM state WHERE namespace = ? LIMIT ?) s",
+        [(name, _MOST_COUNTED) for name in names],
+    )
+    return tuple(
+        NamespaceRow(namespace=name, keys=keys or 0, capped=keys == _MOST_COUNTED or not keys)
+        for name, keys in zip(names, counts, strict=True)
+    )
 
 
 def keys(tx: ReadTransaction, namespace: str, limit: int, part: str | None = None) -> tuple[StateRow, ...]:

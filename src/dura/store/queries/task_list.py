@@ -241,7 +241,7 @@ def _passed(search: _Search, key: Sequence[str], rows: str, order: str, bounds: 
     # One task in 256 is returned although it does not match, to show how far the search came.
     sql = f"""
         SELECT t.rowid AS seq, {search.matching} AS matches, {", ".join(key)}
-        FROM {rows} AND (matches OR t.rowid % 256 = 0) ORDER BY {order}
+        FROM {rows} AND ({search.matching} OR t.rowid % 256 = 0) ORDER BY {order}
     """  # noqa: S608 - the conditions bind their values
     values = {"state": search.state, "queue": search.queue, "parent": search.parent}
     values |= {f"k{n}": part for n, part in enumerate(bounds)}
@@ -304,7 +304,7 @@ def _sorted_page(
     rows = tx.rows(
         f"""
         SELECT t.rowid AS seq, {_SORT_KEYS[sort.removeprefix("-")]}
-        FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = pick.value
+        FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
         LEFT JOIN runs r ON r.run_id = t.last_attempt_run
         """,  # noqa: S608 - constants
         (json.dumps(newest),),

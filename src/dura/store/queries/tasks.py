@@ -74,7 +74,7 @@ _ROWS: Final = f"""
                CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value)
            ELSE (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id) END AS steps_done,
            t.parent_id, t.ending, t.undoes, r.progress, CAST({LATEST_FAILURE} AS TEXT) AS reason
-    FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = pick.value
+    FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
 
@@ -98,14 +98,14 @@ class StepTotals:
             self._totals.clear()
             self._read_at = tx.moment
         if missing := names - self._totals.keys():
-            counts: dict[str, list[int]] = {name: [] for name in missing}
+            latest: dict[str, list[tuple[str]]] = {name: [] for name in missing}
             for row in ended_tasks(tx, "t.task_name, t.task_id", State.COMPLETED, limit=self._SAMPLE):
-                found = counts.get(row["task_name"])
+                found = latest.get(row["task_name"])
                 if found is not None and len(found) < self._COUNTED:
-                    sql = "SELECT COUNT(*) FROM checkpoints WHERE task_id = ?"
-                    found.append(tx.count(sql, (row["task_id"],)))
-            for name, found in counts.items():
-                self._totals[name] = (median_high(found) or None) if found else None
+                    found.append((row["task_id"],))
+            for name, found in latest.items():
+                counts = tx.counts("SELECT COUNT(*) FROM checkpoints WHERE task_id = ?", found)
+                self._totals[name] = median_high([count or 0 for count in counts] or [0]) or None
         return self._totals
 
 
@@ -252,7 +252,7 @@ def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:
 
 def _worker_gone(tx: ReadTransaction, attempts: Sequence[AttemptRow]) -> bool:
     holder = attempts[-1].worker_id if attempts and attempts[-1].state == State.RUNNING else None
-    return holder is not None and presences(tx.path, [holder])[holder] == "gone"
+    return holder is not None and presences(tx, [holder])[holder] == "gone"
 
 
 def _attempts(tx: ReadTransaction, task: TaskRow) -> tuple[AttemptRow, ...]:

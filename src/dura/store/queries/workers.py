@@ -51,7 +51,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
             rates[worker_id] += each.per_minute
         counts.append({worker_id: each.total for worker_id, each in by_worker.items()})
 
-    present = presences(tx.path, seen)
+    present = presences(tx, seen)
     sampled = tx.truncated or more_completed or more_failed or len(lost) == _SAMPLE
     leases_capped = tx.truncated or len(held) == _SAMPLE
     return tuple(

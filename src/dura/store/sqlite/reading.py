@@ -25,6 +25,7 @@ from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from dura.errors import StoreBusy, StoreError, raised_by_dura
+from dura.records import StoreServer
 from dura.store.sqlite import forks
 from dura.store.sqlite.faults import translating_errors
 from dura.store.sqlite.store_files import StoreFiles, store_files
@@ -51,6 +52,7 @@ class FileStatus:
     """Size of the database file in bytes."""
     wal_size: int
     """Size of its write-ahead log in bytes."""
+    server: StoreServer | None = None
 
 
 class _ChangedError(Exception):

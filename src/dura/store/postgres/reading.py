@@ -1,0 +1,211 @@
+"""Reading a store on a server for the monitor, with the shared queries.
+
+Each read is one REPEATABLE READ, READ ONLY transaction. It needs no right but SELECT and keeps nothing in the session, so it also works
+on a replica and through a pooler. Each query is a cursor, from which `fetch_rows` (reading.sql) takes rows until the time is over.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+import threading
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
+from datetime import datetime
+from itertools import chain
+from time import monotonic
+from typing import Any, Final, TypeVar, cast
+
+from dura.clock import Clock, system_clock
+from dura.errors import StoreError
+from dura.records import StoreServer
+from dura.store.postgres import schema, sessions
+from dura.store.postgres.connection import Connection
+from dura.store.postgres.counters import STATEMENTS
+from dura.store.postgres.faults import StatementCancelledError
+from dura.store.postgres.server import Server
+from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction, Values
+from dura.store.sqlite import forks, versions
+from dura.store.sqlite.faults import translating_errors
+from dura.store.sqlite.reading import BUSY_TIMEOUT, FileStatus
+
+R = TypeVar("R")
+
+_FIRST_BATCH: Final = 256
+_LARGEST_BATCH: Final = 4096
+"""Rows in one exchange. A scan begins with few, since most end after a page."""
+
+_LEAST_SECONDS: Final = 0.05
+"""What a query gets when its part's time is over: enough to look up a row."""
+
+_INDEXES: Final = frozenset(
+    ("events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children", "tasks_live", "tasks_terminal")
+)  # fmt: skip
+"""Those that queries ask about, because older files lack them."""
+
+_COMMITS: Final = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN pg_current_snapshot()::text END"
+"""Changes with every commit on the server. A replica has no such value."""
+
+
+class ServerReader:
+    """Reads one store, from any thread, one call at a time. Connects when it has to."""
+
+    def __init__(self, address: str, clock: Clock) -> None:
+        self._server = Server(address, writes=False)
+        self._clock = clock
+        self._lock = threading.RLock()
+        self._connection: Connection | None = None
+        self._commits: str | None = None
+        """`_COMMITS` at the last successful read."""
+        with forks.opening_and_closing.lock:
+            forks.owners.add(self)
+
+    def read(self, query: Callable[[ReadTransaction, FileStatus], R]) -> R:
+        """Run `query` in a read transaction and return its result.
+
+        Raises:
+            StoreError: The store cannot be read; the class and the message say why. The next call tries again.
+        """
+        with self._lock, translating_errors(self._server.path):
+            try:
+                return self._read(self._connected(), query)
+            except BaseException:
+                self.close()
+                raise
+
+    def changed(self) -> bool:
+        """Whether anything may have been committed since the last read; also true if the next read will fail."""
+        with self._lock:
+            if self._connection is None or self._commits is None:
+                return True
+            try:
+                return bool(self._connection.execute(_COMMITS).fetchone()[0] != self._commits)
+            except StoreError:
+                return True
+
+    def close(self) -> None:
+        """Close the connection; a later read connects again."""
+        with self._lock:
+            connection, self._connection, self._commits = self._connection, None, None
+            if connection is not None:
+                connection.close()
+
+    def before_fork(self, patience: float, resumptions: list[Callable[[], None]]) -> bool:  # noqa: ARG002
+        """Nothing has to wait: the child closes its copy of the connection (see server.py)."""
+        return True
+
+    def after_fork_in_child(self) -> None:
+        """Forget a read of another thread, which the child does not have."""
+        self._lock = threading.RLock()
+
+    def _connected(self) -> Connection:
+        if self._connection is None or not self._connection.is_idle():
+            self.close()
+            self._connection = self._server.connect()
+            schema.require_store(self._connection, self._server)
+        return self._connection
+
+    def _read(self, connection: Connection, query: Callable[[ReadTransaction, FileStatus], R]) -> R:
+        name = self._server.schema
+        connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        # A monitor that is suspended must not keep the server from vacuuming.
+        connection.execute("SET LOCAL idle_in_transaction_session_timeout = '1min'")
+        connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, int(BUSY_TIMEOUT * 1000)))
+        newer = connection.execute(versions.NEWER_THAN, (versions.VERSION,))
+        status = connection.execute(f"{_COMMITS}, time_text(clock_timestamp()), * FROM replication()")
+        size = schema.size(connection)
+        if newer.fetchone():
+            schema.require_store(connection, self._server)
+        commits, now, is_replica, replicas, lag = status.fetchone()
+        info = connection.driver.info
+        server = StoreServer(
+            host=info.host,
+            port=info.port,
+            version=f"{info.server_version // 10_000}.{info.server_version % 10_000}",
+            is_replica=bool(is_replica),
+            replicas=replicas,
+            lag_seconds=lag,
+        )
+        moment = datetime.fromisoformat(now) if self._clock is system_clock else self._clock()
+        result = query(
+            ServerReadTransaction(cast("sqlite3.Connection", connection), self._server.path, moment),
+            FileStatus(reading="live", size=size, wal_size=0, server=server),
+        )
+        connection.discard()
+        connection.execute_script("COMMIT")
+        self._commits = commits
+        return result
+
+
+class ServerReadTransaction(ReadTransaction):
+    """An open read transaction on a server. `ReadTransaction` describes the methods."""
+
+    def _begin(self) -> None:
+        self._server = cast("Connection", self._connection)
+        self._cursors: set[int] = set()
+        self.origin = "dura"
+        self.has_counters = self.counts_failures = True
+        self.indexes = _INDEXES
+
+    def stream(self, sql: str, values: Values = ()) -> Generator[sqlite3.Row]:
+        # Lookups may take as long again, since each costs an exchange.
+        if monotonic() > self._deadline + max(self._part_seconds, _LEAST_SECONDS):
+            self.truncated = True
+            raise OutOfTimeError
+        number = max(self._cursors, default=0) + 1
+        cursor, batch = f"rows_{number}", _FIRST_BATCH
+        self._server.execute(f"DECLARE {cursor} NO SCROLL CURSOR FOR {STATEMENTS.get(sql, sql)}", values)
+        self._cursors.add(number)
+        try:
+            while True:
+                rows, cut_short = self._fetch(cursor, batch)
+                yield from rows
+                if len(rows) < batch and not cut_short:
+                    return
+                if cut_short or self._out_of_time():
+                    self.truncated = True
+                    raise OutOfTimeError
+                batch = _LARGEST_BATCH
+        finally:
+            self._cursors.remove(number)
+            self._server.execute(f"CLOSE {cursor}")
+
+    def counts(self, sql: str, each: Sequence[Sequence[Any]]) -> list[int | None]:
+        rows = self.rows(" UNION ALL ".join([sql] * len(each)), [*chain(*each)]) if each else []
+        return [row[0] for row in rows] + [None] * (len(each) - len(rows))
+
+    def living(self, pools: Collection[str]) -> dict[str, bool]:
+        return sessions.living(self._server, pools) if pools else {}
+
+    def _fetch(self, cursor: str, most: int) -> tuple[list[Any], bool]:
+        """The next rows, and whether the time was over before there were enough."""
+        milliseconds = int(max(self._deadline - monotonic(), _LEAST_SECONDS) * 1000)
+        self._server.execute("SAVEPOINT fetching")
+        self._server.execute("SET LOCAL statement_timeout = ?", (str(milliseconds),))
+        try:
+            text, cut_short = self._server.execute(
+                "SELECT * FROM fetch_rows(?, ?)", (cursor, most)
+            ).fetchone()
+        except StatementCancelledError:  # Just before or after the function's loop.
+            text, cut_short = "[]", True
+        # This ends the time limit. The cursor keeps its position.
+        self._server.execute("ROLLBACK TO fetching")
+        self._server.execute("RELEASE fetching")
+        return json.loads(text, object_pairs_hook=_Row), cut_short
+
+
+class _Row:
+    """Like `sqlite3.Row`. Several columns may have the same name."""
+
+    __slots__ = ("_names", "_values")
+
+    def __init__(self, columns: list[tuple[str, Any]]) -> None:
+        self._names, self._values = zip(*columns, strict=True)
+
+    def __getitem__(self, key: str | int | slice) -> Any:
+        return self._values[self._names.index(key) if isinstance(key, str) else key]
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._values)
+
+    def keys(self) -> tuple[str, ...]:
+        return self._names
