@@ -121,7 +121,7 @@ def failures(connection: sqlite3.Connection, task_ids: Sequence[str]) -> list[tu
     return connection.execute(
         """
         SELECT t.task_name, t.state, COALESCE((
-            SELECT r.failure_reason FROM runs r WHERE r.task_id = t.task_id AND r.state = 'failed' ORDER BY r.attempt DESC LIMIT 1
+            SELECT r.failure_reason FROM runs r WHERE r.task_id = t.task_id AND +r.state = 'failed' ORDER BY r.attempt DESC LIMIT 1
         ), 'null')
         FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
         """,

@@ -175,7 +175,8 @@ def anything_due(connection: sqlite3.Connection, now: str, request: ClaimRequest
             OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at <= ?)
             OR EXISTS (SELECT 1 FROM state WHERE namespace IN {UNFINISHED}),
             EXISTS (SELECT 1 FROM runs WHERE state = 'pending'),
-            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' OR namespace = 'dura.concurrency')
+            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused')
+            OR EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.concurrency')
         """,  # noqa: S608 - constants
         (now, now),
     ).fetchone()

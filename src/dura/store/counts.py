@@ -125,7 +125,7 @@ IS_LAST: Final = "(CASE WHEN t.state = 'failed' AND t.last_attempt_run = r.run_i
 _ONE: Final = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = :of"
 _OF_TASKS: Final = """
     json_each(:of) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER) CROSS JOIN runs r ON r.task_id = t.task_id
-    WHERE r.state = 'failed'
+    WHERE +r.state = 'failed'
 """
 _ALL: Final = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'failed'"
 

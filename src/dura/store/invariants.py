@@ -75,10 +75,10 @@ _EXCEPTIONS: Final = {
         ON c.task_id = w.task_id AND c.checkpoint_name = w.step_name""",
     # Of a task with very many of them, cleanup removes the task first and notes it until the rest is gone too.
     "every run and checkpoint belongs to a task": """
-        SELECT run_id FROM runs WHERE task_id NOT IN (SELECT task_id FROM tasks)
+        SELECT run_id FROM runs r WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = r.task_id)
         AND task_id NOT IN (SELECT key FROM state WHERE namespace = 'dura.removals')
         UNION ALL
-        SELECT DISTINCT task_id FROM checkpoints WHERE task_id NOT IN (SELECT task_id FROM tasks)
+        SELECT DISTINCT task_id FROM checkpoints c WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id)
         AND task_id NOT IN (SELECT key FROM state WHERE namespace = 'dura.removals')""",
     "no more tasks have a place than their limit allows": """
         SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL

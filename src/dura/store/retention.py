@@ -108,7 +108,7 @@ def _keep_history(tx: Transaction, chosen: str) -> None:
     """
     failed = f"""
         SELECT substr(r.failed_at, 1, 13), count(*) FROM ({_CHOSEN}) pick CROSS JOIN runs r ON r.task_id = pick.task_id
-        WHERE r.state = 'failed' GROUP BY 1
+        WHERE +r.state = 'failed' GROUP BY 1
     """  # noqa: S608 - constants
     for place, query in enumerate((completed, failed)):
         for hour, count in tx.execute(query, (chosen,)):

@@ -11,6 +11,10 @@ from dura.store.postgres.counters import STATEMENTS
 _SPELLINGS: Final = [
     (re.compile(pattern), replacement)
     for pattern, replacement in (
+        # The condition of this index, as the first migration spells it.
+        (r"(?s)(INDEXED BY tasks_live\b.*?terminal_at) IS NULL", r"\1 || '' IS NULL"),
+        # Look up each row. Without OFFSET, the planner may hash the whole table instead.
+        (r"(EXISTS \(SELECT 1 FROM \w+ WHERE task_id = \w+\.task_id)\)", r"\1 OFFSET 0)"),
         (r" INDEXED BY \w+|\bmain\.", ""),
         (r"CROSS JOIN(?= \w+(?: \w+)?\s+ON\b)", "JOIN"),
         # No index is to be used for this column.

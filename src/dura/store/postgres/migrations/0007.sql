@@ -138,7 +138,8 @@ CREATE INDEX runs_sleeping ON runs (available_at, rowid) WHERE state = 'sleeping
 CREATE INDEX runs_pending ON runs (queue, priority DESC, available_at, rowid) WHERE state = 'pending';
 CREATE INDEX runs_failed ON runs (failed_at, rowid) WHERE state = 'failed';
 CREATE INDEX runs_lost ON runs (lost) WHERE lost IS NOT NULL;
-CREATE INDEX tasks_live ON tasks (task_name, enqueue_at) WHERE terminal_at IS NULL;
+-- Only for statements that ask for it (see dialect.py). A planner that last saw it empty would read all of it to find any live task.
+CREATE INDEX tasks_live ON tasks (task_name, enqueue_at) WHERE terminal_at || '' IS NULL;
 CREATE INDEX tasks_terminal ON tasks (state, terminal_at, rowid) WHERE terminal_at IS NOT NULL;
 CREATE UNIQUE INDEX tasks_key ON tasks (idempotency_key) WHERE idempotency_key IS NOT NULL;
 CREATE INDEX tasks_children ON tasks (parent_id, parent_step, terminal_at) WHERE parent_id IS NOT NULL;
