@@ -154,6 +154,10 @@ class StoreTooNew(StoreError):
     """A newer dura wrote the file, or upgraded it while this program had it open."""
 
 
+class StoreMoved(StoreError):
+    """`dura copy` is moving the store, or has moved it. Nothing was written; the message names the other address."""
+
+
 class StoreBusy(StoreError):
     """The write lock was not free within the busy timeout. Nothing was written; the call can be repeated."""
 

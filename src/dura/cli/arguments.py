@@ -275,6 +275,21 @@ def upgrade(parser: argparse.ArgumentParser) -> None:
     _lock_timeout(parser, "30s")
 
 
+def copy(parser: argparse.ArgumentParser) -> None:
+    """Arguments of `dura copy`."""
+    _add(
+        parser,
+        "target",
+        "TARGET",
+        "where the store goes: a postgresql:// address, or a new file",
+        str,
+        nargs="?",
+    )
+    help_text = "call off an unfinished copy, so that PATH accepts work again"
+    parser.add_argument("--abort", action="store_true", help=help_text)
+    _operator(parser, lock_timeout="30s")
+
+
 def worker(parser: argparse.ArgumentParser) -> None:
     """Arguments of `dura worker`."""
     _add(

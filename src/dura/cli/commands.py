@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from dura.cli import act, answer, arguments, maintain, show, work
+from dura.cli import act, answer, arguments, copy, maintain, show, work
 from dura.cli.exits import MEANINGS, CommandFailed, Exit
 from dura.command_line import Parser, advised, without_value
 
@@ -366,6 +366,22 @@ _MAINTAIN: Final = (
             "dura upgrade orders.db",
             "dura upgrade orders.db --compact",
             "dura upgrade --adopt application.db",
+        ),
+    ),
+    Command(
+        name="copy",
+        summary="move a store to PostgreSQL, or back to a file",
+        about=(
+            "Closes the store for all writes, copies it to TARGET, and checks the result. Running tasks arrive "
+            "pending. PATH stays closed, so this is not a backup. If the command is interrupted, repeat it."
+        ),
+        takes="TARGET",
+        arguments=arguments.copy,
+        run=copy.copy,
+        examples=(
+            "dura copy orders.db postgresql://shop@db.internal/shop",
+            "dura copy postgresql://shop@db.internal/shop new.db",
+            "dura copy orders.db --abort",
         ),
     ),
 )

@@ -30,6 +30,7 @@ _DID: Final = {
     "set": "set",
     "delete": "deleted",
     "cleanup": "cleaned up",
+    "copy": "copied",
     "pause": "paused",
     "resume": "resumed",
     "release": "released",

@@ -56,6 +56,8 @@ class Backend(ABC):
         self.due_timer = DueCheckTimer()
         self.busy_seconds = busy_timeout_ms / 1000
         """The longest wait for a lock."""
+        self.ignores_mark = False
+        """Whether it writes to a store that `dura copy` has marked. Only that command does."""
         self._queue = WriteQueue()
         self._clock = clock
         self._busy_timeout_ms = busy_timeout_ms

@@ -22,8 +22,11 @@ from dura.store.waking import RUN_COLUMNS, Run, make_pending
 _BATCH: Final = 200
 """Maximum number of expired leases, and of sleeping runs, that one call makes pending."""
 
-UNFINISHED: Final = f"('{CANCELS}', '{WAKES}')"
-"""The state namespaces of work that needs further transactions, as SQL."""
+UNFINISHED: Final = f"('{CANCELS}', '{WAKES}', 'dura.copy')"
+"""The state namespaces of work that needs further transactions, as SQL.
+
+The mark of a copy is among them so that idle workers try to write, and learn from the refusal where the store has gone.
+"""
 
 _TAKE_BACK: Final = """
     UPDATE runs SET reclaims = reclaims + 1, lost = '{"at":"' || :now || '","worker":' || json_quote(claimed_by) || '}',

@@ -122,6 +122,9 @@ class Transaction:
         # A cursor that outlived the transaction would keep this thread's reads in the past.
         return self.execute(sql, values).fetchall()
 
+    def after_loading(self, tables: Sequence[str]) -> None:
+        """Let new rows follow those that were inserted with their rowids. A file does that by itself."""
+
     # A file has one writer, which needs none of these locks. `postgres/transaction.py` has the rules for a server.
 
     def lock_tasks(self, task_ids: Sequence[str]) -> None:

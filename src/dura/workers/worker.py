@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.engine import DurableEngine
-from dura.errors import EngineError, InvalidValue, StoreBusy, shown
+from dura.errors import EngineError, InvalidValue, StoreBusy, StoreMoved, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.records import ClaimedTask
@@ -104,6 +104,8 @@ class Worker:
         """Starts a thread in this worker's place."""
         self.async_runs: AsyncRuns | None = None
         """Executes async handlers, in a pool that has them."""
+        self._refusal = ""
+        """What a store that is marked by a copy has said last. It is logged once."""
         self._options = options
         self.engine = options.engine
 
@@ -117,10 +119,10 @@ class Worker:
                     if options.heartbeat is not None:
                         options.heartbeat.beat()
                     self._claim_and_run()
-                    pause = _ERROR_PAUSE
-                except Exception as error:
+                    pause, self._refusal = _ERROR_PAUSE, ""
+                except Exception as error:  # noqa: BLE001 - it is logged
                     # The store may work again later, and the pool still needs all its workers then.
-                    logger.exception("worker %s met an error and continues", self.worker_id)
+                    self._report(error)
                     # Idle workers rely on this one to look for work.
                     options.signal.notify()
                     stopped = options.stop_event.wait(min(pause, options.poll_interval))
@@ -150,6 +152,13 @@ class Worker:
                 return
             self.abandoned, self.task = True, None
         self.replace(self)
+
+    def _report(self, error: Exception) -> None:
+        if not isinstance(error, StoreMoved):
+            logger.error("worker %s met an error and continues", self.worker_id, exc_info=error)
+        elif str(error) != self._refusal:
+            self._refusal = str(error)
+            logger.error("worker %s cannot work: %s", self.worker_id, error)
 
     def _claim_and_run(self) -> None:
         version, looked = self._options.signal.version, False

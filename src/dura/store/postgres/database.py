@@ -227,7 +227,9 @@ class ServerDatabase(Backend):
         self, connection: Connection, patience: float, *, durable: bool | None
     ) -> ServerTransaction:
         self._begin_reading(connection, patience)
-        began = connection.execute("SELECT begin_writing(?, ?)", (versions.VERSION, durable))
+        began = connection.execute(
+            "SELECT begin_writing(?, ?, ?)", (versions.VERSION, durable, self.ignores_mark)
+        )
         return ServerTransaction(connection, began, self._given_now(), self.due_timer)
 
     def _end(self, tx: ServerTransaction) -> None:

@@ -11,6 +11,7 @@ from dura.errors import (
     StoreError,
     StoreNotFound,
 )
+from dura.store.marks import Mark
 from dura.store.sqlite.versions import too_new
 
 
@@ -39,6 +40,8 @@ def server_error(path: str, code: str, message: str) -> EngineError:
         return unreachable(path, "it only accepts reads")
     if code == "DU001":
         return too_new(path, int(message))
+    if code == "DU002":
+        return Mark.parse(message).refusal(path)
     if code == "54000":
         return NotStorable(
             f"a name or key is too long for PostgreSQL ({message}). Keep them below 2,000 bytes."

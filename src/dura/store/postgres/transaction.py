@@ -94,6 +94,11 @@ class ServerTransaction(Transaction):
             rows = self.server.execute(sql, values).fetchall()
         return rows
 
+    def after_loading(self, tables: Sequence[str]) -> None:
+        for table in tables:
+            self.server.execute(f"SELECT setval('{table}_rowid_seq', max(rowid)) FROM {table}")  # noqa: S608 - names
+            self.server.execute(f"ANALYZE {table}")
+
     def write_counters(self, statement: str = ADD_TO_COUNTER) -> None:
         self.server.executemany(
             statement, [(*counted, tasks) for counted, tasks in self.counters.items() if tasks]

@@ -24,15 +24,20 @@ CREATE OR REPLACE FUNCTION settings() RETURNS text LANGUAGE plpgsql AS $$ BEGIN
         'enable_material', 'join_collapse_limit', 'jit', 'max_parallel_workers_per_gather', 'plan_cache_mode']) name);
 END $$;
 
--- Every writer shares a lock on the store, which upgrades and repairs take alone.
-CREATE OR REPLACE FUNCTION begin_writing(known_version integer, durable boolean) RETURNS text LANGUAGE plpgsql AS $$
+-- Every writer shares a lock on the store, which upgrades, repairs and copies take alone.
+CREATE OR REPLACE FUNCTION begin_writing(known_version integer, durable boolean, ignores_mark boolean DEFAULT false)
+RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     unused text := pg_advisory_xact_lock_shared(hashtext(current_schema() || ' store'), 0);
     version text;
+    mark text;
 BEGIN
-    SELECT value INTO version FROM state WHERE namespace = 'dura.schema' AND key = 'version';
+    SELECT (SELECT value FROM state WHERE namespace = 'dura.schema' AND key = 'version'),
+           (SELECT value FROM state WHERE namespace = 'dura.copy' AND key = 'mark') INTO version, mark;
     IF version::integer > known_version THEN
         RAISE USING ERRCODE = 'DU001', MESSAGE = version;
+    ELSIF mark IS NOT NULL AND NOT ignores_mark THEN
+        RAISE USING ERRCODE = 'DU002', MESSAGE = mark;
     END IF;
     -- A stronger setting of the server stays.
     IF durable = (current_setting('synchronous_commit') = 'off') THEN

@@ -11,7 +11,7 @@ from typing import Any
 from dura.errors import InvalidValue, StoreBusy, raised_by_dura
 from dura.store.frameworks import driver_connection
 from dura.store.sqlite.faults import translating_errors
-from dura.store.sqlite.versions import refuse_newer
+from dura.store.sqlite.versions import NEWER_OR_MARKED, VERSION, refuse_write
 
 
 @contextmanager
@@ -37,7 +37,8 @@ def borrow(given: object, path: str) -> Iterator[sqlite3.Connection]:
         connection.execute("SAVEPOINT dura")
         try:
             _lock(connection, path)
-            refuse_newer(connection, path)
+            if connection.execute(NEWER_OR_MARKED, (VERSION,)).fetchone():
+                refuse_write(connection, path)
             yield connection
         except BaseException:
             if connection.in_transaction:

@@ -37,7 +37,7 @@ from dura.store.sqlite import liveness, upkeep
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
 from dura.store.sqlite.faults import translate_error, translating_errors
 from dura.store.sqlite.forks import opening_and_closing, owners
-from dura.store.sqlite.versions import NEWER_THAN, VERSION, has_application_tables, refuse_newer
+from dura.store.sqlite.versions import NEWER_OR_MARKED, VERSION, has_application_tables, refuse_write
 from dura.store.transaction import (
     Batch,
     RetryIndividually,
@@ -195,8 +195,8 @@ class Database(Backend):
             replaced = True
         if replaced:
             self._connections.check_identity(batch.slot)
-        if connection.execute(NEWER_THAN, (VERSION,)).fetchone():
-            refuse_newer(connection, self.path)
+        if connection.execute(NEWER_OR_MARKED, (VERSION,)).fetchone():
+            refuse_write(connection, self.path, ignores_mark=self.ignores_mark)
         # The time is read with the lock held: a lease must not run while its claim waits in the queue.
         by_triggers = self._connections.counted_by_triggers
         return Transaction(connection, self.now(), self.due_timer, counted_by_triggers=by_triggers)

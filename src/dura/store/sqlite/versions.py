@@ -63,10 +63,11 @@ _RECORDED: Final = """
     SELECT CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.schema' AND key = 'version'
 """
 
-NEWER_THAN: Final = """
+NEWER_OR_MARKED: Final = """
     SELECT 1 FROM state WHERE namespace = 'dura.schema' AND key = 'version' AND CAST(value AS INTEGER) > ?
+    UNION ALL SELECT 1 FROM state WHERE namespace = 'dura.copy' AND key = 'mark'
 """
-"""A row if the store has a newer version. Every write asks this, because a newer dura may upgrade a store that is in use."""
+"""A row if the store has a newer version, or the mark of a copy. Every write asks this, because a store that is in use can get either."""
 
 
 def store_version(connection: sqlite3.Connection, path: str) -> int:
@@ -134,6 +135,15 @@ def refuse_newer(connection: sqlite3.Connection, path: str) -> None:
     version = _recorded_version(connection)
     if version > VERSION:
         raise too_new(path, version)
+
+
+def refuse_write(connection: sqlite3.Connection, path: str, *, ignores_mark: bool = False) -> None:
+    """Raise `StoreTooNew` or `StoreMoved` for what `NEWER_OR_MARKED` has found."""
+    from dura.store.marks import mark_of  # Most programs never need it.
+
+    refuse_newer(connection, path)
+    if not ignores_mark and (mark := mark_of(connection)) is not None:
+        raise mark.refusal(path)
 
 
 def too_new(path: str, version: int) -> StoreTooNew:

@@ -1,0 +1,255 @@
+"""Moving a store to another address. Wherever this is interrupted, at most one of the two stores accepts work.
+
+| Step                                                            | Source's mark | Target's mark |
+| 1. Both get a mark with the id of this copy                     | leaving       | arriving      |
+| 2. Rows are copied in batches, then compared, counted, checked  | leaving       | arriving      |
+| 3. The source is given up for good                              | moved         | arriving      |
+| 4. The target is opened, with an audit entry under the same id  | moved         | none          |
+
+A repeated copy finds its place by the marks and by the target's highest rowids. Before step 3, removing the source's mark calls the
+copy off. That needs no answer from the target, which then stays closed.
+"""
+
+from __future__ import annotations
+
+import shlex
+from bisect import bisect
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from itertools import accumulate
+from sqlite3 import Connection
+from typing import Any, Final
+
+from dura.errors import ActionRefused, DamagedValue, NotStorable
+from dura.ids import new_id
+from dura.store import audit, counts, state
+from dura.store.backend import Backend
+from dura.store.damage import TABLES, columns_of
+from dura.store.marks import MARKS, Mark, locked_mark, mark_of, set_mark
+from dura.store.sqlite.upkeep import COUNTERS
+from dura.store.sqlite.versions import newest_schema
+from dura.store.transaction import Transaction
+
+Rows = list[tuple[Any, ...]]
+
+_BATCH_ROWS: Final = 1000
+_BATCH_CHARACTERS: Final = 8_000_000
+
+_BEFORE_ALL: Final = -(2**63) + 1
+
+_PENDING: Final = "CASE state WHEN 'running' THEN 'pending' ELSE state END"
+_WITHOUT_CLAIMS: Final = {
+    "tasks.state": _PENDING,
+    "runs.state": _PENDING,
+    "runs.claimed_by": "CASE WHEN state != 'running' THEN claimed_by END",
+    "runs.claim_expires_at": "NULL",
+}
+"""How columns are read, so that running runs arrive pending. They keep their attempt, their token and their place in a limit."""
+
+
+class Copy:
+    """Moves the source's content to the target. Both backends ignore marks from then on."""
+
+    def __init__(self, source: Backend, target: Backend) -> None:
+        self.progress = "checking the source"
+        """What is being done, for people."""
+        self._source, self._target = source, target
+        source.ignores_mark = target.ignores_mark = True
+        with closing(newest_schema()) as schema:
+            self._tables = [_Table(schema, name) for name in TABLES]
+
+    def run(self, by: audit.Actor) -> dict[str, int] | None:
+        """Begin or continue the copy. Returns the number of rows by table; None if it was finished before.
+
+        Raises:
+            ActionRefused: The target has other content, or the source cannot be copied. The source still accepts work.
+            StoreMoved: The source belongs to a copy with another store.
+            StoreError: One of the stores cannot be used. The copy can be repeated.
+        """
+        source, target = self._source, self._target
+        mark = source.read(mark_of) or self._begin()
+        copy_id, arriving = mark.copy_id, target.read(mark_of)
+        if mark.stage == "moved" and target.read(lambda store: state.get(store, audit.NAMESPACE, copy_id)):
+            return None
+        if arriving is None or arriving[:2] != (copy_id, "arriving") or mark.stage == "arriving":
+            raise mark.refusal(source.path)
+        sizes = {table.name: source.read(table.count) for table in self._tables}
+        if mark.stage == "leaving":
+            try:
+                self._fill(arriving, sizes)
+            except (NotStorable, DamagedValue) as error:
+                _write(source, mark, partial(set_mark, mark=None))
+                raise ActionRefused(
+                    f"{error}\nThe copy is called off, and {source.path} accepts work again."
+                ) from error
+            _write(source, mark, partial(set_mark, mark=mark._replace(stage="moved")))
+
+        def open_target(tx: Transaction) -> None:
+            set_mark(tx, None)
+            audit.record(tx, by, "copy", source.path, after=f"moved to {target.path}", entry_id=copy_id)
+
+        _write(target, arriving, open_target)
+        return sizes
+
+    def _begin(self) -> Mark:
+        source, target = self._source, self._target
+        target.read(self._require_unused)
+        if broken := [finding.rule for finding in source.findings() if finding.rule != COUNTERS]:
+            raise ActionRefused(
+                f"{source.path} is damaged (broken: {broken[0]}). Nothing was copied. `dura check {shlex.quote(source.path)}` says more."
+            )
+        leaving = Mark(new_id(), "leaving", target.path)
+
+        def mark_target(tx: Transaction, highest: int) -> None:
+            tx.lock_store()
+            self._require_unused(tx.connection)
+            for table in self._tables:
+                table.empty(tx)
+            set_mark(tx, Mark(leaving.copy_id, "arriving", source.path))
+            # The target's version and mark make room for the source's rowids.
+            tx.execute("UPDATE state SET rowid = rowid + ? + (SELECT max(rowid) FROM state)", (highest,))
+
+        def mark_both(tx: Transaction) -> None:
+            # Under the source's lock, so that a second command cannot empty the target of a copy that has begun.
+            set_mark(tx, leaving)
+            (highest,) = tx.execute("SELECT max(rowid) FROM state").fetchone()
+            target.write(partial(mark_target, highest=highest), alone=True)
+
+        _write(source, None, mark_both)
+        return leaving
+
+    def _require_unused(self, target: Connection) -> None:
+        """Refuse a target unless it is empty, or was left by a copy of the same source that was called off."""
+        if (mark := mark_of(target)) is None:
+            unused = all(table.highest(target) == _BEFORE_ALL for table in self._tables)
+        else:
+            unused = (mark.stage, mark.other) == ("arriving", self._source.path)
+        if not unused:
+            raise ActionRefused(
+                f"{self._target.path} is not empty, and stores cannot be merged. Nothing was copied. Choose a new file or schema."
+            )
+
+    def _fill(self, mark: Mark, sizes: dict[str, int]) -> None:
+        target = self._target
+        for table in self._tables:
+            done, highest = 0, target.read(table.highest)
+            # Rows that an interrupted copy has left are compared too.
+            for rows in self._batches(table):
+                if missing := [row for row in rows if row[0] > highest]:
+                    self._insert(mark, table, missing)
+                if target.read(partial(table.stored, first=rows[0][0], last=rows[-1][0])) != rows:
+                    raise self._differs(table)
+                done += len(rows)
+                self.progress = f"{table.name}: {done:,} of {sizes[table.name]:,} rows"
+        self.progress = "checking the target"
+        for table in self._tables:
+            if target.read(table.count) != self._source.read(table.count):
+                raise self._differs(table)
+        _write(target, mark, lambda tx: tx.after_loading(TABLES))
+        _write(target, mark, counts.rebuild)
+        if found := target.findings():
+            raise DamagedValue(f"{target.path} fails its check (broken: {found[0].rule}).", path=target.path)
+
+    def _batches(self, table: _Table) -> Iterator[Rows]:
+        after = _BEFORE_ALL
+        while rows := self._source.read(partial(table.batch, after=after)):
+            yield rows
+            after = rows[-1][0]
+
+    def _insert(self, mark: Mark, table: _Table, rows: Rows) -> None:
+        """Insert a batch. Only the target knows what it can hold, so a batch that it refuses is halved until the row is found."""
+        try:
+            _write(self._target, mark, partial(table.insert, rows=rows))
+        except (NotStorable, DamagedValue) as error:
+            if len(rows) == 1:
+                rowid, key, *_ = rows[0]
+                raise NotStorable(
+                    f"row {rowid} of the table {table.name} ({key!r:.60}) cannot be copied: {error}"
+                ) from error
+            self._insert(mark, table, rows[: len(rows) // 2])
+            self._insert(mark, table, rows[len(rows) // 2 :])
+
+    def _differs(self, table: _Table) -> DamagedValue:
+        return DamagedValue(
+            f"the table {table.name} of {self._target.path} differs from the source's: another program has changed one of them. "
+            "Stop that program, and copy again.",
+            path=self._target.path,
+        )
+
+
+def abort(source: Backend) -> str | None:
+    """Call off an unfinished copy of this store. Returns the address of its target; None if there is no such copy.
+
+    Raises:
+        ActionRefused: The store has moved, so the target may have run its tasks since.
+        StoreMoved: The store is the target of a copy.
+    """
+    source.ignores_mark = True
+    if (mark := source.read(mark_of)) is None:
+        return None
+    if mark.stage == "arriving":
+        raise mark.refusal(source.path)
+    if mark.stage == "moved":
+        raise ActionRefused(
+            f"{source.path} has moved to {mark.other}, which may have run its tasks since. To go back, copy that store to a new address."
+        )
+    _write(source, mark, partial(set_mark, mark=None))
+    return mark.other
+
+
+def _write(store: Backend, expected: Mark | None, operation: Callable[[Transaction], object]) -> None:
+    """Write to a store, if its mark is still the expected one."""
+
+    def checked(tx: Transaction) -> None:
+        if locked_mark(tx) != expected:
+            raise ActionRefused(
+                f"{store.path}: another `dura copy` has begun, finished or called off this copy meanwhile, so this one stops."
+            )
+        operation(tx)
+
+    store.write(checked, alone=True)
+
+
+class _Table:
+    """The rows of a table that are copied. Each begins with its rowid, which orders steps, and runs that are due at the same time."""
+
+    def __init__(self, schema: Connection, name: str) -> None:
+        columns = columns_of(schema, name)
+        self.name = name
+        self._columns = ", ".join(["rowid", *(each.name for each in columns)])
+        self._arriving = ", ".join(
+            ["rowid", *(_WITHOUT_CLAIMS.get(each.path, each.name) for each in columns)]
+        )
+        self._size = " + ".join(f"COALESCE(length({each.name}), 0)" for each in columns if each.type is str)
+        copied = f"namespace NOT IN ('dura.schema', 'dura.counts', '{MARKS}')" if name == "state" else "true"
+        self._rows = f"FROM {name} WHERE {copied}"
+
+    def count(self, store: Connection) -> int:
+        return int(store.execute(f"SELECT count(*) {self._rows}").fetchone()[0])
+
+    def highest(self, store: Connection) -> int:
+        (rowid,) = store.execute(f"SELECT max(rowid) {self._rows}").fetchone()
+        return _BEFORE_ALL if rowid is None else int(rowid)
+
+    def batch(self, store: Connection, after: int) -> Rows:
+        """The next rows, as they are to arrive."""
+        following = f"{self._rows} AND rowid > ? ORDER BY rowid LIMIT ?"
+        sizes = store.execute(f"SELECT {self._size} {following}", (after, _BATCH_ROWS)).fetchall()
+        fitting = bisect(list(accumulate(size for (size,) in sizes)), _BATCH_CHARACTERS)
+        return store.execute(f"SELECT {self._arriving} {following}", (after, max(fitting, 1))).fetchall()
+
+    def stored(self, store: Connection, first: int, last: int) -> Rows:
+        sql = f"SELECT {self._columns} {self._rows} AND rowid BETWEEN ? AND ? ORDER BY rowid"
+        return store.execute(sql, (first, last)).fetchall()
+
+    def insert(self, tx: Transaction, rows: Rows) -> None:
+        # A second command may be copying the same rows.
+        places = ", ".join([f"({', '.join('?' * len(rows[0]))})"] * len(rows))
+        tx.execute(
+            f"INSERT INTO {self.name} ({self._columns}) VALUES {places} ON CONFLICT DO NOTHING",  # noqa: S608 - names
+            [value for row in rows for value in row],
+        )
+
+    def empty(self, tx: Transaction) -> None:
+        tx.execute(f"DELETE {self._rows}")

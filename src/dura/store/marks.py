@@ -1,0 +1,61 @@
+"""The mark that `dura copy` puts on its source and its target. A marked store refuses every write; see `copying`."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sqlite3
+from typing import Final, Literal, NamedTuple
+
+from dura.errors import StoreMoved
+from dura.store import state
+from dura.store.transaction import Transaction
+
+MARKS: Final = "dura.copy"
+"""The state namespace, whose only key is `mark`."""
+
+
+class Mark(NamedTuple):
+    """The part that a store has in a copy."""
+
+    copy_id: str
+    stage: Literal["leaving", "moved", "arriving"]
+    other: str
+    """The address of the other store, without its password."""
+
+    @classmethod
+    def parse(cls, stored: str) -> Mark:
+        """Read it from JSON."""
+        return cls(**json.loads(stored))
+
+    def refusal(self, path: str) -> StoreMoved:
+        """The error for a write to the store that has this mark."""
+        this, other = shlex.quote(path), shlex.quote(self.other)
+        what = {
+            "leaving": f"is being moved to {self.other}. Nothing was written. If the copy was interrupted, "
+            f"`dura copy {this} {other}` continues it, and `dura copy {this} --abort` calls it off.",
+            "moved": f"has moved to {self.other}. Nothing was written. Use that address.",
+            "arriving": f"is an unfinished copy of {self.other}. Nothing was written. If the copy was interrupted, "
+            f"`dura copy {other} {this}` finishes it.",
+        }
+        return StoreMoved(f"{path} {what[self.stage]}", path=path)
+
+
+def mark_of(connection: sqlite3.Connection) -> Mark | None:
+    """The store's mark, if it has one."""
+    stored = state.get(connection, MARKS, "mark")
+    return None if stored is None else Mark.parse(stored)
+
+
+def locked_mark(tx: Transaction) -> Mark | None:
+    """Wait for all other writers, and return the mark. Those that come later see what this transaction makes of it."""
+    tx.lock_store()
+    return mark_of(tx.connection)
+
+
+def set_mark(tx: Transaction, mark: Mark | None) -> None:
+    """Replace or remove the mark, after `locked_mark`."""
+    if mark is None:
+        state.delete(tx, MARKS, "mark")
+    else:
+        state.put(tx, MARKS, [("mark", json.dumps(mark._asdict()))])
