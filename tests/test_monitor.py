@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import socket
 import sqlite3
 import subprocess
@@ -23,7 +24,6 @@ from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import NotADuraStore, StoreNotFound, StoreTooNew
 from dura.monitor import Monitor
 from dura.records import ClaimedTask, Snapshot, TaskQuery, Want
-from dura.store.sqlite.liveness import PoolLock
 
 EVERYTHING = Want(
     leases=100,
@@ -394,12 +394,13 @@ def test_worker_of_this_host_is_alive_or_gone(engine: DurableEngine, monitor: Mo
 def test_worker_of_a_pool_is_alive_as_long_as_the_pool_whatever_its_host_and_process(
     engine: DurableEngine, monitor: Monitor
 ) -> None:
-    lock = PoolLock(engine.db_path)
+    lock = engine.database.pool_lock()
     engine.spawn_task(name="job", params=None)
     claim(engine, worker_id=f"elsewhere:1:worker_0{lock.suffix}")
-    assert monitor.snapshot(Want(workers=True)).workers[0].presence == "alive"
+    # A server that has just started does not know yet.
+    wait_until(lambda: monitor.snapshot(Want(workers=True)).workers[0].presence == "alive")
     lock.release()
-    assert monitor.snapshot(Want(workers=True)).workers[0].presence == "gone"
+    wait_until(lambda: monitor.snapshot(Want(workers=True)).workers[0].presence == "gone")
 
 
 def test_a_killed_worker_that_nobody_has_reaped_is_gone(engine: DurableEngine, monitor: Monitor) -> None:
@@ -455,6 +456,7 @@ def test_unchanged_store_needs_no_new_look(engine: DurableEngine, monitor: Monit
     assert not monitor.changed()
 
 
+@pytest.mark.sqlite
 def test_look_that_fails_half_way_holds_nothing(engine: DurableEngine, monitor: Monitor, path: Path) -> None:
     engine.spawn_task(name="job", params=None)
     with pytest.raises(ValueError, match="sort must be one of"):
@@ -464,6 +466,7 @@ def test_look_that_fails_half_way_holds_nothing(engine: DurableEngine, monitor: 
     assert monitor.snapshot().totals() == {"pending": 1}
 
 
+@pytest.mark.sqlite
 def test_monitor_leaves_a_closed_store_as_it_was(path: Path, clock: ManualClock) -> None:
     engine = DurableEngine(path, clock=clock)
     engine.spawn_task(name="job", params=None)
@@ -484,6 +487,7 @@ def test_closed_monitor_opens_again(engine: DurableEngine, monitor: Monitor) -> 
     assert monitor.snapshot().totals() == {"pending": 1}
 
 
+@pytest.mark.sqlite
 def test_path_may_be_relative_and_stays_the_same_file(
     path: Path, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -516,6 +520,7 @@ def test_missing_file_is_never_made(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.sqlite
 def test_other_sqlite_file_is_told_by_what_it_lacks(path: Path) -> None:
     with plain(path) as connection:
         connection.execute("CREATE TABLE tasks (id INTEGER PRIMARY KEY)")
@@ -523,6 +528,7 @@ def test_other_sqlite_file_is_told_by_what_it_lacks(path: Path) -> None:
         Monitor(path).snapshot()
 
 
+@pytest.mark.sqlite
 def test_empty_file_is_not_a_store_until_it_is_one(path: Path, clock: ManualClock) -> None:
     path.touch()
     with Monitor(path) as monitor:
@@ -537,10 +543,11 @@ def test_newer_store_is_refused_by_name(path: Path, clock: ManualClock) -> None:
     DurableEngine(path, clock=clock).close()
     with plain(path) as connection:
         connection.execute("UPDATE state SET value = '99' WHERE namespace = 'dura.schema'")
-    with pytest.raises(StoreTooNew, match=r"store\.db.*newer dura"):
+    with pytest.raises(StoreTooNew, match=f"{re.escape(str(path))}.*newer dura"):
         Monitor(path).snapshot()
 
 
+@pytest.mark.sqlite
 def test_store_inside_an_applications_database_is_read(path: Path, clock: ManualClock) -> None:
     with plain(path) as connection:
         connection.execute("PRAGMA user_version=57")
@@ -562,6 +569,7 @@ def make_tables() -> list[str]:
 # --- odd data ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sqlite
 def test_odd_data_crashes_no_look(path: Path, clock: ManualClock) -> None:
     engine = DurableEngine(path, clock=clock)
     waiting = started(engine, name="waits")

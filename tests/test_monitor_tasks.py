@@ -284,6 +284,7 @@ def look_briefly(path: Path, now: datetime, query: TaskQuery) -> TaskPage:
         return reader.read(view)
 
 
+@pytest.mark.sqlite
 def test_search_that_runs_out_of_time_goes_on_with_the_next_page(large: Path, clock: ManualClock) -> None:
     found = look_briefly(large, clock(), TaskQuery(name="needle"))
     assert (found.tasks, found.truncated) == ((), True)

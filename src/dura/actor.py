@@ -6,6 +6,8 @@ import getpass
 import os
 import socket
 
+from dura.address import is_server
+
 
 def present_actor() -> str:
     """Return `user@host` of this terminal, with the client's address if it is an SSH session."""
@@ -23,6 +25,8 @@ def write_objection(path: str) -> str | None:
     SQLite writes the file, its `-wal` and its `-shm`, and creates the last two in the same folder if they are missing. This asks
     the kernel for permission and opens nothing.
     """
+    if is_server(path):
+        return None
     file = os.path.realpath(path)
     folder = os.path.dirname(file)
     if not os.path.exists(file):

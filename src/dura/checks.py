@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from inspect import iscoroutinefunction
 from typing import Final, TypeVar
 
-from dura.address import is_server, without_password
+from dura.address import is_mistyped, is_server, without_password
 from dura.clock import Clock, system_clock
 from dura.errors import InvalidValue, StoreNotFound, shown
 
@@ -29,12 +29,20 @@ _FILE_MODES: Final = frozenset(0o600 | group << 3 | others for group in (0, 4, 6
 
 
 def check_path(value: str | os.PathLike[str], what: str) -> str:
-    """Check the path of a file, and return it as text."""
+    """Check the path of a file or the address of a server, and return it as text."""
     with suppress(TypeError, UnicodeEncodeError):
         found = os.fspath(value)
+        if isinstance(found, str) and is_mistyped(found):
+            raise InvalidValue(
+                f"{what} is not a valid address (it is not shown, since it may have a password). Write "
+                "postgresql://USER@HOST/DATABASE as a string, without a driver such as +psycopg. For a file of this name, put ./ before it."
+            )
         if isinstance(found, str) and b"\0" not in os.fsencode(found):
             return found
-    raise InvalidValue(f"{what} must be a path, not {shown(value)}")
+    given = shown(value)
+    raise InvalidValue(
+        f"{what} must be a path, not {f'this {type(value).__name__}' if '://' in given else given}"
+    )
 
 
 def absolute(path: str) -> str:

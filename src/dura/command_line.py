@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from dura.address import without_password
+
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 
@@ -38,4 +40,14 @@ def advised(message: str, words: Sequence[str]) -> str:
     for word, value in pairwise(words):
         if word == option and value.startswith("-"):
             return f"{message}; if {value!r} is its value, write {option}={shlex.quote(value)}"
+    return message
+
+
+def without_passwords(message: str, words: Sequence[str]) -> str:
+    """Return a message that may quote words of the command line, without the passwords of those that are addresses."""
+    for word in words:
+        address = word.partition("=")[2] if re.match(r"--?[\w-]+=", word) else word
+        if (shown := without_password(address)) != address:
+            for quoted in (repr(address)[1:-1], shlex.quote(address), address):
+                message = message.replace(quoted, shown)
     return message

@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, ClassVar, Final
@@ -88,7 +89,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         """Prepare the monitor; the stores are opened when it runs.
 
         Args:
-            paths: The store files, at least one.
+            paths: The stores' files or addresses, at least one.
             read_only: Whether actions are refused.
             start: The view that each store begins with; the overview if not given.
             demo: Whether the store is the demo's, which the title says.
@@ -107,7 +108,6 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         self.demo = demo
         self.start = start or Bookmark()
         """The view that each store begins with."""
-        self.now: Clock = clock or system_clock
         names = short_names(paths) if len(paths) > 1 else [""]
         self.stores = [
             OpenStore(
@@ -117,7 +117,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
                 Operator(path, read_only=read_only, clock=clock),
                 self.settings,
                 open_source=open_source or partial(Monitor, path, clock=clock, redaction=redaction),
-                clock=self.now,
+                clock=clock or system_clock,
                 first=first if path is paths[0] else None,
             )
             for path, name in zip(paths, names, strict=True)
@@ -149,12 +149,21 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         found = super().get_driver_class()
         return Own if found is LinuxDriver else found
 
+    def _fatal_error(self) -> None:
+        """End with a traceback. Textual's would show local variables, which may hold the password of an address."""
+        from rich.traceback import Traceback
+
+        self.panic(Traceback(width=None))
+
     # --- the store that is shown -------------------------------------------------------------------------------------
 
     @property
     def main(self) -> MainScreen:
         """The screen below whatever dialog is open."""
         return self.store.main
+
+    def now(self) -> datetime:
+        return self.store.now()
 
     @property
     def path(self) -> str:

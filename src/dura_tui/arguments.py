@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
-from dura.command_line import Parser, advised, without_value
+from dura.command_line import Parser, advised, without_passwords, without_value
 from dura.durations import parse_duration
 from dura_tui import config
 from dura_tui.alerts import parse_alert
@@ -27,7 +27,9 @@ def make_parser() -> argparse.ArgumentParser:
         description="Watch a dura store in the terminal, and act on it.",
         epilog="Press ? in the monitor for its keys.",
     )
-    parser.add_argument("paths", nargs="*", metavar="path", help="the store file, or several")
+    parser.add_argument(
+        "paths", nargs="*", metavar="path", help="the store's file or postgresql:// address, or several"
+    )
     parser.add_argument("--read-only", action="store_true", help="refuse every action")
     parser.add_argument("--reveal", action="store_true", help="also show what may be secret")
     parser.add_argument(
@@ -93,7 +95,7 @@ class _Parser(Parser):
 
     def error(self, message: str) -> NoReturn:
         """Print what is wrong, and exit."""
-        said = printable(advised(message, self._words))
+        said = printable(without_passwords(advised(message, self._words), self._words))
         self.exit(WRONG, f"dura-tui: {said}\n          see `dura-tui --help`\n")
 
     def parse_args(self, args: Sequence[str] | None = None, namespace: None = None) -> argparse.Namespace:  # type: ignore[override]

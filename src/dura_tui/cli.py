@@ -18,6 +18,7 @@ from dataclasses import replace
 from io import TextIOWrapper
 from typing import Final, TextIO
 
+from dura.command_line import without_passwords
 from dura.errors import InvalidFilter, InvalidValue, StoreError
 from dura.filters import marked
 from dura.jsontext import to_json
@@ -48,8 +49,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if sys.stdout is None:
         print("dura-tui: standard output is closed: there is nowhere to print to", file=sys.stderr)
         return 1
+    words = sys.argv[1:] if arguments is None else arguments
     try:
-        options = make_parser().parse_args(arguments)
+        options = make_parser().parse_args(words)
         if options.version:
             return _print_version()
         if options.print_config:
@@ -68,10 +70,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return _INTERRUPTED
     except config.SettingsError as error:
-        _say(f"{error}\nnothing was started; --config /dev/null ignores the settings")
+        _say(
+            without_passwords(f"{error}\nnothing was started; --config /dev/null ignores the settings", words)
+        )
         return WRONG
     except (InvalidBookmark, InvalidValue) as error:
-        _say(str(error))
+        _say(without_passwords(str(error), words))
         return WRONG
     except StoreError as error:
         _say(str(error))

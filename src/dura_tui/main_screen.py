@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
@@ -15,8 +14,10 @@ from textual.binding import Binding, BindingType
 from textual.screen import Screen
 from textual.widgets import Static
 
+from dura.address import short_name
 from dura.checks import absolute
 from dura.errors import InvalidFilter
+from dura.lists import summary
 from dura.records import Snapshot, Want
 from dura_tui import dialogs, saved, views
 from dura_tui import format as fmt
@@ -143,7 +144,11 @@ class MainScreen(Screen[None]):
             self.dura_app.start_drawing()
         app, width, now = self.dura_app, self.size.width, self.dura_app.now()
         fresh, clock = app.freshness(), self.is_active and not app.settings.slow
-        self._title.put(title_line(width, app.path, self._badges(), fresh, now, seconds=clock))
+        title, badges = app.path, self._badges()
+        if app.snapshot and (server := app.snapshot.file.server):
+            title = f"{short_name(app.path)} on {summary.server_name(server)}"
+            badges += summary.replication(server)
+        self._title.put(title_line(width, title, badges, fresh, now, seconds=clock))
         next_key = app.keymap.for_action("app.next_store") or ""
         self._stores.put(store_line(width, app.stores, self.store, next_key))
         if self.is_active:
@@ -173,7 +178,7 @@ class MainScreen(Screen[None]):
         self._trouble.display = reason is not None
         if reason is not None:
             # The title has the path in full; here it would leave no room for the reason.
-            reason = reason.replace(absolute(self.dura_app.path), os.path.basename(self.dura_app.path))
+            reason = reason.replace(absolute(self.dura_app.path), short_name(self.dura_app.path))
             self._trouble.update(trouble_text(self.size.width, reason, freshness, now))
 
     def _draw_status(self, now: datetime) -> None:

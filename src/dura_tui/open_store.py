@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from textual.message import Message
 
+from dura.address import is_server, short_name, without_password
 from dura.clock import Clock
 from dura.lists.verdict import Problem, problems, with_verdict
 from dura.records import Snapshot, Want
@@ -51,7 +52,7 @@ class OpenStore:
         """Prepare it; nothing is read yet.
 
         Args:
-            path: Its file.
+            path: Its file or address.
             name: What the screens call it; empty if it is the only one.
             post: Gives the app a message, from any thread.
             operator: Acts on it.
@@ -60,7 +61,7 @@ class OpenStore:
             clock: The engine's clock.
             first: What was read of it already.
         """
-        self.path = path
+        self.path = without_password(path)
         self.name = name
         self.operator = operator
         self.alarms = Alarms(settings.alerts)
@@ -81,9 +82,17 @@ class OpenStore:
         """Outcomes of actions that ended while another store was shown. Their dialogs can only close when they are visible."""
         self._post = post
         self._clock = clock
-        self.feed = Feed(open_source, self.post, refresh=settings.seconds, clock=clock, first=first)
+        self.feed = Feed(open_source, self.post, refresh=settings.seconds, clock=self.now, first=first)
         """Reads what its screen shows."""
         self._judge = Feed(open_source, self._judged, refresh=_JUDGED_EVERY * settings.seconds, clock=clock)
+
+    def now(self) -> datetime:
+        """The time by the store's clock. That of a server may differ from this machine's."""
+        return self._now_at(self.snapshot)
+
+    def _now_at(self, snapshot: Snapshot | None) -> datetime:
+        server = snapshot.file.server if snapshot else None
+        return self._clock() + timedelta(seconds=server.clock_offset if server else 0)
 
     def post(self, message: FromStore) -> bool:
         """Give the app a message about this store, from any thread. Returns False if the app has ended."""
@@ -126,14 +135,16 @@ class OpenStore:
     def _judged(self, message: FromStore) -> None:
         """Find its problems, on the thread that has read the store."""
         if isinstance(message, SnapshotArrived):
-            self.post(StoreJudged(message.snapshot, problems(message.snapshot, self._clock())))
+            self.post(
+                StoreJudged(message.snapshot, problems(message.snapshot, self._now_at(message.snapshot)))
+            )
         elif isinstance(message, ReadFailed):
             self.post(StoreJudged(None, (), message.reason))
 
 
 def short_names(paths: Sequence[str]) -> list[str]:
-    """Short names of these files: each with as many of its folders as it takes to distinguish them."""
-    parts = [os.path.abspath(path).split(os.sep) for path in paths]
+    """Short names of these stores: each with as many of its folders, or its server, as it takes to distinguish them."""
+    parts = [_parts(path) for path in paths]
     names = []
     for own in parts:
         length = 1
@@ -141,3 +152,9 @@ def short_names(paths: Sequence[str]) -> list[str]:
             length += 1
         names.append(os.sep.join(own[-length:]))
     return names
+
+
+def _parts(path: str) -> list[str]:
+    if is_server(path):
+        return [without_password(path).split("/")[2].rpartition("@")[2], short_name(path)]
+    return os.path.abspath(path).split(os.sep)

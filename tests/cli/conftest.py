@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
 from cli.shop import Command, Shop, run_command, stock
+from conftest import Address
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 
 @pytest.fixture
@@ -24,7 +29,11 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Shop:
 
 
 @pytest.fixture
-def shop(template: Shop, path: Path) -> Shop:
+def shop(template: Shop, path: Address, server: LocalServer | None) -> Iterator[Shop]:
     """A store of the test's own, which nobody else has open."""
-    shutil.copy(template.path, path)
-    return replace(template, path=path)
+    if server is None:
+        shutil.copy(template.path, path)
+        yield replace(template, path=path)
+    else:
+        with server.empty_store(str(path)):
+            yield stock(path)

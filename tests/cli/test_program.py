@@ -20,7 +20,7 @@ from typing import IO
 import pytest
 
 from cli.shop import Command, Shop
-from conftest import dump, wait_until
+from conftest import dump, plain, wait_until
 from dura import DurableEngine
 from dura.cli.commands import COMMANDS
 from dura.cli.exits import MEANINGS, Exit
@@ -134,10 +134,8 @@ def test_what_is_not_a_store_is_named_and_left_as_it_is(
 
 
 def test_a_store_of_a_newer_version_is_refused(dura: Command, shop: Shop) -> None:
-    connection = sqlite3.connect(shop.path)
-    with connection:
+    with plain(shop.path) as connection:
         connection.execute("UPDATE state SET value = '99' WHERE namespace = 'dura.schema'")
-    connection.close()
     for command in (["status"], ["cancel", shop.pending], ["upgrade"]):
         done = dura(command[0], shop.path, *command[1:])
         assert done.code == 3
@@ -223,9 +221,8 @@ def test_a_stream_that_cannot_write_a_character_gets_its_escape(shop: Shop) -> N
 
 
 def test_an_interrupt_ends_with_130_and_no_traceback(shop: Shop) -> None:
-    lock = sqlite3.connect(shop.path, isolation_level=None)
-    lock.execute("BEGIN IMMEDIATE")
-    try:
+    with plain(shop.path) as lock:
+        lock.execute("BEGIN IMMEDIATE")
         process = subprocess.Popen(
             [*DURA, "emit", shop.path, "x", "--lock-timeout", "20s", "--payload-file", "-"],
             stdin=subprocess.PIPE, stderr=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
@@ -237,8 +234,6 @@ def test_an_interrupt_ends_with_130_and_no_traceback(shop: Shop) -> None:
         wait_until(lambda: not unread(written))
         process.send_signal(signal.SIGINT)
         out, err = process.communicate(timeout=60)
-    finally:
-        lock.close()
     assert (process.returncode, out) == (130, "")
     assert err == "dura: interrupted\n"
 

@@ -16,6 +16,7 @@ LOOKS = ("status", "tasks", "leases", "sleeping", "events", "state", "audit")
 
 
 @pytest.mark.parametrize("look", LOOKS)
+@pytest.mark.sqlite
 def test_a_look_changes_no_byte_and_leaves_nothing_beside_the_file(
     dura: Command, shop: Shop, look: str
 ) -> None:

@@ -106,9 +106,9 @@ def test_a_search_finds_what_is_hidden_and_does_not_show_it(dura: Command, path:
     "value", ['"[hidden]"', '{"api_key": "[hidden]", "n": 1}', '["db://ann:[hidden]@db"]']
 )
 def test_the_mark_of_something_hidden_is_never_written_as_a_value(
-    dura: Command, path: Path, failed: str, value: str
+    dura: Command, path: Path, failed: str, value: str, tmp_path: Path
 ) -> None:
-    copied = path.with_name("value.json")
+    copied = tmp_path / "value.json"
     copied.write_text(value)
     before = dump(path)
     refused: list[list[str | Path]] = [

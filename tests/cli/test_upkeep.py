@@ -99,6 +99,7 @@ def test_wrong_counters_are_found_and_repaired(dura: Command, shop: Shop) -> Non
     assert dura("status", shop.path, "--json").json["totals"]["failed"] == 1
 
 
+@pytest.mark.sqlite
 def test_a_damaged_file_causes_no_traceback(dura: Command, shop: Shop) -> None:
     whole = shop.path.read_bytes()
     shop.path.write_bytes(whole[:8192] + b"\x5a" * 40_000 + whole[48_192:])
@@ -117,6 +118,7 @@ def test_an_upgrade_with_nothing_to_do_says_so(dura: Command, shop: Shop) -> Non
     }  # fmt: skip
 
 
+@pytest.mark.sqlite
 def test_an_applications_database_becomes_a_store_when_asked(dura: Command, path: Path) -> None:
     with plain(path) as application:
         application.executescript("CREATE TABLE users (name); INSERT INTO users VALUES ('ana')")
@@ -131,6 +133,7 @@ def test_an_applications_database_becomes_a_store_when_asked(dura: Command, path
     assert rows(path, "SELECT * FROM users") == [("ana",)]
 
 
+@pytest.mark.sqlite
 def test_compacting_gives_back_what_cleanup_freed(dura: Command, shop: Shop) -> None:
     with plain(shop.path) as connection:
         connection.execute("PRAGMA auto_vacuum=NONE")

@@ -94,7 +94,7 @@ def test_what_is_not_a_path_is_refused(
 def test_a_clock_that_tells_no_time_is_refused(clock: Any, path: Path) -> None:
     with pytest.raises(InvalidValue, match="clock"):
         DurableEngine(path, clock=clock)
-    assert not path.exists()
+    assert not Path(path).exists()
     DurableEngine(path).close()
     with pytest.raises(InvalidValue, match="clock"):
         Monitor(path, clock=clock)
@@ -103,7 +103,7 @@ def test_a_clock_that_tells_no_time_is_refused(clock: Any, path: Path) -> None:
 def test_a_clock_that_takes_arguments_is_refused_by_name(path: Path) -> None:
     with pytest.raises(InvalidValue, match="clock must return a datetime, and raised TypeError"):
         DurableEngine(path, clock=len)  # type: ignore[arg-type]
-    assert not path.exists()
+    assert not Path(path).exists()
 
 
 @SETTINGS
@@ -238,6 +238,7 @@ def test_values_of_twenty_megabytes_are_kept_and_come_back(engine: DurableEngine
 
 
 @pytest.mark.parametrize("batched", [False, True])
+@pytest.mark.sqlite
 def test_values_beyond_what_sqlite_keeps_are_refused_and_nothing_is_written(
     engine: DurableEngine, path: Path, batched: bool
 ) -> None:

@@ -28,6 +28,7 @@ EVERY: Final = 1 if os.environ.get("DURA_TEST_SOAK") else 19
 
 
 @pytest.mark.parametrize("kind", ["new", "upgraded"])
+@pytest.mark.sqlite
 def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) -> None:
     kept = stock(path, ManualClock())
     if kind == "upgraded":
@@ -45,6 +46,7 @@ def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) 
             scene.path.unlink()
 
 
+@pytest.mark.sqlite
 def test_a_damaged_store_of_1_3_0_is_upgraded_anyway(path: Path, clock: ManualClock, count: Count) -> None:
     for table, column, damage in list(cells(RELEASE_1_3_0))[::EVERY]:
         shutil.copy(RELEASE_1_3_0, path)
@@ -106,6 +108,7 @@ def look(scene: Scene, number: int) -> None:
     assert not entry(scene.path, scene.sound[0]).startswith("exit 3"), entry
 
 
+@pytest.mark.sqlite
 def test_a_pool_goes_on_past_rows_that_cannot_be_read(path: Path) -> None:
     engine = DurableEngine(path)
     tasks = [engine.spawn_task(name="job", params=n, priority=n % 3).task_id for n in range(60)]
@@ -142,6 +145,7 @@ def test_a_pool_goes_on_past_rows_that_cannot_be_read(path: Path) -> None:
     assert kept == [(b'"\xff"',)], "what cannot be read is not written anew"
 
 
+@pytest.mark.sqlite
 def test_an_error_does_not_keep_the_store_as_it_was(engine: DurableEngine, path: Path) -> None:
     task = started(engine)
     engine.checkpoint(task_id=task.task_id, step_name="a", fn=lambda: 1)

@@ -30,6 +30,7 @@ DRIVEN: Final = VIEWS if SOAK else ("4",)
 
 
 @pytest.mark.parametrize("number", DRIVEN)
+@pytest.mark.sqlite
 async def test_read_only_no_key_or_button_changes_the_store(
     number: str, path: Path, clock: ManualClock, count: Count
 ) -> None:

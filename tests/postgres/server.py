@@ -22,6 +22,7 @@ from dura.store.damage import TABLES
 from dura.store.postgres.connection import Connection, Rows
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
+from dura.store.sqlite.versions import VERSION
 
 AS_NOBODY: Final[dict[str, Any]] = {"user": "nobody", "cwd": "/"} if os.geteuid() == 0 else {}
 """Arguments of `subprocess`: PostgreSQL refuses to run as root."""
@@ -120,6 +121,7 @@ class LocalServer:
             statements = [
                 f"SET search_path = {schema}",
                 "DELETE FROM state WHERE namespace != 'dura.schema'",
+                f"UPDATE state SET value = '{VERSION}'",
                 *(
                     f"DELETE FROM {table}"
                     for table in {*TABLES, "task_count_shards", "failure_count_shards"} - {"state"}

@@ -152,7 +152,10 @@ def sorts(found: Plans) -> list[str]:
         for line in lines
         if "TEMP B-TREE" in line
         and not any("USING INDEX runs_task_id (task_id=?)" in step for step in lines)
-        and not (line.endswith("FOR GROUP BY") and any(step.startswith("SCAN (subquery") for step in lines))
+        and not (
+            line.endswith("FOR GROUP BY")
+            and any(step.startswith(("SCAN (subquery", "SCAN latest")) for step in lines)
+        )
     ]
 
 

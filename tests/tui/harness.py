@@ -26,6 +26,7 @@ from dura import (
     WorkflowSuspended,
     process_task,
 )
+from dura.address import is_server
 from dura.records import Want
 from dura.store.events import ANSWER, Wait, wait_for_any
 from dura_tui import feed
@@ -88,7 +89,11 @@ def fill(engine: DurableEngine) -> Shop:
     global _filled
     path = Path(engine.db_path)
     # A new store has one row: the version of its schema.
-    if engine.now() != ManualClock().moment or sum(map(len, dump(path).values())) > 1:
+    if (
+        is_server(engine.db_path)
+        or engine.now() != ManualClock().moment
+        or sum(map(len, dump(path).values())) > 1
+    ):
         return _make_tasks(engine)
     engine.close()
     if _filled is None:

@@ -6,11 +6,11 @@ import json
 from collections.abc import Iterator
 from datetime import timedelta
 from itertools import islice
-from pathlib import Path
 from typing import Any, Final
 
 from conftest import ManualClock, claim, plain, rows
 from dura import DurableEngine, RetryStrategy
+from dura.address import is_server
 from dura.clock import to_text
 from dura.store.counts import rebuild
 from tui.harness import ask
@@ -35,10 +35,11 @@ _BATCH: Final = 10_000
 def make_storm(engine: DurableEngine, clock: ManualClock, tasks: int) -> None:
     """Fill an empty store with about so many tasks."""
     clock.advance(5 * 86_400 + 1_234.5)
-    path = Path(engine.db_path)
+    path = engine.db_path
     written = _rows(clock, tasks)
     with plain(path) as store:
-        store.execute("PRAGMA synchronous=OFF")
+        if not is_server(path):
+            store.execute("PRAGMA synchronous=OFF")
         store.execute("BEGIN")
         while batch := list(islice(written, _BATCH)):
             for table in ("tasks", "runs"):
@@ -92,7 +93,7 @@ def _rows(clock: ManualClock, tasks: int) -> Iterator[tuple[str, dict[str, Any]]
             }  # fmt: skip
 
 
-def _work(engine: DurableEngine, path: Path) -> None:
+def _work(engine: DurableEngine, path: str) -> None:
     """Requeue tasks, of which some fail again; let others wait for people, events and time."""
     for error, count in (("KeyError", 5), ("TimeoutError", 3), ("ValueError", 2)):
         failed = rows(

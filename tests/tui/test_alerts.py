@@ -104,6 +104,7 @@ def test_failures_count_as_a_rate_over_five_minutes(
     assert not alarms.loud
 
 
+@pytest.mark.sqlite
 def test_the_size_of_the_log_counts(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
     engine.spawn_task(name="a", params=None)
     alarms = Alarms([parse_alert("wal-size>1kb"), parse_alert("wal-size>1b")])

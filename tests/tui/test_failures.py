@@ -153,7 +153,7 @@ def test_a_sample_that_does_not_reach_back_leaves_the_bars_open(
 
 
 @pytest.mark.parametrize("by", ["error", "step"])
-@pytest.mark.parametrize("release", ["", "1.3.0"])
+@pytest.mark.parametrize("release", ["", pytest.param("1.3.0", marks=pytest.mark.sqlite)])
 def test_counts_are_exact_or_marked_as_lower_bounds_however_much_is_read(
     path: Path,
     engine: DurableEngine,

@@ -612,6 +612,7 @@ def test_a_command_is_quoted_for_the_shell() -> None:
 # --- a store of 1.3.0 -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sqlite
 async def test_an_old_store_is_filtered_and_sorted_too(tmp_path: Path, clock: ManualClock) -> None:
     path = tmp_path / "old.db"
     shutil.copyfile(FIXTURE, path)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from threading import Event, Thread
 from typing import Any
@@ -10,8 +11,9 @@ from typing import Any
 import pytest
 from textual.widgets import Button, Input, TextArea
 
-from conftest import ManualClock, plain
+from conftest import ManualClock, rows
 from dura import DurableEngine
+from dura.address import is_server
 from tui.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
 from tui.settling import LONGEST
 from tui.test_actions import audit, run_of
@@ -202,11 +204,9 @@ async def test_what_was_typed_outlasts_a_refusal(
         if name == "many":
             await says(pilot, "Type 1 to")
         monitor(pilot).screen.query_one("#reason", Input).value = "because of the bank"
-        with plain(path) as other:
-            other.execute("CREATE TRIGGER no BEFORE INSERT ON state BEGIN SELECT RAISE(ABORT, 'closed'); END")
+        with _closed(path):
             await _confirm(pilot, name)
             await says(pilot, "closed")
-            other.execute("DROP TRIGGER no")
         if name in ("cleanup", "many"):
             await says(pilot, "ended")
             await pilot.press("escape")
@@ -218,6 +218,21 @@ async def test_what_was_typed_outlasts_a_refusal(
         await until(pilot, lambda: [entry["reason"] for entry in audit(path)] == ["because of the bank"])
     if name in ("requeue", "many"):
         assert run_of(path, shop.failed)["attempt"] == 2
+
+
+@contextmanager
+def _closed(path: Path) -> Iterator[None]:
+    """The store refuses new audit entries inside the block."""
+    close = "CREATE TRIGGER no BEFORE INSERT ON state BEGIN SELECT RAISE(ABORT, 'closed'); END"
+    reopen = "DROP TRIGGER no"
+    if is_server(str(path)):
+        close = "ALTER TABLE state ADD CONSTRAINT closed CHECK (FALSE) NOT VALID"
+        reopen = "ALTER TABLE state DROP CONSTRAINT closed"
+    rows(path, close)
+    try:
+        yield
+    finally:
+        rows(path, reopen)
 
 
 async def _confirm(pilot: Screen, name: str) -> None:

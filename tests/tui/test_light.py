@@ -143,6 +143,7 @@ def test_a_terminal_that_changes_its_size_all_the_time_shows_the_last_one(path: 
         terminal.end()
 
 
+@pytest.mark.sqlite
 def test_a_look_costs_few_statements_and_one_when_nothing_changed(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -130,6 +130,7 @@ def test_what_a_printed_view_cannot_do_is_refused(
     assert words in done.stderr
 
 
+@pytest.mark.sqlite
 def test_a_look_leaves_the_file_as_it_was(path: Path, shop: Shop) -> None:
     before = {file.name: file.read_bytes() for file in path.parent.iterdir()}
     run(str(path), "--once")

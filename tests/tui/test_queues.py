@@ -75,6 +75,7 @@ def test_the_time_to_drain_is_told_by_what_comes_and_what_goes(
     assert (stuck.in_per_minute, stuck.drain_seconds) == (0, None)
 
 
+@pytest.mark.sqlite
 def test_a_file_of_1_3_0_is_one_queue(tmp_path: Path, clock: ManualClock) -> None:
     path = tmp_path / "old.db"
     shutil.copyfile(FIXTURE, path)

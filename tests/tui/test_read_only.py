@@ -9,6 +9,7 @@ from textual.binding import Binding
 
 from conftest import ManualClock, dump
 from dura import DurableEngine
+from dura.address import is_server
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
@@ -24,8 +25,10 @@ def shop(engine: DurableEngine) -> Shop:
     return fill(engine)
 
 
-def files(path: Path) -> dict[str, bytes]:
+def files(path: Path) -> object:
     """The database and its log, byte by byte. The index beside them is where readers note that they read."""
+    if is_server(str(path)):
+        return dump(path)
     return {
         file.name: file.read_bytes()
         for file in path.parent.glob(path.name + "*")

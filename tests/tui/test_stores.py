@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import json
-import os
-import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from textual.events import Key
 
-from conftest import ManualClock, rows, wait_until
+from conftest import ManualClock, plain, rows, wait_until
 from dura import DurableEngine
+from dura.address import short_name
 from dura_tui.alerts import parse_alert
 from dura_tui.bookmark import Bookmark
 from dura_tui.cli import main
@@ -57,7 +56,7 @@ async def test_a_key_a_click_and_the_palette_go_to_another_store(
         await pilot.press("ctrl+g")
         await says(pilot, "send_letter")
         assert "charge_order" not in text(pilot)
-        await pilot.click(offset=(stores(pilot).index("store.db"), STORES))
+        await pilot.click(offset=(stores(pilot).index(short_name(str(path))), STORES))
         await says(pilot, "charge_order")
         await pilot.press("ctrl+p", *"mail", "enter")
         await says(pilot, "send_letter")
@@ -72,12 +71,12 @@ async def test_each_store_keeps_its_view_filter_cursor_marks_and_dialog(
         await pilot.press("4", "slash", *"state:pending", "enter")
         await until(pilot, lambda: table(pilot).keys == (shop.pending,))
         await pilot.press("space", "c")
-        await says(pilot, "store.db · Cancel")
+        await says(pilot, f"{short_name(str(path))} · Cancel")
         await pilot.press("ctrl+g")
         await says(pilot, "send_letter")
         await go_to(pilot, "4", letters[1])
         await pilot.press("ctrl+g")
-        await says(pilot, "store.db · Cancel")
+        await says(pilot, f"{short_name(str(path))} · Cancel")
         await pilot.press("escape")
         await says(pilot, "state:pending")
         assert list(table(pilot).marks.by_key) == [shop.pending]
@@ -111,14 +110,13 @@ async def test_an_action_that_ends_while_another_store_is_shown_closes_its_dialo
     shop = fill(engine)
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
         await go_to(pilot, "4", shop.pending)
-        with sqlite3.connect(path, isolation_level=None) as other:
+        with plain(path) as other:
             other.execute("BEGIN IMMEDIATE")
             await pilot.press("c")
             for key in ("y", "ctrl+g"):  # `press` would wait for the action.
                 monitor(pilot).post_message(Key(key, None))
             await until(pilot, lambda: monitor(pilot).store.name == "mail.db")
             other.execute("ROLLBACK")
-        other.close()
         left = monitor(pilot).stores[0]
         await until(pilot, lambda: left.late)
         assert len(monitor(pilot).screen_stack) == 1
@@ -136,7 +134,7 @@ async def test_a_store_in_the_background_is_marked_when_it_needs_somebody(
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
         # Its one task waits, and there is no worker.
         await until(pilot, lambda: "mail.db ▲1" in stores(pilot))
-        assert "store.db ▲" not in stores(pilot)
+        assert f"{short_name(str(path))} ▲" not in stores(pilot)
 
 
 async def test_a_store_that_disappears_is_marked_and_the_others_go_on(
@@ -144,7 +142,7 @@ async def test_a_store_that_disappears_is_marked_and_the_others_go_on(
 ) -> None:
     mail.close()
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
-        for file in path.parent.glob("mail.db*"):
+        for file in Path(mail.db_path).parent.glob("mail.db*"):
             file.unlink()
         await until(pilot, lambda: "mail.db ✗" in stores(pilot))
         assert monitor(pilot).trouble is None
@@ -188,6 +186,8 @@ async def test_many_stores_fit_and_the_one_that_is_shown_is_named(
 
 def test_stores_are_called_by_what_tells_them_apart() -> None:
     assert short_names(["/a/x.db", "/b/x.db", "/b/y.db"]) == ["a/x.db", "b/x.db", "y.db"]
+    servers = ["postgresql://ann:pw@a/shop", "postgresql://b/shop", "postgresql://b/shop?schema=mail"]
+    assert short_names(servers) == ["a/shop", "b/shop", "shop.mail"]
 
 
 def test_all_files_that_cannot_be_shown_are_named_before_the_screen_opens(path: Path, tmp_path: Path) -> None:
@@ -210,10 +210,10 @@ def test_several_stores_are_printed_one_after_the_other(
     DurableEngine(path).close()
     assert main([str(path), mail.db_path, "--json"]) == 0
     lines = capsys.readouterr().out.replace("}\n{", "}\0{").split("\0")
-    assert [os.path.basename(json.loads(line)["file"]["path"]) for line in lines] == ["store.db", "mail.db"]
+    assert [json.loads(line)["file"]["path"] for line in lines] == [str(path), mail.db_path]
     assert main([str(path), "missing.db", mail.db_path, "--once"]) == 1
     printed = capsys.readouterr()
-    assert printed.out.index("store.db") < printed.out.index("mail.db")
+    assert printed.out.index(str(path)) < printed.out.index("mail.db")
     assert "missing.db" in printed.err
 
 

@@ -28,6 +28,7 @@ def still(path: Path, clock: ManualClock) -> Path:
     return path
 
 
+@pytest.mark.sqlite
 async def test_a_file_that_vanishes_and_comes_back(still: Path, clock: ManualClock) -> None:
     kept = still.with_suffix(".kept")
     async with running(still, clock) as pilot:
@@ -56,6 +57,7 @@ async def test_a_file_that_is_replaced_by_another_store(
         await says(pilot, "1 to 1 of 1", "newcomer", "● live")
 
 
+@pytest.mark.sqlite
 async def test_a_file_that_turns_into_rubbish_and_back(still: Path, clock: ManualClock) -> None:
     good = still.read_bytes()
     async with running(still, clock) as pilot:
@@ -67,6 +69,7 @@ async def test_a_file_that_turns_into_rubbish_and_back(still: Path, clock: Manua
         await says(pilot, "● live")
 
 
+@pytest.mark.sqlite
 async def test_a_store_that_is_locked_is_waited_for(still: Path, clock: ManualClock) -> None:
     holder = sqlite3.connect(still, isolation_level=None)
     holder.execute("PRAGMA journal_mode=DELETE")
@@ -81,6 +84,7 @@ async def test_a_store_that_is_locked_is_waited_for(still: Path, clock: ManualCl
         holder.close()
 
 
+@pytest.mark.sqlite
 async def test_an_action_on_a_vanished_file_fails_with_a_reason(still: Path, clock: ManualClock) -> None:
     async with running(still, clock) as pilot:
         await pilot.press("4")

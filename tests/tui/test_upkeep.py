@@ -135,6 +135,7 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
     assert entry["after"] == "removed 3"
 
 
+@pytest.mark.sqlite
 async def test_on_a_store_of_1_3_0_every_action_is_refused_before_its_dialog_with_the_remedy(
     path: Path, clock: ManualClock
 ) -> None:

@@ -9,6 +9,7 @@ from rich.text import Text
 
 from conftest import ManualClock, claim, plain, started
 from dura import DurableEngine
+from dura.address import is_server
 from dura.records import Snapshot
 from dura_tui.app import DuraApp
 from dura_tui.keys import KEYS, VIEW_KEYS
@@ -88,7 +89,8 @@ async def test_a_large_screen_shows_changes_workers_times_and_the_file(
     engine.cancel_task(shop.delayed, actor="ann")
     async with running(path, clock, size=(200, 50)) as pilot:
         await says(pilot, f"ann cancelled task {shop.delayed[-8:]}", "first ValueError of import_catalog")
-        await says(pilot, "WAITED P50/P95", "0s / 0s", "web1:4711:1", "1 run, the oldest due for", "wal")
+        await says(pilot, "WAITED P50/P95", "0s / 0s", "web1:4711:1", "1 run, the oldest due for")
+        await says(pilot, "PostgreSQL" if is_server(engine.db_path) else "wal")
         table(pilot).screen.query_one("#changes", LiveTable).focus()
         await pilot.press("enter")
         await says(pilot, "Audit", "filter target:", "cancel")

@@ -51,7 +51,7 @@ def open_engine(args: Namespace, *, writes: bool = True) -> Iterator[DurableEngi
     from dura.engine import DurableEngine
 
     engine = DurableEngine(
-        args.path, busy_timeout_ms=int(args.lock_timeout * 1000), create=False, upgrade=False
+        args.address, busy_timeout_ms=int(args.lock_timeout * 1000), create=False, upgrade=False
     )
     try:
         yield engine

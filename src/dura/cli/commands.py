@@ -62,7 +62,7 @@ class Command:
             allow_abbrev=False,
         )
         if self.has_path:
-            parser.add_argument("path", metavar="PATH", help="the store's file")
+            parser.add_argument("path", metavar="PATH", help="the store's file, or its postgresql:// address")
         self.arguments(parser)
         if self.has_path:
             parser.add_argument("--json", action="store_true", help="print JSON")
@@ -419,7 +419,7 @@ def overall_help() -> str:
         "usage: dura COMMAND PATH ...",
         "       dura COMMAND --help | dura --help | dura --version",
         "",
-        "Show what is in a dura store, and change it. PATH is the store's file.",
+        "Show what is in a dura store, and change it. PATH is its file or its address.",
     ]
     for title, group in _GROUPS:
         lines += ["", f"{title}:", *(f"  {command.name:<12} {command.summary}" for command in group)]

@@ -6,6 +6,7 @@ import shlex
 from argparse import Namespace
 from datetime import datetime, timedelta
 
+from dura.address import is_server
 from dura.cli.act import open_engine
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.output import note, progress, say, say_json
@@ -49,8 +50,8 @@ def cleanup(args: Namespace) -> Exit:
 
 
 def _count_removable(args: Namespace, age: str) -> Exit:
-    before = _cutoff(args, system_clock())
     with open_monitor(args) as monitor:
+        before = _cutoff(args, monitor.snapshot().taken_at if is_server(args.path) else system_clock())
         found = monitor.snapshot(Want(removable=before)).removable
     assert found is not None
     if args.json:
@@ -103,11 +104,13 @@ def check(args: Namespace) -> Exit:
             for breach in finding.breaches:
                 say(f"  {printable(breach)}")
         if not remaining:
-            say(f"{printable(args.path)} is sound: SQLite's integrity check passes and every rule holds")
+            of_file = "" if is_server(args.path) else "SQLite's integrity check passes and "
+            say(f"{printable(args.path)} is sound: {of_file}every rule holds")
     if broken == {COUNTERS}:
         note(f"only the counters are wrong: `dura check {shlex.quote(args.path)} --repair` recounts them")
     elif broken:
-        note("before you do anything else, stop the programs that use the store, and copy the file")
+        keep = "save it with pg_dump" if is_server(args.path) else "copy the file"
+        note(f"before you do anything else, stop the programs that use the store, and {keep}")
     return Exit.NOT_DONE if remaining else Exit.DONE
 
 
@@ -117,7 +120,7 @@ def upgrade(args: Namespace) -> Exit:
 
     with progress(f"upgrading {args.path}"):
         engine = DurableEngine(
-            args.path,
+            args.address,
             busy_timeout_ms=int(args.lock_timeout * 1000),
             create=False,
             upgrade=True,

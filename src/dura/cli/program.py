@@ -6,9 +6,11 @@ import logging
 import sys
 from collections.abc import Sequence
 
+from dura.address import without_password
 from dura.cli.commands import COMMANDS, overall_help
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.output import abandon_result, complain, prepare_streams, say
+from dura.command_line import without_passwords
 from dura.errors import EngineError, InvalidValue, StoreError
 
 
@@ -20,8 +22,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     if sys.stdout is None:
         complain("standard output is closed, so there is nowhere to print to: nothing was done")
         return Exit.STORE
+    words = list(sys.argv[1:] if argv is None else argv)
     try:
-        code = _run(list(sys.argv[1:] if argv is None else argv))
+        code = _run(words)
         sys.stdout.flush()  # While an error can still be reported.
     except BrokenPipeError:
         abandon_result()
@@ -30,13 +33,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         complain("interrupted")
         return Exit.INTERRUPTED
     except CommandFailed as failure:
-        complain(str(failure))
+        complain(without_passwords(str(failure), words))
         return failure.exit_code
     except StoreError as error:
         complain(str(error))
         return Exit.STORE
     except InvalidValue as error:
-        complain(str(error))
+        complain(without_passwords(str(error), words))
         return Exit.USAGE
     except EngineError as error:
         complain(str(error))
@@ -64,13 +67,15 @@ def _run(argv: list[str]) -> int:
         return Exit.DONE
     command = COMMANDS.get(first)
     if command is None:
-        complain(f"there is no command {first!r}; `dura --help` lists them")
-        return Exit.USAGE
+        raise CommandFailed(f"there is no command {first!r}; `dura --help` lists them", Exit.USAGE)
     try:
         args = command.parser().parse_words(rest)
     except SystemExit:
         # The parser has printed the help; it reports errors as CommandFailed.
         return Exit.DONE
+    if command.has_path:
+        # `address` opens the store, and `path` names it in messages.
+        args.address, args.path = args.path, without_password(args.path)
     return command.run(args)
 
 

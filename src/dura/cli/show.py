@@ -44,7 +44,7 @@ _JSON_WIDTH: Final = 74
 def open_monitor(args: Namespace) -> Monitor:
     """The monitor on the store that the command line names; it hides secrets unless `--reveal` is given."""
     reveal = getattr(args, "reveal", False)
-    return Monitor(args.path, redaction=None if reveal else Redaction.from_environment())
+    return Monitor(args.address, redaction=None if reveal else Redaction.from_environment())
 
 
 def _read(args: Namespace, want: Want) -> Snapshot:

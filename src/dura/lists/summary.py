@@ -11,7 +11,7 @@ from dura.display import number, plural, printable, size
 from dura.durations import duration
 from dura.lists.cells import FAINT, STYLES, Cell, cell, waited
 from dura.lists.text import at_least, compact, who_paused
-from dura.records import Snapshot, Throughput
+from dura.records import Snapshot, StoreServer, Throughput
 from dura.states import State
 
 _RATE_SECONDS: Final = 300.0
@@ -26,13 +26,16 @@ _READING: Final = {
     "copy": "from a private copy",
 }
 
+_LONG_LAG: Final = 10.0
+"""Seconds of replication lag from which it is highlighted."""
+
 
 def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
     """Names and values."""
     facts = [
         ("store", cell(printable(snapshot.file.path), "bold")),
         ("read at", cell(f"{snapshot.taken_at:%Y-%m-%d %H:%M:%S} UTC")),
-        ("file", file(snapshot)),
+        ("server" if snapshot.file.server else "file", file(snapshot)),
         ("tasks", _totals(snapshot)),
         ("ready", ready(snapshot, snapshot.taken_at)),
     ]
@@ -47,8 +50,12 @@ def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
 
 
 def file(snapshot: Snapshot) -> Cell:
-    """The sizes of the file and its write-ahead log, and how it was read."""
+    """The sizes of the file and its write-ahead log, and how it was read; or the server, and the size of the store."""
     file = snapshot.file
+    if (server := file.server) is not None:
+        about = f"  PostgreSQL {server.version}  "
+        lag = [(f"  {text}", style) for text, style in replication(server)]
+        return ((server_name(server), "bold"), (about, FAINT), (size(file.size), "bold"), *lag)
     pieces = [(size(file.size), "bold"), ("  wal ", FAINT)]
     pieces.append(
         (size(file.wal_size), "bold yellow" if file.wal_size > max(64_000_000, file.size) else "bold")
@@ -60,6 +67,23 @@ def file(snapshot: Snapshot) -> Cell:
     if not snapshot.counts_exact:
         pieces.append(("  counts are a lower bound", "yellow"))
     return tuple(pieces)
+
+
+def server_name(server: StoreServer) -> str:
+    """Host and port."""
+    return printable(
+        f"[{server.host}]:{server.port}" if ":" in server.host else f"{server.host}:{server.port}"
+    )
+
+
+def replication(server: StoreServer) -> Cell:
+    """Whether the server is a replica or has some, and their lag; empty if neither."""
+    if not (server.is_replica or server.replicas):
+        return ()
+    who, lag = "on a replica" if server.is_replica else plural(server.replicas, "replica"), server.lag_seconds
+    if lag is None:
+        return cell(f"{who}, lag unknown")
+    return cell(f"{who}, lag {duration(lag)}", "bold yellow" if lag >= _LONG_LAG else "")
 
 
 def _totals(snapshot: Snapshot) -> Cell:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dura.actor import present_actor, write_objection
+from dura.address import without_password
 from dura.checks import absolute
 from dura.clock import Clock
 from dura.errors import ActionRefused, AlreadyAnswered, EngineError, InvalidRunState, TaskNotFound
@@ -37,7 +38,8 @@ class Operator:
         self, path: str, *, read_only: bool = False, actor: str | None = None, clock: Clock | None = None
     ) -> None:
         """`actor` is who acts, for the audit entries; by default user, host and SSH client."""
-        self.path = path
+        self.path = without_password(path)
+        self._address = path
         self.read_only = read_only
         self.actor = actor or present_actor()
         self.origin = "dura"
@@ -101,7 +103,7 @@ class Operator:
 
         return closing(
             DurableEngine(
-                self.path, clock=self._clock, busy_timeout_ms=BUSY_TIMEOUT_MS, create=False, upgrade=False
+                self._address, clock=self._clock, busy_timeout_ms=BUSY_TIMEOUT_MS, create=False, upgrade=False
             )
         )
 

@@ -96,7 +96,8 @@ class OverviewView(View):
         self._lines["words"].put(words)
         self._chart.put(snapshot.throughput, self.period)
         self._lines["ready"].put(to_text(((" ready       ", FAINT), *summary.ready(snapshot, now))))
-        self._lines["file"].put(to_text(((" file        ", FAINT), *summary.file(snapshot))))
+        label = " server      " if snapshot.file.server else " file        "
+        self._lines["file"].put(to_text(((label, FAINT), *summary.file(snapshot))))
         self._lines["file"].set_class(snapshot.file.origin != "dura", "-old")
         context = CellContext(snapshot, now)
         show_records(self.name_table, NAMES, NAMES.records(snapshot), context)

@@ -116,6 +116,8 @@ class ServerReader:
         if newer.fetchone():
             schema.require_store(connection, self._server)
         commits, now, is_replica, replicas, lag = status.fetchone()
+        here = self._clock()
+        moment = datetime.fromisoformat(now) if self._clock is system_clock else here
         info = connection.driver.info
         server = StoreServer(
             host=info.host,
@@ -124,8 +126,8 @@ class ServerReader:
             is_replica=bool(is_replica),
             replicas=replicas,
             lag_seconds=lag,
+            clock_offset=(moment - here).total_seconds(),
         )
-        moment = datetime.fromisoformat(now) if self._clock is system_clock else self._clock()
         result = query(
             ServerReadTransaction(cast("sqlite3.Connection", connection), self._server.path, moment),
             FileStatus(reading="live", size=size, wal_size=0, server=server),

@@ -76,9 +76,9 @@ _STEP: Final = f"""
              (SELECT w.step_name FROM waits w CROSS JOIN runs x ON x.run_id = w.run_id
               WHERE w.run_id = t.last_attempt_run AND x.state = 'sleeping'
               AND (+w.event_name = x.wake_event OR (x.wake_event IN {SEVERAL_EVENTS} AND w.step_name != '{AWAITED}')) LIMIT 1),
-             (SELECT c.checkpoint_name
-              FROM (SELECT checkpoint_name, updated_at FROM checkpoints k WHERE k.task_id = t.task_id LIMIT 200) c
-              ORDER BY c.updated_at DESC, c.checkpoint_name LIMIT 1))
+             (SELECT c.checkpoint_name FROM checkpoints c WHERE c.task_id = t.task_id AND c.updated_at = (
+                  SELECT MAX(l.updated_at) FROM (SELECT updated_at FROM checkpoints k WHERE k.task_id = t.task_id LIMIT 200) l)
+              LIMIT 1))
     END
 """  # noqa: S608 - constants
 """The task's current step: the one that it failed in, if the reason names it, or the first declared one that has not finished; without a declaration, the one that it waits in, else
