@@ -132,10 +132,12 @@ class PoolFailed(EngineError):
 class StoreError(EngineError):
     """The store file cannot be used. `path` names it; the message says what to do next."""
 
-    def __init__(self, message: str, *, path: str | None = None) -> None:
+    def __init__(self, message: str, *, path: str | None = None, disconnected: bool = False) -> None:
         super().__init__(message)
         self.path = path
         """The file that the error is about."""
+        self.disconnected = disconnected
+        """Whether the cause is a connection to a server that broke, or could not be made."""
 
 
 class StoreNotFound(StoreError):
@@ -159,7 +161,7 @@ class StoreMoved(StoreError):
 
 
 class StoreBusy(StoreError):
-    """The write lock was not free within the busy timeout. Nothing was written; the call can be repeated."""
+    """A lock was not free, or the server not reachable, within the busy timeout. Nothing was written; the call can be repeated."""
 
 
 class DamagedValue(StoreError):
@@ -167,7 +169,7 @@ class DamagedValue(StoreError):
 
 
 class CommitUnknown(StoreError):
-    """The disk failed during a commit: whether the operation happened is not known until it is read back."""
+    """The disk or the connection failed during a commit: whether the operation happened is not known until it is read back."""
 
 
 class GiveUp(Exception):

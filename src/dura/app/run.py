@@ -238,6 +238,8 @@ class TaskRun:
 
         Attempts before `since` do not count.
         """
+        if self.engine.database.was_disconnected(error):
+            return self.lose(error)
         attempts = ATTEMPTS if step is None else step.attempts
         made = 1 + self.store.failed_attempts(name, since)
         if (
@@ -280,10 +282,12 @@ class TaskRun:
             self.stopped, self.settlement = True, settlement
         return Stop()
 
-    def lose(self, error: Exception) -> Stop:
+    def lose(self, error: BaseException) -> Stop:
         """Stop because the claim has ended, the task is to be cancelled, or the store cannot be used."""
         if not self.stopped:
             logger.info("%s: task %s stopped: %s", self.claim.task.name, self.task_id, error)
+            if self.engine.database.was_disconnected(error):
+                return self.stop(Settlement.of(self.claim.task, interrupted=True))
             if isinstance(error, StoreError):
                 return self.stop(self._failure(RetryAfter(_STORE_PAUSE, str(error)), delay=_STORE_PAUSE))
             if isinstance(error, TaskCancelledError) and not self.claim.notes.ending:
@@ -315,6 +319,9 @@ class TaskRun:
     def failed(self, error: BaseException, attempts: int) -> None:
         """Settle a run whose function has raised an exception outside of its steps."""
         error = _decisive(error)
+        if self.engine.database.was_disconnected(error):
+            self.lose(error)
+            return
         if isinstance(error, _FINAL) or self._misused:
             self.fail_for_good(error)
             return

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import Final
@@ -77,7 +78,10 @@ class Scheduler:
     def _work(self, stop: threading.Event) -> None:
         try:
             while not stop.is_set():
-                left = self.spawn_due()
+                left = None
+                # Also the time comes from a server, which may be down.
+                with suppress(StoreBusy), self._engine.database.reconnecting_until(stop.is_set):
+                    left = self.spawn_due()
                 stop.wait(_LONGEST_WAIT if left is None else min(max(left, _SHORTEST_WAIT), _LONGEST_WAIT))
         finally:
             self._engine.close()

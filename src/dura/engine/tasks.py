@@ -21,7 +21,16 @@ from dura.checks import (
 )
 from dura.codec import decode, encode
 from dura.engine.base import OpenedStore
-from dura.errors import UNREADABLE, DamagedValue, EngineError, InvalidValue, StoreError, raised_by_dura, shown
+from dura.errors import (
+    UNREADABLE,
+    CommitUnknown,
+    DamagedValue,
+    EngineError,
+    InvalidValue,
+    StoreError,
+    raised_by_dura,
+    shown,
+)
 from dura.ids import new_ids
 from dura.records import ClaimedTask, FailureInfo, TaskInfo, TaskRef
 from dura.retry import RetryStrategy
@@ -171,8 +180,12 @@ class TaskCalls(OpenedStore):
         lost, task, again = self._retry_without_damaged_runs(lambda: self._take_turn(turn))
         if again and task is None:
             # If that fails, the run is settled all the same; the next call meets the error again.
-            with suppress(StoreError):
+            try:
                 task = self.claim_next(wanted)
+            except StoreError as error:
+                # The caller has to know that it may hold a run.
+                if isinstance(error, CommitUnknown):
+                    raise
         return lost, task
 
     def settle(self, settlement: Settlement) -> EngineError | None:

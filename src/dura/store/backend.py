@@ -9,13 +9,14 @@ import math
 import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from time import monotonic
 from typing import Protocol, TypeVar
 
 from dura.address import without_password
 from dura.clock import Clock, present
+from dura.errors import StoreError
 from dura.records import Finding
 from dura.store.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
 from dura.store.work_signal import WorkSignal
@@ -134,6 +135,14 @@ class Backend(ABC):
     @abstractmethod
     def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
         """Run an operation in the transaction of a connection of the application, which commits it."""
+
+    def reconnecting_until(self, stopped: Callable[[], bool]) -> AbstractContextManager[None]:  # noqa: ARG002
+        """Inside the block, this thread's calls wait for a server that is down only until `stopped`, and then raise `StoreBusy`."""
+        return nullcontext()
+
+    def was_disconnected(self, error: BaseException) -> bool:
+        """Whether the error comes from a broken connection to this store."""
+        return isinstance(error, StoreError) and error.disconnected and error.path == self.path
 
     @abstractmethod
     def watcher(self) -> AbstractContextManager[Watcher]:

@@ -20,6 +20,7 @@ from __future__ import annotations
 import random
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import repeat
@@ -31,6 +32,7 @@ from weakref import ref
 from dura.clock import add_seconds, microseconds, seconds_between
 from dura.errors import EngineError
 from dura.records import ClaimedTask
+from dura.states import State
 from dura.store.due import UNFINISHED, check_due_times, make_due
 from dura.store.transaction import Transaction
 from dura.store.transitions import (
@@ -42,7 +44,7 @@ from dura.store.transitions import (
     require_held,
     start,
 )
-from dura.store.waking import LINKED
+from dura.store.waking import LINKED, make_pending
 
 DEFAULT_LEASE_SECONDS: Final = 120
 
@@ -381,6 +383,18 @@ def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
         cache=cache,
         claimed_task=ref(task, forget),
     )
+
+
+def give_back_unreceived(tx: Transaction, worker_id: str) -> None:
+    """Give back the runs that were claimed for a worker of this process by a commit whose answer was lost."""
+    held = tx.execute(
+        "SELECT run_id, claim_token FROM runs INDEXED BY runs_running WHERE state = 'running' AND claimed_by = ?",
+        (worker_id,),
+    ).fetchall()
+    for run_id, token in held:
+        if (run_id, token) not in _notes:
+            with suppress(*NO_LONGER_HELD):
+                make_pending(tx, require_held(tx, run_id, token), State.RUNNING)
 
 
 def claim_notes(run_id: str, token: int | None) -> ClaimNotes:

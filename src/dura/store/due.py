@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from functools import partial
 from typing import Final
 
 from dura.clock import FOREVER, from_text
@@ -17,7 +18,7 @@ from dura.store.cancelling import CANCELS, continue_cancelling
 from dura.store.events import WAKES, finish_wake
 from dura.store.transaction import Transaction
 from dura.store.transitions import fail
-from dura.store.waking import RUN_COLUMNS, Run, make_pending
+from dura.store.waking import LIMITED, RUN_COLUMNS, Run, make_pending
 
 _BATCH: Final = 200
 """Maximum number of expired leases, and of sleeping runs, that one call makes pending."""
@@ -56,11 +57,7 @@ def _continue(tx: Transaction) -> bool:
     if note is None:
         return False
     namespace, key = note
-    if namespace == CANCELS:
-        continue_cancelling(tx)
-    else:
-        finish_wake(tx, key)
-    return True
+    return tx.unless_locked(lambda: continue_cancelling(tx) if namespace == CANCELS else finish_wake(tx, key))
 
 
 def check_due_times(connection: sqlite3.Connection) -> None:
@@ -91,15 +88,17 @@ def reclaim_expired(tx: Transaction) -> int:
         skip=True,
     )
     tx.invalidates_claims |= bool(expired)
+    left = 0
     for *facts, reclaims, worker, max_reclaims in expired:
         run = Run(*facts)
         run.check_types()
-        count_reclaim(tx, run)
         if max_reclaims is not None and reclaims >= max_reclaims:
-            fail(tx, run, _poison_reason(reclaims + 1, max_reclaims, worker), retryable=False)
+            reason = _poison_reason(reclaims + 1, max_reclaims, worker)
+            left += not tx.unless_locked(partial(_fail_expired, tx, run, reason))
         else:
+            count_reclaim(tx, run)
             make_pending(tx, run, State.RUNNING)
-    return len(expired)
+    return len(expired) - left
 
 
 def count_reclaim(tx: Transaction, run: Run) -> None:
@@ -119,13 +118,22 @@ def promote_due(tx: Transaction) -> int:
         task=1,
         skip=True,
     )
+    left = 0
     for *facts, available_at in due:
         run = Run(*facts)
         run.check_types()
         # Raises for text that is not a time, but sorts before now.
         from_text(available_at)
-        make_pending(tx, run, State.SLEEPING)
-    return len(due)
+        if run.linked == LIMITED:
+            left += not tx.unless_locked(partial(make_pending, tx, run, State.SLEEPING))
+        else:
+            make_pending(tx, run, State.SLEEPING)
+    return len(due) - left
+
+
+def _fail_expired(tx: Transaction, run: Run, reason: str) -> None:
+    count_reclaim(tx, run)
+    fail(tx, run, reason, retryable=False)
 
 
 def _poison_reason(reclaims: int, max_reclaims: int, worker: str) -> str:

@@ -55,11 +55,11 @@ def holders(connection: sqlite3.Connection, after: str, limit: int) -> list[Leas
 
 def end_leases(tx: Transaction, dead: Sequence[LeaseHolder]) -> list[LeaseHolder]:
     """End the leases of dead holders, and return those that still held their runs."""
-    tx.lock_runs([holder.run_id for holder in dead])
+    busy = tx.lock_free_runs([holder.run_id for holder in dead])
     ended = []
     for holder in dead:
         ends = holder.end_if_dead(tx.now)
-        if tx.changes(
+        if holder.run_id not in busy and tx.changes(
             "UPDATE runs SET claim_expires_at = ? WHERE run_id = ? AND +state = 'running' AND claim_token = ? "
             "AND claimed_by = ? AND claim_expires_at > ?",
             (ends, holder.run_id, holder.claim_token, holder.worker_id, ends),

@@ -73,6 +73,7 @@ def requeue(
     if task.state not in (State.FAILED, State.CANCELLED):
         why = f"it is {task.state}, and only failed or cancelled tasks can be requeued"
         raise task.refused("requeue", why)
+    tx.lock_siblings(task_id)
     after: str = State.PENDING
     if task.ending is not None:
         if from_step is not None:

@@ -14,7 +14,7 @@ import math
 import sqlite3
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from itertools import filterfalse
 from sys import getsizeof
 from time import monotonic
@@ -133,6 +133,18 @@ class Transaction:
     def lock_runs(self, run_ids: Sequence[str]) -> None:
         """Lock the tasks of these runs."""
 
+    def lock_free_runs(self, run_ids: Sequence[str]) -> Container[str]:  # noqa: ARG002
+        """`lock_runs` without waiting. Returns the runs that other transactions have locked."""
+        return ()
+
+    def lock_siblings(self, task_id: str) -> None:
+        """Keep other transactions from deciding that all tasks of this one's group have ended."""
+
+    def unless_locked(self, change: Callable[[], object]) -> bool:
+        """Make a change that can also be made later, unless it has to wait for a lock. Returns whether it was made."""
+        change()
+        return True
+
     def lock_name(self, name: str, *, shared: bool = False) -> None:
         """Lock something that may have no row yet, such as an event."""
 
@@ -140,7 +152,7 @@ class Transaction:
         """Become the only writer."""
 
     def locked_rows(self, sql: str, values: Sequence[Any], task: int, *, skip: bool = False) -> list[Any]:  # noqa: ARG002
-        """The rows of a query, with their tasks locked. `task` is the column with their ids or rowids; `skip` leaves out busy ones."""
+        """The rows of a query, with their tasks locked. `task` is the column with their ids or rowids; `skip` leaves out busy tasks `t`."""
         return self.execute(sql, values).fetchall()
 
     def count_transition(self, queue: str, name: str, before: str | None, after: str | None) -> None:

@@ -120,6 +120,8 @@ class Settlement(NamedTuple):
     """Seconds until the next attempt, regardless of the task's own strategy and limit. None: those apply."""
     undone: bool = False
     """Whether the handler has nothing left to undo, so that the task can end."""
+    interrupted: bool = False
+    """Whether the handler has lost its connection to the store. Like a crash, that is no failure: the run keeps its attempt."""
 
     @classmethod
     def of(cls, task: ClaimedTask, **how: Any) -> Settlement:
@@ -326,7 +328,10 @@ def fail(
 
 
 def fail_settled(tx: Transaction, run: Run, settlement: Settlement) -> None:
-    """A running run becomes failed, as its settlement says."""
+    """A running run becomes failed, as its settlement says; or pending, if it was only interrupted."""
+    if settlement.interrupted:
+        make_pending(tx, run, State.RUNNING)
+        return
     fail(
         tx, run, settlement.reason,
         retryable=settlement.retryable, delay=settlement.delay, undone=settlement.undone,

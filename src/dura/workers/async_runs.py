@@ -144,9 +144,9 @@ class AsyncRuns:
         try:
             try:
                 settlement = await handler.run(self._engine, claim, self.call)
-            except StoreError:
-                raise
-            except Exception as error:  # noqa: BLE001 - it fails the attempt, as in a handler that is not async
+            except Exception as error:
+                if isinstance(error, StoreError) and not error.disconnected:
+                    raise
                 settlement = failed(claim, error)
             finally:
                 self._interruptible.pop(id(task), None)

@@ -4,6 +4,7 @@
     waits or sleeps                      ──▶ the run is parked, and claimed again when it is due
     raises anything, SystemExit too      ──▶ the attempt fails, with the exception's type, message and traceback
     returns a value that is not JSON     ──▶ the task fails: a retry would only repeat what the handler did
+    loses its connection to the server   ──▶ the run is given back without using up an attempt
     Ctrl-C on the main thread            ──▶ the run is given back without using up an attempt; KeyboardInterrupt is raised
     a child that it forked leaves it     ──▶ the child exits; its parent settles the run
 
@@ -138,7 +139,7 @@ def give_back_runs(engine: DurableEngine, tasks: Sequence[ClaimedTask], patience
     try:
         lost = engine.database.write(lambda tx: [give_back(tx, task) for task in tasks], patience=patience)
     except StoreError as error:
-        why = "the store is locked" if isinstance(error, StoreBusy) else error
+        why = "the store is locked" if isinstance(error, StoreBusy) and not error.disconnected else error
         for task in tasks:
             logger.warning("%s: task %s could not be given back: %s", task.name, task.task_id, why)
         return
@@ -184,6 +185,11 @@ def failed(claim: CurrentClaim, error: BaseException) -> Settlement | None:
     if claim.ended:
         _report_swallowed(claim)
         return None
+    if claim.engine.database.was_disconnected(error):
+        logger.warning(
+            "%s: task %s was interrupted, and keeps its attempt: %s", task.name, task.task_id, error
+        )
+        return Settlement.of(task, interrupted=True)
     if isinstance(error, NO_LONGER_HELD):
         logger.info("%s: task %s stopped: %s", task.name, task.task_id, error)
     else:

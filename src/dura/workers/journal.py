@@ -98,13 +98,16 @@ def write_journals(engine: DurableEngine) -> None:
         for journal in taken
     ]
 
-    def operation(tx: Transaction) -> None:
-        tx.lock_runs([run_id for run_id, _, _ in written])
+    def operation(tx: Transaction) -> list[Journal]:
+        busy = tx.lock_free_runs([run_id for run_id, _, _ in written])
         for run_id, progress, lines in written:
-            transitions.note_progress(tx, run_id, progress, lines)
+            if run_id not in busy:
+                transitions.note_progress(tx, run_id, progress, lines)
+        return [journal for journal in taken if journal.claim.task.run_id in busy]
 
     try:
-        engine.database.write(operation, patience=PATIENCE)
+        for journal in engine.database.write(operation, patience=PATIENCE):
+            _put_back(journal)
     except StoreBusy:
         for journal in taken:
             _put_back(journal)

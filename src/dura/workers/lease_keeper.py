@@ -48,14 +48,20 @@ class LeaseKeeper:
         if time.monotonic() >= self._next:
             tasks += [task for worker in self._workers if (task := worker.task) is not None]
             claims = [(task.run_id, task.claim_token) for task in tasks if task.claim_token is not None]
-            if claims:
-                self._engine.database.write(lambda tx: self._renew(tx, claims), patience=PATIENCE)
-            self._next = time.monotonic() + self._lease_seconds / _RENEWALS_PER_LEASE
+            pause = self._lease_seconds / _RENEWALS_PER_LEASE
+            if claims and not self._engine.database.write(
+                lambda tx: self._renew(tx, claims), patience=PATIENCE
+            ):
+                pause = min(pause, PATIENCE)
+            self._next = time.monotonic() + pause
 
-    def _renew(self, tx: Transaction, claims: list[tuple[str, int]]) -> None:
-        tx.lock_runs([run_id for run_id, _ in claims])
+    def _renew(self, tx: Transaction, claims: list[tuple[str, int]]) -> bool:
+        """Returns False if some were left out because their tasks are locked."""
+        busy = tx.lock_free_runs([run_id for run_id, _ in claims])
         for run_id, token in claims:
-            transitions.renew_lease(tx, run_id, token, self._lease_seconds)
+            if run_id not in busy:
+                transitions.renew_lease(tx, run_id, token, self._lease_seconds)
+        return not busy
 
 
 def _may_go_on(task: ClaimedTask, live: Mapping[str, tuple[int, int]]) -> bool:

@@ -85,7 +85,8 @@ def run_threads(
         logger.info("%d workers on %s", len(workers), engine.db_path)
         supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, look)
         _stop(options)
-        _drain(workers, threads, signals, grace, async_runs, look)
+        with engine.database.reconnecting_until(options.stop_event.is_set):
+            _drain(workers, threads, signals, grace, async_runs, look)
     except BaseException:
         # A second signal, Ctrl-C in an application that handles signals itself, or a thread that cannot start.
         _stop(options)
@@ -115,7 +116,7 @@ def supervise(
     `look` is called each time as well.
     """
     engine, trouble, after, next_look = options.engine, "", "", 0.0
-    with engine.database.watcher() as watcher:
+    with engine.database.watcher() as watcher, engine.database.reconnecting_until(stopped):
         while not stopped():
             try:
                 if watcher.wait(_STOP_CHECK_SECONDS):

@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Final, cast
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.engine import DurableEngine
-from dura.errors import EngineError, InvalidValue, StoreBusy, StoreMoved, shown
+from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, StoreMoved, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.backend import PoolLock
-from dura.store.claim import DEFAULT_LEASE_SECONDS, ClaimRequest
+from dura.store.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
 from dura.store.transitions import Settlement
 from dura.store.work_signal import WorkSignal
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
@@ -37,6 +37,9 @@ logger = logger_of("dura.workers")
 
 _SHORTEST_WAIT: Final = 0.001
 """Seconds; without it, an idle worker would spin when a due time has just passed."""
+
+_OVERDUE_WAIT: Final = 0.2
+"""Seconds, at most, between two claims of a run that stays overdue because another transaction has locked it."""
 
 _ERROR_PAUSE: Final = 0.05
 """Seconds before a worker continues after an error. Each further error doubles them, up to the poll interval."""
@@ -89,6 +92,8 @@ class Worker:
         """The run that this worker has claimed and not settled yet."""
         self._settlement: Settlement | None = None
         """The outcome of `task` to be recorded, once its handler has ended."""
+        self._claim_unknown = False
+        """Whether a commit may have claimed a run that this worker has not received."""
         self.claim_lock = threading.Lock()
         """Held from before a claim until `task` is set."""
         self._request = ClaimRequest(
@@ -111,10 +116,17 @@ class Worker:
 
     def work(self) -> None:
         """Work on the calling thread until the stop event is set and the claimed run is settled."""
+        with self.engine.database.reconnecting_until(self._is_done):
+            self._work()
+
+    def _is_done(self) -> bool:
+        return self.abandoned or (self._options.stop_event.is_set() and self.task is None)
+
+    def _work(self) -> None:
         options, give_up, pause = self._options, None, _ERROR_PAUSE
         logger.info("worker %s started", self.worker_id)
         try:
-            while not self.abandoned and (not options.stop_event.is_set() or self.task is not None):
+            while not self._is_done():
                 try:
                     if options.heartbeat is not None:
                         options.heartbeat.beat()
@@ -131,7 +143,10 @@ class Worker:
                         # A drain waits for a locked store too, or what the handler has done would be done again. When the
                         # lease is over, another worker may take the run anyway.
                         give_up = give_up or time.monotonic() + options.claim_timeout_secs
-                        if not isinstance(error, StoreBusy) or time.monotonic() >= give_up:
+                        if (
+                            not (self.engine.database.was_disconnected(error) or isinstance(error, StoreBusy))
+                            or time.monotonic() >= give_up
+                        ):
                             return
                         time.sleep(_BUSY_PAUSE)
         except BaseException:
@@ -154,7 +169,7 @@ class Worker:
         self.replace(self)
 
     def _report(self, error: Exception) -> None:
-        if not isinstance(error, StoreMoved):
+        if not isinstance(error, StoreMoved) and not self.engine.database.was_disconnected(error):
             logger.error("worker %s met an error and continues", self.worker_id, exc_info=error)
         elif str(error) != self._refusal:
             self._refusal = str(error)
@@ -183,6 +198,9 @@ class Worker:
         claims = not self._options.stop_event.is_set() and (backoff is None or backoff.may_claim())
         lost: EngineError | None = None
         try:
+            if self._claim_unknown:
+                self.engine.database.write(partial(give_back_unreceived, worker_id=self.worker_id))
+                self._claim_unknown = False
             if self._settlement is None:
                 self.task = self.engine.claim_next(self._request) if claims else None
                 if self.task is not None:
@@ -194,6 +212,10 @@ class Worker:
                 else:
                     lost, task = self.engine.settle(self._settlement), None
                 self._settlement, self.task = None, task
+        except CommitUnknown:
+            # An id that the application has chosen may be that of other processes too. Then the lease decides.
+            self._claim_unknown = self.worker_id.startswith(default_worker_id(""))
+            raise
         finally:
             if backoff is not None and claims:
                 backoff.record_claim(time.monotonic() - began)
@@ -210,7 +232,7 @@ class Worker:
         if not looked:
             return
         due = self.engine.seconds_until_due()
-        seconds = longest if due is None else min(longest, max(due, _SHORTEST_WAIT))
+        seconds = longest if due is None else min(longest, max(due, min(-due, _OVERDUE_WAIT), _SHORTEST_WAIT))
         options.signal.wait(self._request.max_priority, version, seconds)
 
     def _run(self, task: ClaimedTask) -> None:

@@ -129,8 +129,11 @@ class Connection:
         Raises:
             CommitUnknown: The connection broke. After any other error, nothing was committed.
         """
-        self.execute("COMMIT")
+        ended = self.execute("COMMIT")
         self.send(commits=True)
+        # The server reports no error for the COMMIT of a transaction that has failed.
+        if ended.results[0].command_status != b"COMMIT":
+            raise server_error(self.path, "25P02", "an earlier error has rolled the transaction back")
 
     def discard(self) -> None:
         """Forget the statements that were not sent."""

@@ -11,13 +11,12 @@ from __future__ import annotations
 
 import math
 import os
-import random
 import sqlite3
 import threading
+from _thread import start_new_thread
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from time import monotonic, sleep
 from typing import Any, Final, TypeVar, cast
 
@@ -29,7 +28,6 @@ from dura.errors import (
     CommitUnknown,
     EngineError,
     InvalidValue,
-    StoreBusy,
     StoreError,
     TransactionError,
 )
@@ -40,8 +38,9 @@ from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
 from dura.store.postgres import hot_path, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, LONG_ANSWER_SECONDS, Connection
+from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
 from dura.store.postgres.counters import ADD_AT_COMMIT
-from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown
+from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown, unreachable
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.sqlite import versions
@@ -54,16 +53,11 @@ R = TypeVar("R")
 Group = Sequence[WriteRequest[Any]]
 """Requests that one call of their operation serves."""
 
-_SHARED_CONNECTIONS: Final = 8
-"""For reads, and for writes outside the queue. The leader, the main thread and open transactions have one each besides."""
-
-_LEADERS_PATIENCE: Final = 0.2
-"""How many seconds a batch waits for a lock."""
-
 _FOLLOWERS_SECONDS: Final = 0.001
 """How long a leader waits for the threads of the last batch to wake up."""
 
-_FIRST_PAUSE: Final = 0.005
+_DOUBT_SECONDS: Final = 5.0
+"""How long no pool counts as dead after a connection of this process has broken, since theirs have probably broken too."""
 
 _CLOCK_SECONDS: Final = 10.0
 """How long the server's time is counted on with the monotonic clock."""
@@ -71,11 +65,10 @@ _CLOCK_SECONDS: Final = 10.0
 _NOT_SERVED: Final = Exception()
 """In place of the error of a request that its own thread has to run."""
 
-_random: Final = random.SystemRandom()
-
 
 class _CallingThread(threading.local):
     transaction: ServerTransaction | None = None
+    stopped: Callable[[], bool] = bool
 
 
 class ServerDatabase(Backend):
@@ -88,8 +81,7 @@ class ServerDatabase(Backend):
             self.now = self._server_time
         self._time = "", -math.inf
         """The server's time, and when it was read."""
-        self._notified_at = self._broken_at = -math.inf
-        self._idle: list[Connection] = []
+        self._notified_at = -math.inf
         self._reset()
 
     def _reset(self) -> None:
@@ -98,9 +90,7 @@ class ServerDatabase(Backend):
         self._waking: set[WriteRequest[Any]] = set()
         """Requests of the last batch whose threads have not continued yet."""
         self._calling_thread = _CallingThread()
-        self._permits: SimpleQueue[None] = SimpleQueue()
-        for _ in range(_SHARED_CONNECTIONS):
-            self._permits.put(None)
+        self._pool = ConnectionPool(self.server)
 
     def prepare(self, *, create: bool, upgrade: bool) -> tuple[str, ...]:
         """Create or upgrade the store, if that is needed and allowed. Returns what an upgrade has changed."""
@@ -114,24 +104,37 @@ class ServerDatabase(Backend):
             return cast("R", request.result)
         deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
         request.error = _NOT_SERVED
-        if not request.alone and threading.current_thread() is not threading.main_thread():
+        if not request.alone and not on_main_thread():
             if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):
-                self._lead(request, min(deadline - monotonic(), _LEADERS_PATIENCE))
+                self._lead(request, min(deadline - monotonic(), LOCK_SECONDS))
             request.finished, request.batch = True, None
             self._waking.discard(request)
-        # Storing a step's result twice changes nothing.
-        again = (CommitUnknown,) if request.operation is keep_all else ()
-        if request.error is _NOT_SERVED or isinstance(request.error, again):
-            self._repeat(partial(self._commit, [[request]]), deadline, again)
+        if request.error is not None:
+            finish = partial(self._finish, request, deadline, self._calling_thread.stopped)
+            if request.undo is not None and on_main_thread():
+                _on_another_thread(finish, request)
+            else:
+                finish()
         if request.error is not None:
             raise request.error
         return cast("R", request.result)
+
+    def _finish(self, request: WriteRequest[Any], deadline: float, stopped: Callable[[], bool]) -> None:
+        """Run a request that no leader has served, in a transaction of its own."""
+        commit = partial(self._pool.repeat, partial(self._commit, [[request]]), deadline, stopped)
+        if request.error is _NOT_SERVED:
+            with suppress(CommitUnknown) if request.operation is keep_all else nullcontext():
+                commit()
+        # Storing a step's result twice changes nothing. If that fails too, the first outcome is still unknown.
+        if request.operation is keep_all and isinstance(request.error, CommitUnknown):
+            with suppress(StoreError):
+                commit()
 
     def _lead(self, request: WriteRequest[Any], patience: float) -> None:
         """Make one attempt for all requests in the queue."""
         batch = Batch(request, None)
         try:
-            with self._connection(None) as connection:
+            with self._pool.connection() as connection:
                 self._wait_for_followers()
                 self._queue.take_followers(batch)
                 self._commit(by_operation(batch.requests), connection, patience)
@@ -235,15 +238,14 @@ class ServerDatabase(Backend):
     def _end(self, tx: ServerTransaction) -> None:
         tx.write_counters()
         now = monotonic()
-        if notifies := now - self._notified_at >= sessions.NOTIFY_SECONDS:
-            tx.server.execute(f'NOTIFY "{self.server.schema}"')
+        notified = tx.server.execute(_NOTIFY) if now - self._notified_at >= sessions.NOTIFY_SECONDS else None
         try:
             tx.server.commit()
             self._after_commit(tx)
         except BaseException:
             claims_version.value += 1
             raise
-        if notifies:
+        if notified is not None and notified.rowcount:
             self._notified_at = now
 
     # --- transactions of the application ------------------------------------------------------------------------------
@@ -254,7 +256,7 @@ class ServerDatabase(Backend):
             raise TransactionError(f"{self.path}: this thread has a transaction open already. Use that one.")
         # Waits for a server that restarts, since the block cannot be repeated.
         self.read(lambda _: None)
-        with self._connection(None) as connection:
+        with self._pool.connection() as connection:
             connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
             connection.execute(
                 "SELECT set_config('lock_timeout', ?, true)", (str(max(self._busy_timeout_ms, 1)),)
@@ -265,13 +267,19 @@ class ServerDatabase(Backend):
                 self._calling_thread.transaction = tx
                 yield tx
                 self.require_open(tx)
+            except (psycopg.Error, TransactionError) as error:
+                if connection.driver.closed:
+                    raise unreachable(self.path, str(error)) from None
+                raise
             finally:
                 self._calling_thread.transaction = None
             try:
                 # By the driver, whose errors about the application's constraints are raised as they are.
                 connection.driver.commit()
-            except psycopg.OperationalError as error:
-                raise commit_unknown(self.path, str(error)) from None
+            except psycopg.Error as error:
+                if connection.driver.closed:
+                    raise commit_unknown(self.path, str(error)) from None
+                raise
             finally:
                 self._after_commit(tx)
 
@@ -365,7 +373,7 @@ class ServerDatabase(Backend):
         try:
             if (outer := self._open_transaction()) is not None:
                 return self._join(outer.server, lambda tx: query(tx.connection))
-            return self._repeat(attempt, monotonic() + self.busy_seconds)
+            return self._pool.repeat(attempt, monotonic() + self.busy_seconds, self._calling_thread.stopped)
         except UNREADABLE as error:
             if (meant := translate_error(error, self.path)) is error:
                 raise
@@ -388,74 +396,18 @@ class ServerDatabase(Backend):
 
     # --- connections --------------------------------------------------------------------------------------------------
 
-    def _repeat(
-        self,
-        attempt: Callable[[Connection, float], R],
-        deadline: float,
-        also: tuple[type[StoreError], ...] = (),
-    ) -> R:
-        """Make attempts on a connection, each with the seconds that are left, while conflicts and broken connections prevent them."""
-        pause, on_main = _FIRST_PAUSE, threading.current_thread() is threading.main_thread()
-        while True:
-            try:
-                with self._connection(None if on_main else deadline) as connection:
-                    return attempt(connection, max(deadline - monotonic(), 0))
-            except StoreError as error:
-                if not isinstance(error, (Conflict, Unreachable, *also)):
-                    raise
-                if monotonic() + pause >= deadline:
-                    raise (
-                        error if isinstance(error, also) else StoreBusy(str(error), path=self.path)
-                    ) from None
-            sleep(_random.uniform(pause / 2, pause))
-            pause = min(2 * pause, sessions.LONGEST_PAUSE)
-
     @contextmanager
-    def _connection(self, deadline: float | None) -> Iterator[Connection]:
-        """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
-        permits, connection = self._permits, None
-        if deadline is not None:
-            try:
-                permits.get(timeout=max(deadline - monotonic(), 0))
-            except Empty:
-                raise StoreBusy(
-                    f"{self.path}: all {_SHARED_CONNECTIONS} connections of this process were in use until the busy timeout. "
-                    "Nothing was written; try again.",
-                    path=self.path,
-                ) from None
+    def reconnecting_until(self, stopped: Callable[[], bool]) -> Iterator[None]:
+        self._open_transaction()  # A forked child gets its own state first.
+        before = self._calling_thread.stopped
         try:
-            connection = self._idle_connection() or self.server.connect()
-            yield connection
-        except (Unreachable, CommitUnknown):
-            self._broken_at = monotonic()
-            raise
+            self._calling_thread.stopped = stopped
+            yield
         finally:
-            if connection is not None:
-                self._put_back(connection)
-            if deadline is not None:
-                permits.put(None)
-
-    def _idle_connection(self) -> Connection | None:
-        with suppress(IndexError):
-            while not (connection := self._idle.pop()).is_idle():
-                self._broken_at = monotonic()
-                connection.close()
-            return connection
-        return None
-
-    def _put_back(self, connection: Connection) -> None:
-        connection.discard()
-        if connection.in_transaction:
-            with suppress(EngineError):
-                connection.execute_script("ROLLBACK")
-        if connection.driver.closed or len(self._idle) > _SHARED_CONNECTIONS:
-            connection.close()
-        else:
-            self._idle.append(connection)
+            self._calling_thread.stopped = before
 
     def close(self) -> None:
-        while (connection := self._idle_connection()) is not None:
-            connection.close()
+        self._pool.close()
 
     # --- pools and upkeep ---------------------------------------------------------------------------------------------
 
@@ -466,9 +418,13 @@ class ServerDatabase(Backend):
         return sessions.SessionLock(self.server)
 
     def living(self, numbers: Collection[str]) -> dict[str, bool]:
-        found = self.read(partial(sessions.living, numbers=numbers)) if numbers else {}
-        # What has broken a connection of this process has probably broken those of the others too.
-        return found if monotonic() - self._broken_at > sessions.RECONNECT_SECONDS else {}
+        look = partial(sessions.living, numbers=numbers)
+        found = self.read(look) if numbers else {}
+        if not all(found.values()):
+            # A pool whose session was ended takes its lock again at once, and a server that shuts down ends one session after the other.
+            sleep(LOCK_SECONDS)
+            found = {number: lives or found.get(number, True) for number, lives in self.read(look).items()}
+        return found if monotonic() - self._pool.broken_at > _DOUBT_SECONDS else {}
 
     def findings(self) -> tuple[Finding, ...]:
         def check(connection: Any) -> tuple[Finding, ...]:
@@ -490,7 +446,37 @@ class ServerDatabase(Backend):
         return before, self.read(schema.size)
 
 
+_NOTIFY: Final = "SELECT pg_notify(current_schema(), '') WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
+"""Only if something was written, or pools whose claims find nothing would wake each other."""
+
 _IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
+
+
+def _on_another_thread(finish: Callable[[], None], request: WriteRequest[Any]) -> None:
+    """The server commits what it was sent even if Ctrl-C comes meanwhile, so somebody has to wait for the result and undo it."""
+    running = threading.Lock()
+
+    def run() -> None:
+        with running:
+            try:
+                if not request.finished:
+                    finish()
+            except BaseException as error:  # noqa: BLE001 - raised on the caller's thread
+                request.error = cast("Exception", error)
+        request.wake()
+
+    def undo() -> None:
+        with running:
+            if request.error is None and request.undo is not None:
+                request.undo(request.result)
+
+    try:
+        start_new_thread(run, ())
+        request.woken.acquire()
+    except BaseException:
+        request.finished = True
+        start_new_thread(undo, ())
+        raise
 
 
 def _set_error(groups: Sequence[Group], error: Exception | None) -> None:

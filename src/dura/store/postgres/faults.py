@@ -71,6 +71,7 @@ def unreachable(path: str, why: str) -> Unreachable:
     return Unreachable(
         f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. Check the address, and that the server runs.",
         path=path,
+        disconnected=True,
     )
 
 
@@ -80,4 +81,5 @@ def commit_unknown(path: str, why: str) -> CommitUnknown:
         f"{path}: the connection broke during a commit ({' '.join(why.split())}). Whether the change was kept is unknown: "
         "read it back before repeating the call.",
         path=path,
+        disconnected=True,
     )

@@ -1,10 +1,14 @@
 """What needs a session of its own: listening for commits, and the lock that shows that a pool is alive.
 
 Behind a pooler such as PgBouncer there are no sessions. Then commits are found by polling, and leases alone decide who is dead.
+
+A restart or a failover takes the locks of all pools. So a pool without its lock is dead only if it has had the lock since then, or if it
+has had time to take it again. The table `pool_locks` tells both.
 """
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Collection
 from contextlib import suppress
@@ -15,22 +19,24 @@ import psycopg
 
 from dura.errors import StoreError
 from dura.store.postgres.connection import Connection
+from dura.store.postgres.connection_pool import LONGEST_PAUSE
 from dura.store.postgres.server import Server
 from dura.store.sqlite.liveness import new_pool_number
 
 NOTIFY_SECONDS: Final = 0.05
 """A process notifies at most this often, because the server commits notifying transactions one after the other."""
 
-RECONNECT_SECONDS: Final = 10.0
-"""How long pools have to take their locks again after a restart or a failover, before they count as dead."""
-
-LONGEST_PAUSE: Final = 1.0
-"""Seconds between two attempts to reach the server."""
+RECONNECT_SECONDS: Final = 30.0
+"""How much later than the first pool the others may take their locks again. Noticing that a machine has vanished takes half of it."""
 
 _BUSY_PAUSE: Final = 0.025
 """Seconds between two looks after a notification, for the commits that follow without one."""
 
 _RELEASE_SECONDS: Final = 0.2
+
+_SINCE_START: Final = "pool_locks WHERE server_started_at = pg_postmaster_start_time()"
+
+_ALL_HAD_TIME: Final = f"EXISTS (SELECT FROM {_SINCE_START} AND taken_at < now() - make_interval(secs => ?))"
 
 
 def _open_session(server: Server) -> Connection | None:
@@ -51,7 +57,7 @@ class Listener:
     def __init__(self, server: Server) -> None:
         self._server = server
         self._connection: Connection | None = None
-        self._polls = False
+        self._polls_until = 0.0
         self._busy_until = 0.0
 
     def wait(self, timeout: float) -> bool:
@@ -60,8 +66,8 @@ class Listener:
         Raises:
             StoreError: The server cannot be reached.
         """
-        if self._polls or monotonic() < self._busy_until:
-            sleep(timeout if self._polls else min(timeout, _BUSY_PAUSE))
+        if (polls := monotonic() < self._polls_until) or monotonic() < self._busy_until:
+            sleep(timeout if polls else min(timeout, _BUSY_PAUSE))
             return True
         try:
             if self._connection is None:
@@ -72,14 +78,17 @@ class Listener:
                 return False
         except (StoreError, psycopg.Error) as error:
             self.close()
+            # Other connections may work, and the caller has leases to renew.
+            self._polls_until = monotonic() + LONGEST_PAUSE
             raise StoreError(str(error), path=self._server.path) from None
         self._busy_until = monotonic() + NOTIFY_SECONDS + _BUSY_PAUSE
         return True
 
     def _listen(self) -> None:
         self._connection = _open_session(self._server)
-        self._polls = self._connection is None
-        if self._connection is not None:
+        if self._connection is None:
+            self._polls_until = math.inf
+        else:
             self._connection.execute_script(f'LISTEN "{self._server.schema}"')
 
     def close(self) -> None:
@@ -119,6 +128,14 @@ class SessionLock:
                     "SELECT pg_advisory_lock_shared(hashtext(? || ' pools'), ?)",
                     (self._server.schema, int(self._number, 16)),
                 )
+                connection.execute(f'SET search_path = "{self._server.schema}"')
+                connection.execute(
+                    "DELETE FROM pool_locks WHERE server_started_at != pg_postmaster_start_time()"
+                )
+                connection.execute(
+                    f"INSERT INTO pool_locks SELECT ? WHERE NOT {_ALL_HAD_TIME}",
+                    (int(self._number, 16), RECONNECT_SECONDS),
+                )
                 connection.send()
                 return connection
         return None
@@ -137,13 +154,15 @@ class SessionLock:
 
 
 def living(connection: Any, numbers: Collection[str]) -> dict[str, bool]:
-    """Whether a session holds the lock of each pool. Empty on a replica, and on a server that has just started."""
-    row = connection.execute(
-        """
+    """Whether a session holds the lock of each pool. Those that may not have reconnected yet are left out; on a replica, all."""
+    if connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]:
+        return {}
+    held, taken, all_had_time = connection.execute(
+        f"""
         SELECT ARRAY(SELECT objid::bigint FROM pg_locks
-                     WHERE locktype = 'advisory' AND classid = hashtext(current_schema() || ' pools')::oid AND objsubid = 2)
-        WHERE NOT pg_is_in_recovery() AND pg_postmaster_start_time() < now() - make_interval(secs => ?)
-        """,
+                     WHERE locktype = 'advisory' AND classid = hashtext(current_schema() || ' pools')::oid AND objsubid = 2),
+               ARRAY(SELECT number FROM {_SINCE_START}), {_ALL_HAD_TIME}
+        """,  # noqa: S608 - constants
         (RECONNECT_SECONDS,),
     ).fetchone()
-    return {} if row is None else {number: int(number, 16) in row[0] for number in numbers}
+    return {number: int(number, 16) in held for number in numbers if all_had_time or int(number, 16) in taken}

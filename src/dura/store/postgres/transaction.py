@@ -7,18 +7,23 @@ An operation locks what its decision depends on before it reads it:
   A step that begins to wait shares the lock of its event, and `emit` takes it alone, so one of them sees the other.
 
 A deadlock is still possible, for example between cancelling a parent and the end of its last child. One of the two is then repeated.
+
+What a pool does for many tasks at once, such as renewing leases and making runs due, leaves out those that are locked. So a long
+transaction delays only the tasks that it has touched.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, cast
 
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection, Rows, Values
 from dura.store.postgres.counters import ADD_TO_COUNTER
 from dura.store.postgres.dialect import with_percent_signs
+from dura.store.postgres.faults import Conflict
 from dura.store.transaction import DueCheckTimer, Transaction
+from dura.store.waking import CHILDREN_ENDED
 
 
 def lock_store(connection: Connection, schema: str | None = None) -> None:
@@ -68,6 +73,37 @@ class ServerTransaction(Transaction):
     def lock_runs(self, run_ids: Sequence[str]) -> None:
         self._lock("SELECT lock_runs(?)", run_ids)
 
+    def lock_free_runs(self, run_ids: Sequence[str]) -> Container[str]:
+        found = self.server.execute(
+            "SELECT run_id, (SELECT 1 FROM tasks WHERE task_id = runs.task_id FOR UPDATE SKIP LOCKED) FROM runs WHERE run_id = ANY (?)",
+            (run_ids,),
+        )
+        busy = {run_id for run_id, free in found if not free}
+        self._locked.update(set(run_ids) - busy)
+        return busy
+
+    def lock_siblings(self, task_id: str) -> None:
+        self.server.execute(
+            "SELECT lock_name(? || parent_id || '/' || parent_step, false) FROM tasks WHERE task_id = ? AND parent_id IS NOT NULL",
+            (CHILDREN_ENDED, task_id),
+        )
+
+    def unless_locked(self, change: Callable[[], object]) -> bool:
+        self.server.execute("SAVEPOINT optional")
+        timeout = self.server.execute("SHOW lock_timeout").fetchone()
+        before = self.counters.copy(), self._locked.copy(), self._time
+        try:
+            self.server.execute("SET LOCAL lock_timeout = '2ms'")
+            change()
+            self.server.execute("SELECT set_config('lock_timeout', ?, true)", timeout)
+            self.server.execute("RELEASE optional")
+            self.server.send()
+        except Conflict:
+            self.server.execute_script("ROLLBACK TO optional; RELEASE optional")
+            self.counters, self._locked, self._time = before
+            return False
+        return True
+
     def lock_name(self, name: str, *, shared: bool = False) -> None:
         if (name, shared) not in self._locked:
             self._locked.add((name, shared))
@@ -78,15 +114,13 @@ class ServerTransaction(Transaction):
 
     def locked_rows(self, sql: str, values: Sequence[Any], task: int, *, skip: bool = False) -> list[Any]:
         """Read, lock, and read again: until all tasks that are found were locked before, or with `skip` only once."""
+        if skip:
+            sql = f"{sql.replace('LEFT JOIN', 'JOIN')} FOR UPDATE OF t SKIP LOCKED"
         rows = self.server.execute(sql, values).fetchall()
         while new := [row[task] for row in rows if row[task] not in self._locked]:
             if skip:
-                free = self.server.execute(
-                    "SELECT task_id FROM tasks WHERE task_id = ANY (?) FOR UPDATE SKIP LOCKED", (new,)
-                )
-                rows = self.server.execute(sql, values).fetchall()
-                self._locked.update(task_id for (task_id,) in free)
-                return [row for row in rows if row[task] in self._locked]
+                self._locked.update(new)
+                return [row for row in self.server.execute(sql, values) if row[task] in self._locked]
             if isinstance(new[0], int):
                 self._lock("SELECT lock_tasks(ARRAY(SELECT task_id FROM tasks WHERE rowid = ANY (?)))", new)
             else:

@@ -213,3 +213,13 @@ SELECT period, error, task_name, sum(tasks)::bigint AS tasks, sum(attempts)::big
        max(last_at) AS last_at, (array_agg(last_run ORDER BY last_at DESC))[1] AS last_run,
        CASE WHEN count(message) = count(*) AND min(message) = max(message) THEN min(message) END AS message
 FROM failure_count_shards GROUP BY period, error, task_name;
+
+-- The pools that were the first to take their locks since the server started (see sessions.py). Being unlogged, the table is empty
+-- after a crash and after a failover. Its first row says that a new store has no pools to wait for.
+CREATE UNLOGGED TABLE pool_locks (
+    number            integer,
+    taken_at          timestamptz NOT NULL DEFAULT now(),
+    server_started_at timestamptz NOT NULL DEFAULT pg_postmaster_start_time()
+);
+
+INSERT INTO pool_locks (taken_at) VALUES ('epoch');

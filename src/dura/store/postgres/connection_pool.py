@@ -1,0 +1,122 @@
+"""The connections of one process, and repeating what a conflict or a broken connection has prevented."""
+
+from __future__ import annotations
+
+import math
+import random
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from queue import Empty, SimpleQueue
+from time import monotonic, sleep
+from typing import Final, TypeVar
+
+from dura.errors import CommitUnknown, EngineError, StoreBusy
+from dura.store.postgres.connection import Connection
+from dura.store.postgres.faults import Conflict, Unreachable
+from dura.store.postgres.server import Server
+
+R = TypeVar("R")
+
+LOCK_SECONDS: Final = 0.2
+"""How long one attempt waits for a lock. Then others get its connection and its locks, which also ends a deadlock."""
+
+LONGEST_PAUSE: Final = 1.0
+"""Seconds between two attempts."""
+
+_FIRST_PAUSE: Final = 0.005
+
+_SHARED_CONNECTIONS: Final = 8
+"""For reads, and for writes outside the queue. The leader, the main thread and open transactions have one each besides."""
+
+_random: Final = random.SystemRandom()
+
+
+def on_main_thread() -> bool:
+    """Whether Ctrl-C can interrupt the caller."""
+    return threading.get_ident() == threading.main_thread().ident
+
+
+class ConnectionPool:
+    """Opens connections when they are needed, and keeps some."""
+
+    def __init__(self, server: Server) -> None:
+        self.broken_at = -math.inf
+        """When a connection was last found broken, on the monotonic clock."""
+        self._server = server
+        self._idle: list[Connection] = []
+        self._permits: SimpleQueue[None] = SimpleQueue()
+        for _ in range(_SHARED_CONNECTIONS):
+            self._permits.put(None)
+
+    def repeat(
+        self, attempt: Callable[[Connection, float], R], deadline: float, stopped: Callable[[], bool]
+    ) -> R:
+        """Make attempts, with backoff, as long as they certainly have written nothing.
+
+        Args:
+            attempt: Is given a connection, and how many seconds it may wait for a lock.
+            deadline: On the monotonic clock.
+            stopped: Whether the caller no longer wants to wait for a server that is down.
+        """
+        pause = _FIRST_PAUSE
+        while True:
+            try:
+                with self.connection(None if on_main_thread() else deadline) as connection:
+                    return attempt(connection, min(max(deadline - monotonic(), 0), LOCK_SECONDS + pause))
+            except (Conflict, Unreachable) as error:
+                if monotonic() + pause >= deadline or (error.disconnected and stopped()):
+                    raise StoreBusy(str(error), path=error.path, disconnected=error.disconnected) from None
+            sleep(_random.uniform(pause / 2, pause))
+            pause = min(2 * pause, LONGEST_PAUSE)
+
+    @contextmanager
+    def connection(self, deadline: float | None = None) -> Iterator[Connection]:
+        """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
+        path, connection, began = self._server.path, None, monotonic()
+        if deadline is not None:
+            try:
+                self._permits.get(timeout=max(deadline - began, 0))
+            except Empty:
+                raise StoreBusy(
+                    f"{path}: all {_SHARED_CONNECTIONS} connections of this process were in use until the busy timeout. "
+                    "Nothing was written; try again.",
+                    path=path,
+                    disconnected=self.broken_at >= began,
+                ) from None
+        try:
+            connection = self._idle_connection() or self._server.connect()
+            yield connection
+        except (Unreachable, CommitUnknown):
+            self.broken_at = monotonic()
+            # If the server's machine has vanished, the others look sound, and each would take its time to fail.
+            self.close()
+            raise
+        finally:
+            if connection is not None:
+                self._put_back(connection)
+            if deadline is not None:
+                self._permits.put(None)
+
+    def close(self) -> None:
+        """Close the connections that are not in use."""
+        while (connection := self._idle_connection()) is not None:
+            connection.close()
+
+    def _idle_connection(self) -> Connection | None:
+        with suppress(IndexError):
+            while not (connection := self._idle.pop()).is_idle():
+                self.broken_at = monotonic()
+                connection.close()
+            return connection
+        return None
+
+    def _put_back(self, connection: Connection) -> None:
+        connection.discard()
+        if connection.in_transaction:
+            with suppress(EngineError):
+                connection.execute_script("ROLLBACK")
+        if connection.driver.closed or len(self._idle) > _SHARED_CONNECTIONS:
+            connection.close()
+        else:
+            self._idle.append(connection)
