@@ -63,10 +63,13 @@ _RECORDED: Final = """
     SELECT CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.schema' AND key = 'version'
 """
 
-NEWER_OR_MARKED: Final = """
+NEWER_THAN: Final = """
     SELECT 1 FROM state WHERE namespace = 'dura.schema' AND key = 'version' AND CAST(value AS INTEGER) > ?
-    UNION ALL SELECT 1 FROM state WHERE namespace = 'dura.copy' AND key = 'mark'
 """
+
+NEWER_OR_MARKED: Final = (
+    f"{NEWER_THAN} UNION ALL SELECT 1 FROM state WHERE namespace = 'dura.copy' AND key = 'mark'"  # noqa: S608 - a constant
+)
 """A row if the store has a newer version, or the mark of a copy. Every write asks this, because a store that is in use can get either."""
 
 
