@@ -1,7 +1,7 @@
 """The two frequent operations, each as one statement for all waiting workers: a turn, and storing the result of a step.
 
 The functions in hot_path.sql serve only the plain case, in one exchange with the server, commit included. They decline everything else
-without a change, and the shared operation does it: failures, lost claims, children, limits per key, runs that have become due.
+without a change, and the shared operation does it: failures, lost claims, last children, limits per key, runs that have become due.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from dura.store.postgres.connection import Rows
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.transaction import Transaction
 from dura.store.transitions import Claim, Settlement
+from dura.store.waking import LIMITED
 
 Reply = Callable[[], Sequence[Any] | None]
 """Returns the result for each caller after the commit; None if the server has declined."""
@@ -30,7 +31,7 @@ def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply
     requests = [turn.request for turn in turns if turn.request is not None]
     if len(requests) < len(turns) or len(set(map(_kind, requests))) > 1:
         return None
-    if any(each.result is None or each.token is None or each.linked for each in done):
+    if any(each.result is None or each.token is None or each.linked == LIMITED for each in done):
         return None
     check_due = tx.due_timer.is_due(now)
     rows = _call_take_turns(tx, done, requests, check_due=check_due)

@@ -48,6 +48,14 @@ BEGIN
     RETURN best;
 END $$ SET enable_sort = off;
 
+-- Whether the end of these tasks may wake their parent. The lock is that of `tell_linked` in waking.py. Completing all other children
+-- here takes the server's time per item of a `map` from 1.3 to 0.6 ms.
+CREATE OR REPLACE FUNCTION are_last_children(parent text, step text, done text[]) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE unused text := lock_name('dura.children:' || parent || '/' || step, false);
+BEGIN
+    RETURN NOT EXISTS (SELECT FROM tasks WHERE parent_id = parent AND parent_step = step AND terminal_at IS NULL AND task_id != ALL (done));
+END $$;
+
 -- Complete runs, and claim one for each worker. Returns the end of the leases, the claims (see `Claim` in transitions.py), and whether something
 -- else is due. Returns NULL and changes nothing if a completion is not a plain one, or if `check_due` finds something to make pending.
 CREATE OR REPLACE FUNCTION take_turns(
@@ -69,7 +77,9 @@ BEGIN
         IF cardinality(done_runs) != (
             SELECT count(*) FROM runs WHERE run_id = ANY (done_runs) AND state || '' = 'running'
             AND claim_token = tokens[array_position(done_runs, run_id)])
-        OR EXISTS (SELECT FROM tasks WHERE task_id = ANY (done_tasks) AND ending IS NOT NULL)
+        OR EXISTS (
+            SELECT FROM tasks WHERE task_id = ANY (done_tasks)
+            AND (ending IS NOT NULL OR (parent_id IS NOT NULL AND are_last_children(parent_id, parent_step, done_tasks))))
         OR EXISTS (SELECT FROM waits WHERE task_id = ANY (done_tasks)) THEN
             RETURN NULL;
         END IF;
