@@ -7,7 +7,7 @@ Damaged pages contain them, and programs that write to the file themselves can l
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -16,6 +16,9 @@ from dura.clock import from_text
 from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.retry import delay_seconds
+
+Stream = Callable[[str], Iterator[Any]]
+"""Yields the rows of a query without holding them all in memory."""
 
 TABLES: Final = ("tasks", "runs", "checkpoints", "events", "waits", "state")
 
@@ -120,17 +123,17 @@ def columns_of(connection: sqlite3.Connection, table: str) -> list[Column]:
     ]
 
 
-def damaged(connection: sqlite3.Connection, most: int) -> list[str]:
+def damaged(connection: sqlite3.Connection, stream: Stream, most: int) -> list[str]:
     """Describe up to `most` damaged values, each with its column and row. Reads every row."""
-    return list(islice(_damaged(connection), most))
+    return list(islice(_damaged(connection, stream), most))
 
 
-def _damaged(connection: sqlite3.Connection) -> Iterator[str]:
+def _damaged(connection: sqlite3.Connection, stream: Stream) -> Iterator[str]:
     for table in TABLES:
         columns = columns_of(connection, table)
         # Counters are compared with the tasks instead.
         which = "WHERE namespace != 'dura.counts'" if table == "state" else ""
-        for number, *row in connection.execute(f"SELECT rowid, * FROM {table} {which}"):  # noqa: S608 - constants
+        for number, *row in stream(f"SELECT rowid, * FROM {table} {which}"):  # noqa: S608 - constants
             for column, value in zip(columns, row, strict=True):
                 if fault := column.fault(value):
                     key = [str(part) for each, part in zip(columns, row, strict=True) if each.path in _KEYS]

@@ -36,8 +36,8 @@ from dura.store.backend import Backend, PoolLock, Watcher
 from dura.store.checkpoints import keep_all
 from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
-from dura.store.postgres import hot_path, schema, sessions
-from dura.store.postgres.connection import ANSWER_SECONDS, LONG_ANSWER_SECONDS, Connection
+from dura.store.postgres import checking, hot_path, schema, sessions
+from dura.store.postgres.connection import ANSWER_SECONDS, Connection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
 from dura.store.postgres.counters import ADD_AT_COMMIT
 from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown, unreachable
@@ -45,7 +45,6 @@ from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.sqlite import versions
 from dura.store.sqlite.faults import translate_error
-from dura.store.sqlite.upkeep import broken_rules
 from dura.store.transaction import Batch, Transaction, WriteQueue, WriteRequest, by_operation, claims_version
 
 R = TypeVar("R")
@@ -427,13 +426,7 @@ class ServerDatabase(Backend):
         return found if monotonic() - self._pool.broken_at > _DOUBT_SECONDS else {}
 
     def findings(self) -> tuple[Finding, ...]:
-        def check(connection: Any) -> tuple[Finding, ...]:
-            connection.answer_seconds = LONG_ANSWER_SECONDS
-            connection.execute("SET LOCAL enable_seqscan = on")
-            connection.execute("SET LOCAL enable_hashjoin = on")
-            return tuple(broken_rules(connection))
-
-        return self.read(check)
+        return self.read(checking.findings)
 
     def compact(self) -> tuple[int, int]:
         def rewrite(tx: Transaction) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 
 from dura.records import Finding
 from dura.store.counts import wrong
-from dura.store.damage import any_text, damaged
+from dura.store.damage import Stream, any_text, damaged
 from dura.store.invariants import exceptions
 from dura.store.sqlite.connections import execute_when_free
 
@@ -33,11 +33,11 @@ def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:
     return tuple(found)
 
 
-def broken_rules(connection: sqlite3.Connection) -> list[Finding]:
-    """Check the values, the invariants and the counters."""
+def broken_rules(connection: sqlite3.Connection, stream: Stream | None = None) -> list[Finding]:
+    """Check the values, the invariants and the counters. `stream` reads whole tables, if `execute` should not."""
     found = []
     with any_text(connection):
-        if unreadable := damaged(connection, _MOST_BREACHES):
+        if unreadable := damaged(connection, stream or connection.execute, _MOST_BREACHES):
             found.append(Finding(rule="every value can be read", breaches=tuple(unreadable)))
         found += [Finding(rule=rule, breaches=tuple(ids)) for rule, ids in exceptions(connection)]
         if miscounted := wrong(connection):

@@ -1,0 +1,30 @@
+"""Checking a store on a server, in a time that is proportional to its size, and in little memory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from dura.records import Finding
+from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection
+from dura.store.sqlite.upkeep import broken_rules
+
+
+def findings(connection: Any) -> tuple[Finding, ...]:
+    """What is wrong with the store. Needs an open transaction."""
+    connection.answer_seconds = LONG_ANSWER_SECONDS
+    # With stale statistics, a nested loop may read one table again for each row of the other.
+    for setting in ("enable_seqscan = on", "enable_hashjoin = on", "enable_nestloop = off"):
+        connection.execute(f"SET LOCAL {setting}")
+    return tuple(broken_rules(connection, partial(_stream, connection)))
+
+
+def _stream(connection: Connection, sql: str) -> Iterator[Any]:
+    connection.execute(f"DECLARE dura_checked NO SCROLL CURSOR FOR {sql}")
+    try:
+        while rows := connection.execute("FETCH 1000 FROM dura_checked").fetchall():
+            yield from rows
+    except GeneratorExit:
+        pass  # The caller has found enough.
+    connection.execute("CLOSE dura_checked")
