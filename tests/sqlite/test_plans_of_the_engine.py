@@ -8,20 +8,13 @@ from __future__ import annotations
 import re
 import shutil
 import sqlite3
-from contextlib import suppress
-from datetime import timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from conftest import ManualClock, plain, trace
-from dura import DurableEngine, EngineError, RetryStrategy
-from dura.store import events
-from dura.store.checkpoints import Result, keep_all
-from dura.workers import takeover
-from model.limits import spawn_limited
-from scheduling import scheduled
+from dura import DurableEngine
+from every_call import everything
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
@@ -40,122 +33,6 @@ def costs(statement: str, step: str) -> bool:
         return False  # There are as many running runs as workers.
     first_row_decides = statement.lstrip().startswith("SELECT EXISTS (") and "USING INDEX" in step
     return "SCAN" in step and not OWN_ROWS.search(step) and not first_row_decides
-
-
-def everything(engine: DurableEngine, clock: ManualClock) -> None:
-    """Every operation of the engine but those that say that they read everything (check, compact)."""
-    refs = [
-        engine.spawn_task(
-            name=f"n{n}", params=n, idempotency_key=f"k{n}", queue=f"q{n % 3}", max_reclaims=n % 2, priority=n % 4,
-            retry=RetryStrategy(kind="fixed", base_seconds=5), steps=["s"],
-        )
-        for n in range(24)
-    ]  # fmt: skip
-    engine.spawn_task(name="n1", params=None, idempotency_key="k1")
-    engine.spawn_task(name="n", params=None, available_after=timedelta(seconds=5))
-    engine.spawn_many([{"name": "n", "params": None, "queue": "many"}] * 3)
-    for settle in range(14):
-        task = engine.claim_task(
-            worker_id="w",
-            timeout_secs=10,
-            queue=[None, "q1", ["q0", "q2"]][settle % 3],
-            max_priority=[None, 2][settle % 2],
-        ) or engine.claim_task(worker_id="w", timeout_secs=10)
-        assert task is not None
-        by: dict[str, Any] = {"run_id": task.run_id, "claim_token": task.claim_token}
-        with suppress(EngineError):
-            engine.checkpoint(
-                task_id=task.task_id,
-                step_name="c",
-                fn=lambda: 1,
-                owner_run_id=task.run_id,
-                claim_token=task.claim_token,
-            )
-            engine.checkpoint(task_id=task.task_id, step_name="d", fn=lambda: 1)
-            engine.checkpoint(task_id=task.task_id, step_name="d", fn=lambda: 1)
-            match settle:
-                case 0 | 1:
-                    engine.complete_run(**by, result=1)
-                case 2:
-                    engine.fail_run(**by, reason={})
-                case 3:
-                    engine.fail_run(**by, reason={}, retryable=False)
-                case 4:
-                    engine.give_back_run(**by)
-                case 5:
-                    engine.defer_run(**by)
-                case 6 | 7 | 8:
-                    engine.await_event(
-                        **by,
-                        task_id=task.task_id,
-                        step_name="w",
-                        event_name=f"e{settle}",
-                        timeout_secs=[None, 3, 60][settle % 3],
-                    )
-                case 9:
-                    engine.await_event(
-                        **by, task_id=task.task_id, step_name="w", event_name="z", timeout_secs=0
-                    )
-                case 10:
-                    engine.sleep(**by, task_id=task.task_id, step_name="w", seconds=0)
-                case 11:
-                    engine.extend_claim(**by, by_secs=5)
-                case 12:
-                    engine.complete_run(run_id=task.run_id, claim_token=99)
-                case _:
-                    engine.cancel_task(
-                        task.task_id, actor="ana", seen_run_id=task.run_id, seen_claim_token=task.claim_token
-                    )
-                    engine.requeue_task(task.task_id, from_step="d", actor="ana")
-    many = [engine.claim_task(worker_id="w", queue="many") for _ in range(3)]
-    results = [
-        Result("c", "1", task.run_id, task.task_id, task.claim_token or 0, True) for task in many if task
-    ]
-    engine.database.write(lambda tx: keep_all(tx, results))
-    with suppress(EngineError):
-        engine.emit_event(event_name="e6", seen_run_id=refs[0].run_id)
-    with suppress(EngineError):
-        engine.extend_claim(run_id=refs[0].run_id, by_secs=5, seen_claim_token=1)
-    for number in range(6, 9):
-        engine.emit_event(event_name=f"e{number}", payload=1, actor="ana")
-    engine.database.write(lambda tx: events.finish_wake(tx, "e6"))
-    engine.cancel_duplicate_tasks("n")
-    with suppress(EngineError):
-        engine.wake_task(refs[5].task_id)
-    for queue in ("q0", "q2", "none"):
-        engine.pause_queue(queue, actor="ana")
-    for wanted in (None, "q0", ["q0", "q1"]):
-        if (task := engine.claim_task(worker_id="w", queue=wanted)) is not None:
-            engine.release_task(task.task_id, seen_claim_token=task.claim_token)
-    engine.resume_queue("q2")
-    engine.limit_queue("mail", 1)
-    first, _ = (spawn_limited(engine, number, "one") for number in range(2))
-    engine.claim_task(worker_id="w", queue="mail")
-    engine.cancel_task(first)
-    for _ in range(3):
-        clock.advance(20)
-        engine.claim_task(worker_id="w", timeout_secs=5)
-        engine.seconds_until_due()
-    engine.claim_task(worker_id="elsewhere:1:worker_0~00000f")
-    takeover.end_leases_of_dead_pools(engine)
-    engine.cancel_task(refs[20].task_id)
-    engine.requeue_task(refs[20].task_id, keep_checkpoints=False)
-    engine.get_task(refs[0].task_id)
-    engine.get_checkpoint(task_id=refs[0].task_id, step_name="c")
-    engine.ready_run_count()
-    engine.task_counts_by_state()
-    engine.recent_failures()
-    engine.set_state(namespace="n", key="k", value=1)
-    engine.update_state(namespace="n", key="k", fn=lambda _: 2)
-    engine.get_state(namespace="n", key="k")
-    engine.has_state("n")
-    engine.list_state("n")
-    engine.delete_state(namespace="n", key="k")
-    scheduled(engine)
-    engine.run_schedule("nightly", actor="ana")
-    engine.delete_schedule("nightly")
-    clock.advance(10**7)
-    engine.cleanup()
 
 
 def executed(engine: DurableEngine, clock: ManualClock) -> list[str]:

@@ -11,72 +11,23 @@ import sqlite3
 from collections.abc import Callable, Generator
 from contextlib import closing, suppress
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from conftest import ManualClock, started
 from dura import DurableEngine, WorkflowSuspended
-from dura.filters import parse
-from dura.records import AuditQuery, FailureKey, TaskQuery, Want
+from dura.records import TaskQuery, Want
 from dura.store.queries.read_transaction import ReadTransaction, Values
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks
 from dura.store.sqlite.reading import FileStatus, Reader
+from every_view import BEFORE_ACTING, COMMON_LISTS, EVERY_FIELD, OTHER_LISTS, OVERVIEW
 
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 Plans = dict[str, list[str]]
-
-OVERVIEW = Want(
-    leases=5,
-    sleepers=5,
-    events=5,
-    waiting=True,
-    approvals=5,
-    template="approved:ord_1",
-    failures=5,
-    failure_groups="step",
-    failed_tasks=FailureKey(by="error", key="no type"),
-    workers=True,
-    queues=True,
-    schedules=True,
-    throughput=True,
-    namespaces=True,
-    namespace="poller",
-    audit=5,
-    audit_query=AuditQuery(actor="ann"),
-    find="ab",
-    known=True,
-    matching=parse("queue:mail ord_1"),
-)
-
-BEFORE_ACTING = Want(
-    chosen=("t1", "t2"), finished_steps=("t1", "t2"), removable=datetime(2026, 1, 1, tzinfo=UTC)
-)
-
-COMMON_LISTS = (
-    TaskQuery(limit=1),
-    TaskQuery(sort="oldest", limit=1),
-    TaskQuery(sort="due", limit=1),
-    TaskQuery(state="failed", limit=1),
-    TaskQuery(state="completed", sort="oldest", limit=1),
-    TaskQuery(state="running", sort="due", limit=1),
-    TaskQuery(state="sleeping", sort="due", limit=1),
-    TaskQuery(state="pending", sort="priority", limit=1),
-    TaskQuery(state="pending", sort="priority", queue="mail", limit=1),
-)
-
-EVERY_FIELD = parse(
-    "name:j*,x queue:default -state:cancelled id:a key:b error:c step:d,e* age>0 attempts>=1 worker:w* event:e text"
-)
-
-OTHER_LISTS = tuple(
-    TaskQuery(state=state, sort=sort, limit=1)
-    for state in (None, "pending", "running", "sleeping", "failed")
-    for sort in ("newest", "priority", "attempts", "name", "-due", "progress", "-error")
-)
 
 
 class Recording(ReadTransaction):

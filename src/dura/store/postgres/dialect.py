@@ -15,6 +15,9 @@ _SPELLINGS: Final = [
         (r"(?s)(INDEXED BY tasks_live\b.*?terminal_at) IS NULL", r"\1 || '' IS NULL"),
         # Look up each row. Without OFFSET, the planner may hash the whole table instead.
         (r"(EXISTS \(SELECT 1 FROM \w+ WHERE task_id = \w+\.task_id)\)", r"\1 OFFSET 0)"),
+        # Find rows by their key. For this order, the planner may walk the whole table by rowid instead.
+        (r"(WHERE (?:task_id|parent_id|limit_key) = \?.* ORDER BY rowid)", r"\1 + 0"),
+        (r"(w\.event_name) = \?(.* ORDER BY) w\.rowid", r"\1 = ANY (ARRAY[?])\2 \1, w.rowid"),
         (r" INDEXED BY \w+|\bmain\.", ""),
         (r"CROSS JOIN(?= \w+(?: \w+)?\s+ON\b)", "JOIN"),
         # No index is to be used for this column.

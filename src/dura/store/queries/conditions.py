@@ -34,7 +34,7 @@ OWN_EVENTS_END: Final = "dura/"
 """Comes after the names of all events of the engine's own, which begin with `dura.`, and before all others that follow them."""
 
 PARKED: Final = (
-    f"(r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS}))"
+    f"(+r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS}))"
 )
 """Whether the run `r` sleeps on the event of the wait `w`."""
 
@@ -63,7 +63,7 @@ NAMED_STEP: Final = """
 
 _FAILED_STEP: Final = f"""
     (SELECT {NAMED_STEP.format(reason="f.failure_reason")} FROM runs f
-     WHERE f.run_id = t.last_attempt_run AND f.state = 'failed')
+     WHERE f.run_id = t.last_attempt_run AND +f.state = 'failed')
 """  # noqa: S608 - constants
 
 _STEP: Final = f"""
@@ -74,7 +74,7 @@ _STEP: Final = f"""
                  SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.checkpoint_name = s.value) LIMIT 1)
          ELSE COALESCE(
              (SELECT w.step_name FROM waits w CROSS JOIN runs x ON x.run_id = w.run_id
-              WHERE w.run_id = t.last_attempt_run AND x.state = 'sleeping'
+              WHERE w.run_id = t.last_attempt_run AND +x.state = 'sleeping'
               AND (+w.event_name = x.wake_event OR (x.wake_event IN {SEVERAL_EVENTS} AND w.step_name != '{AWAITED}')) LIMIT 1),
              (SELECT c.checkpoint_name FROM checkpoints c WHERE c.task_id = t.task_id AND c.updated_at = (
                   SELECT MAX(l.updated_at) FROM (SELECT updated_at FROM checkpoints k WHERE k.task_id = t.task_id LIMIT 200) l)
@@ -89,7 +89,7 @@ _EVENT: Final = f"""
          SELECT group_concat(w.event_name, char(10)) FROM waits w
          WHERE w.run_id = x.run_id AND NOT (+w.event_name >= '{RESERVED}' AND +w.event_name < '{OWN_EVENTS_END}'))
      ELSE x.wake_event END
-     FROM runs x WHERE x.run_id = t.last_attempt_run AND x.state = 'sleeping'
+     FROM runs x WHERE x.run_id = t.last_attempt_run AND +x.state = 'sleeping'
      AND (x.wake_event IN {SEVERAL_EVENTS} OR x.wake_event < '{RESERVED}' OR x.wake_event >= '{OWN_EVENTS_END}'))
 """  # noqa: S608 - constants
 """The events of the application that its latest run sleeps on."""

@@ -83,15 +83,15 @@ def attempts_with_tasks(
     """
     matching, values = matches(tx, where, "r")
     if latest:
-        rows = "tasks t CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.state = 'failed'"
+        rows = "tasks t CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.state = 'failed' AND +r.state = 'failed'"
         order = "t.terminal_at" if "tasks_terminal" in tx.indexes else "t.rowid"
     else:
-        rows = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE TRUE"
+        rows = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'failed'"
         order = "r.failed_at" if "runs_failed" in tx.indexes else "r.available_at"
     finished = _FINISHED_STEPS if by == "step" else "NULL"
     sql = f"""
         {_COLUMNS}, {finished} AS finished
-        FROM {rows} AND r.state = 'failed' AND {order} IS NOT NULL AND {matching} ORDER BY {order} DESC
+        FROM {rows} AND {order} IS NOT NULL AND {matching} ORDER BY {order} DESC
         {"" if limit < 0 else "LIMIT :limit"}
     """
     try:

@@ -1,0 +1,57 @@
+"""What a monitor can be asked for, for the tests of its plans."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from dura.filters import parse
+from dura.records import AuditQuery, FailureKey, TaskQuery, Want
+
+OVERVIEW = Want(
+    leases=5,
+    sleepers=5,
+    events=5,
+    waiting=True,
+    approvals=5,
+    template="approved:ord_1",
+    failures=5,
+    failure_groups="step",
+    failed_tasks=FailureKey(by="error", key="no type"),
+    workers=True,
+    queues=True,
+    schedules=True,
+    throughput=True,
+    namespaces=True,
+    namespace="poller",
+    audit=5,
+    audit_query=AuditQuery(actor="ann"),
+    find="ab",
+    known=True,
+    matching=parse("queue:mail ord_1"),
+)
+
+BEFORE_ACTING = Want(
+    chosen=("t1", "t2"), finished_steps=("t1", "t2"), removable=datetime(2026, 1, 1, tzinfo=UTC)
+)
+
+COMMON_LISTS = (
+    TaskQuery(limit=1),
+    TaskQuery(sort="oldest", limit=1),
+    TaskQuery(sort="due", limit=1),
+    TaskQuery(state="failed", limit=1),
+    TaskQuery(state="completed", sort="oldest", limit=1),
+    TaskQuery(state="running", sort="due", limit=1),
+    TaskQuery(state="sleeping", sort="due", limit=1),
+    TaskQuery(state="pending", sort="priority", limit=1),
+    TaskQuery(state="pending", sort="priority", queue="mail", limit=1),
+)
+
+EVERY_FIELD = parse(
+    "name:j*,x queue:default -state:cancelled id:a key:b error:c step:d,e* age>0 attempts>=1 worker:w* event:e text"
+)
+
+OTHER_LISTS = tuple(
+    TaskQuery(state=state, sort=sort, limit=1)
+    for state in (None, "pending", "running", "sleeping", "failed")
+    for sort in ("newest", "priority", "attempts", "name", "-due", "progress", "-error")
+)

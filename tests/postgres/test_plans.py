@@ -1,0 +1,183 @@
+"""No statement reads more as the store grows, whatever the planner believes about the tables.
+
+The server logs what each statement has read, also inside functions (auto_explain). With DURA_TEST_SOAK there are a million tasks.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from typing import Any, Final
+from urllib.parse import quote
+
+import pytest
+
+from conftest import TABLES, ManualClock, plain
+from dura import DurableEngine, Monitor
+from dura.filters import parse
+from dura.records import Want
+from dura.store.claim import ClaimRequest, Turn, take_turns
+from dura.store.queries.tasks import StepTotals
+from dura.store.transitions import Settlement
+from dura.store.waking import wake_waiting
+from every_call import everything
+from every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
+from model.families import QUESTIONS, Program
+from postgres import bulk_rows
+from postgres.server import LocalServer
+
+SOAK: Final = "DURA_TEST_SOAK" in os.environ
+EACH: Final = 250_000 if SOAK else 1_500
+LARGE: Final = dict.fromkeys(("completed", "failed", "sleeping", "pending"), EACH)
+
+MOST_ROWS: Final = 1_000
+
+EXPLAINED: Final = "&options=" + quote(
+    "-c session_preload_libraries=auto_explain -c auto_explain.log_min_duration=0 -c auto_explain.log_format=json "
+    "-c auto_explain.log_analyze=on -c auto_explain.log_buffers=on -c auto_explain.log_timing=off "
+    "-c auto_explain.log_nested_statements=on"
+)
+
+
+def costly_steps(plan: dict[str, Any], most: int) -> Iterator[str]:
+    """Scans that read many rows, or many pages of an index for few rows."""
+    if plan.get("Relation Name") in TABLES and "Scan" in plan["Node Type"]:
+        loops = plan["Actual Loops"]
+        rows = loops * (plan["Actual Rows"] + plan.get("Rows Removed by Filter", 0))
+        own = pages(plan) - sum(map(pages, plan.get("Plans", ())))
+        if rows > most or own > most / 80 + 6 * (rows + loops):
+            yield f"{plan.get('Index Name', plan['Relation Name'])}: {rows} rows, {own} pages"
+    for part in plan.get("Plans", ()):
+        yield from costly_steps(part, most)
+
+
+def pages(plan: dict[str, Any]) -> int:
+    return int(plan["Shared Hit Blocks"] + plan["Shared Read Blocks"])
+
+
+@contextmanager
+def reading_at_most(rows: int, server: LocalServer) -> Iterator[None]:
+    """Fail if a statement that is explained during the block reads much."""
+    with (server.folder / "log").open() as log:
+        log.seek(0, os.SEEK_END)
+        yield
+        logged = [json.loads(each) for each in re.findall(r"plan:\n((?:\t.*\n)+)", log.read())]
+    assert logged
+    costly = {
+        re.sub(r"^.*CURSOR FOR|;SAVEPOINT.*|\b\d\w*", "?", " ".join(each["Query Text"].split())): steps
+        for each in logged
+        if (steps := list(costly_steps(each["Plan"], rows)))
+    }
+    assert not costly, "\n".join(f"{steps} {statement}" for statement, steps in costly.items())
+
+
+def on_each_table(address: str, statement: str) -> None:
+    with plain(address) as connection:
+        for table in TABLES:
+            connection.execute(f"{statement} {table}")
+
+
+def add_history(address: str) -> None:
+    """Only completed tasks are left, as on a good day. The partial indexes have pages, but no entries."""
+    bulk_rows.add(address, {"failed": 200, "sleeping": 200, "pending": 200, "completed": 600})
+    with plain(address) as connection:
+        for table in ("tasks", "runs"):
+            connection.execute(f"DELETE FROM {table} WHERE state != 'completed'")
+        connection.execute("DELETE FROM waits")
+
+
+def work(engine: DurableEngine, clock: ManualClock) -> None:
+    """A parent's whole life, turns of a worker, and all calls of the engine."""
+    program = Program(engine)
+    program.is_built = True
+    parent = program.asking()
+    for step in QUESTIONS:
+        program.answer(parent, step)
+    program.work("parents", 2)
+    assert program.lives
+    # Not by a pool, which would close the connection at its end.
+    request = ClaimRequest(worker_id="w", lease_seconds=60, queues=("parts",), max_priority=None)
+    done = None
+    while run := engine.database.write_together(take_turns, Turn(done, request)).claim:
+        done = Settlement(run.run_id, run.task_id, run.queue, run.name, run.claim_token, run.linked, "1")
+    assert program.work("parents") == 1
+    engine.cancel_task(parent)
+    everything(engine, clock)
+
+
+def look(monitor: Monitor) -> None:
+    """All views but searches, which read until their time is over."""
+    monitor.snapshot(replace(OVERVIEW, find=None, matching=(), failed_tasks=None))
+    monitor.snapshot(BEFORE_ACTING)
+    filtered = [
+        replace(query, where=parse("-error:x -step:x -worker:x -event:x")) for query in COMMON_LISTS[2:4]
+    ]
+    in_memory = [query for query in OTHER_LISTS if query.sort == "-error"]
+    for query in (*COMMON_LISTS, *filtered, *in_memory):
+        page = monitor.snapshot(Want(tasks=query)).tasks
+        assert page is not None
+        if query in COMMON_LISTS and page.tasks:
+            monitor.snapshot(Want(tasks=replace(query, after=page.next_page), task_id=page.tasks[0].task_id))
+    monitor.snapshot(Want(awaited=5, event="approved"))
+
+
+@pytest.fixture
+def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The monitor counts and sorts up to thousands of rows, which would be all of a store that is quick to fill."""
+    monkeypatch.setattr(StepTotals, "_SAMPLE", 100)
+    for name, module in list(sys.modules.items()):
+        if name.startswith("dura.store.queries."):
+            for constant, value in vars(module).items():
+                if re.match("_?(MOST_|SAMPLE|BATCH)", constant) and isinstance(value, int):
+                    monkeypatch.setattr(module, constant, min(value, 100))
+
+
+@pytest.mark.usefixtures("small_samples")
+@pytest.mark.parametrize("statistics", ["none", "of empty tables", "of a history", "fresh"])
+def test_no_statement_of_engine_or_monitor_reads_much(
+    server: LocalServer, path: str, clock: ManualClock, statistics: str
+) -> None:
+    with closing(DurableEngine(path + EXPLAINED, clock=clock)) as engine:
+        if statistics == "of a history":
+            add_history(path)
+        if statistics != "none":
+            on_each_table(path, "VACUUM ANALYZE")
+        work(engine, clock)  # The session keeps the plans that its functions make now.
+        on_each_table(path, "DELETE FROM")
+        bulk_rows.add(path, LARGE)
+        if statistics == "fresh":
+            on_each_table(path, "VACUUM ANALYZE")
+        with reading_at_most(MOST_ROWS, server), Monitor(path + EXPLAINED, clock=clock) as monitor:
+            work(engine, clock)
+            look(monitor)
+    on_each_table(path, "TRUNCATE")
+
+
+def test_the_first_of_a_crowd_is_woken_without_reading_older_waits(server: LocalServer, path: str) -> None:
+    with closing(DurableEngine(path + EXPLAINED)) as engine, plain(path) as connection:
+        bulk_rows.add(path, {"sleeping": 3_000})
+        connection.execute("UPDATE waits SET event_name = 'go' WHERE rowid > 1500")
+        connection.execute("ANALYZE waits")
+        with reading_at_most(MOST_ROWS, server):
+            engine.database.write(lambda tx: wake_waiting(tx, "go", lambda: None, tx.now, most=1))
+
+
+def test_check_and_cleanup_get_through_a_large_store_with_stale_statistics(
+    server: LocalServer, path: str, clock: ManualClock
+) -> None:
+    # With so little memory, a table of the usual size is as hard to hash as a large one.
+    memory = "" if SOAK else quote(" -c work_mem=64")
+    with closing(DurableEngine(path + EXPLAINED + memory, clock=clock)) as engine:
+        add_history(path)
+        on_each_table(path, "VACUUM ANALYZE")
+        on_each_table(path, "DELETE FROM")
+        bulk_rows.add(path, LARGE)
+        with reading_at_most(2 * sum(LARGE.values()), server):
+            assert engine.check() == ()
+    with closing(DurableEngine(path, clock=clock)) as engine:
+        assert engine.cleanup() == LARGE["completed"] + LARGE["failed"]
