@@ -85,8 +85,9 @@ images: $(STAMP) ## Update the images in docs/images
 pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 	DURA_TEST_PICTURES=take $(BIN)/pytest -n 2 tests/tui/test_pictures.py
 
-bench: ## Compare dura with other queues (three hours), and update docs/benchmarks.md
+bench: postgres ## Compare dura with other queues (three hours), and update docs/benchmarks.md
 	@$(PYTHON) -m benchmarks --scale large --publish
+	@$(BIN)/python -m benchmarks.postgres --scale large --publish
 
 bench-quick: ## The same in small (about three minutes), without the update
 	@$(PYTHON) -m benchmarks --scale quick

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks import plot
 from benchmarks.environments import ROOT, cache_folder
 from benchmarks.report import publish, report
 from benchmarks.results import load_results
-from benchmarks.row import SCALES
+from benchmarks.row import SCALES, Row
 from benchmarks.rows import ROWS
 from benchmarks.runner import measure
 from benchmarks.systems import ALL
@@ -44,10 +45,10 @@ def main() -> int:
     return 1 if any(cell.failed for cell in results.cells) else 0
 
 
-def common_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments that `benchmarks.ablation` has too."""
+def common_arguments(parser: argparse.ArgumentParser, rows: Sequence[Row] = ROWS) -> None:
+    """The arguments that `benchmarks.ablation` and `benchmarks.postgres` have too."""
     parser.add_argument(
-        "--rows", nargs="+", metavar="ROW", choices=[row.id for row in ROWS], help="only these rows"
+        "--rows", nargs="+", metavar="ROW", choices=[row.id for row in rows], help="only these rows"
     )
     parser.add_argument(
         "--scale", choices=SCALES, default="full", help="size and duration: %(choices)s (default: full)"
@@ -75,7 +76,7 @@ def _parser() -> argparse.ArgumentParser:
         "--systems",
         nargs="+",
         metavar="SYSTEM",
-        choices=[system.id for system in ALL],
+        choices=[system.id for system in ALL if not system.on_server],
         help="only these systems: %(choices)s",
     )
     parser.add_argument("--list", action="store_true", help="list the rows")

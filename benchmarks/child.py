@@ -24,8 +24,12 @@ def main() -> None:
     logging.disable(logging.ERROR)
     watch = Watch()
     watch.install()
+    kind = importlib.import_module("benchmarks.server_store").ServerStore if spec.get("on_server") else Store
+    store = kind(spec, adapter, watch)
+    with store.at_end:
+        metrics = workload.run(store, **spec["options"])
     answer = {
-        "metrics": workload.run(Store(spec, adapter, watch), **spec["options"]),
+        "metrics": metrics,
         "durability": watch.durability(),
         "sqlite": sys.modules["sqlite3"].sqlite_version,
         "python": platform.python_version(),

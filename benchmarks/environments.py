@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks.systems import System
+from benchmarks.systems import ON_SERVER, System
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 """The checkout."""
@@ -113,7 +113,9 @@ class Environments:
 
         Compiled modules are kept in the cache, so that the checkout stays clean.
         """
-        paths = [str(ROOT)] if system.requirements else [str(ROOT / "src"), str(ROOT)]
+        paths = (
+            [str(ROOT / "src"), str(ROOT)] if system is ON_SERVER or not system.requirements else [str(ROOT)]
+        )
         return {
             "PYTHONPATH": os.pathsep.join(paths),
             "PYTHONPYCACHEPREFIX": str(self._folder / "compiled"),

@@ -15,30 +15,36 @@ from benchmarks.systems import ALL, BARE, BY_ID, OURS, UPGRADED, System
 
 _PAGE: Final = ROOT / "docs" / "benchmarks.md"
 _TIME_UNITS: Final = ((1.0, 1, "s"), (1e-3, 1e3, "ms"), (0.0, 1e6, "µs"))
+_ABOUT_FILES: Final = (
+    " *Limit* is the share of the bare loop's single-row commits per second. *In force* is `synchronous` and `journal_mode`, "
+    "read back from the connections that did the work; a level other than the row's is bold."
+)
 
 
-def report(results: Results) -> str:
-    """All tables."""
+def report(results: Results, rows: Sequence[Row] = ROWS, ours: System = OURS) -> str:
+    """All tables. Ratios compare `ours` with the other systems."""
+    columns = 6 if ours.on_server else 8
     parts = [
         "### Measurements",
-        "Medians over the rounds, with their quartiles. *Ratio* is dura's figure divided by this system's, computed in "
-        "each round (for durations and sizes, less than 1 is better for dura). *Limit* is the share of the bare loop's "
-        "single-row commits per second. *In force* is `synchronous` and `journal_mode`, read back from the connections "
-        "that did the work; a level other than the row's is bold.",
+        f"Medians over the rounds, with their quartiles. *Ratio* is the figure of {ours.title} divided by this system's, computed in "
+        "each round (for durations and sizes, less than 1 is better for dura)."
+        + ("" if ours.on_server else _ABOUT_FILES),
         table(
-            ("what", "system", "median", "quartiles", "ratio", "quartiles", "limit", "in force"),
-            list(_measurements(results)),
-            "llrrrrrl",
+            ("what", "system", "median", "quartiles", "ratio", "quartiles", "limit", "in force")[:columns],
+            [line[:columns] for line in _measurements(results, rows, ours)],
+            "llrrrrrl"[:columns],
         ),
         "### Targets",
         table(
             ("what", "measured", "quartiles", "target", "reached"),
-            [line for row in ROWS for line in _targets(results, row)],
+            [line for row in rows for line in _targets(results, row, ours)],
             "lrrrl",
         ),
         "### Systems",
         table(
-            ("system", "comes with", "Python", "SQLite", "what it promises"), list(_systems(results)), "lllll"
+            ("system", "comes with", "Python", "SQLite", "what it promises"),
+            list(_systems(results, rows)),
+            "lllll",
         ),
         "### Machine",
         table(("fact", "value"), list(machine_table(results)), "ll"),
@@ -127,31 +133,31 @@ def title(row: Row, measure: Measure) -> str:
 # --- measurements ----------------------------------------------------------------------------------------------------
 
 
-def _measurements(results: Results) -> Iterator[Sequence[str]]:
-    for row in ROWS:
+def _measurements(results: Results, rows: Sequence[Row], ours: System) -> Iterator[Sequence[str]]:
+    for row in rows:
         for measure in row.measures:
             what = title(row, measure)
             for system in row.systems:
-                line = _line(results, row, measure, system)
+                line = _line(results, row, measure, system, ours)
                 if line is not None:
                     yield what, *line
                     what = ""
 
 
-def _line(results: Results, row: Row, measure: Measure, system: System) -> Sequence[str] | None:
+def _line(results: Results, row: Row, measure: Measure, system: System, ours: System) -> Sequence[str] | None:
     """One system's cells; None if it was not measured."""
     if system is BARE:
         if measure is not row.measures[0]:
             return None
         measure = Measure("rate", "", "rate")
     found = results.spread(row.id, system.id, measure.key)
-    name = f"**{system.title}**" if system is OURS else system.title
+    name = f"**{system.title}**" if system is ours else system.title
     if found is None:
         note = results.note(row.id, system.id)
         return None if note is None or measure is not row.measures[0] else (name, "-", "", "", "", "", note)
     ratio = limit = None
-    if system not in (OURS, BARE, UPGRADED):
-        ratio = results.against(row.id, (OURS.id, measure.key), (system.id, measure.key))
+    if system not in (ours, BARE, UPGRADED):
+        ratio = results.against(row.id, (ours.id, measure.key), (system.id, measure.key))
     if system is not BARE and measure.kind == "rate":
         limit = results.against(row.id, (system.id, measure.key), (BARE.id, "rate"))
     in_force = results.durability(row.id, system.id)
@@ -169,7 +175,7 @@ def _line(results: Results, row: Row, measure: Measure, system: System) -> Seque
 # --- targets ---------------------------------------------------------------------------------------------------------
 
 
-def _targets(results: Results, row: Row) -> Iterator[Sequence[str]]:
+def _targets(results: Results, row: Row, ours: System) -> Iterator[Sequence[str]]:
     """A line for each target of a row whose measure this run has; sizes of other scales are missing."""
     for target in row.targets:
         found = _reached(results, row, target)
@@ -177,7 +183,7 @@ def _targets(results: Results, row: Row) -> Iterator[Sequence[str]]:
             continue
         measure = next(measure for measure in row.measures if measure.key == target.measure)
         name = title(row, measure)
-        if target.system != OURS.id:
+        if target.system != ours.id:
             name += f" ({BY_ID[target.system].title})"
         reached = found.median >= target.value if measure.more_is_better else found.median <= target.value
         spread = f"{found.low:.2f} to {found.high:.2f}" if target.peer else quartiles(found, measure.kind)
@@ -213,10 +219,10 @@ def _compared(row: Row, target: Target, measure: Measure, value: float) -> str:
 # --- systems ---------------------------------------------------------------------------------------------------------
 
 
-def _systems(results: Results) -> Iterator[Sequence[str]]:
+def _systems(results: Results, rows: Sequence[Row]) -> Iterator[Sequence[str]]:
     for system in ALL:
         versions = results.versions(system.id)
-        notes = (results.note(row.id, system.id) for row in ROWS)
+        notes = (results.note(row.id, system.id) for row in rows)
         if versions is not None:
             yield system.title, "" if system is BARE else system.level, *versions, system.promise
         elif note := next(filter(None, notes), None):

@@ -41,6 +41,7 @@ def measure(
     python: str | None,
     cache: Path,
     into: Path | None,
+    facts: dict[str, str] | None = None,
 ) -> Results:
     """Measure rows, and save the results after each, so that a long run can be interrupted.
 
@@ -53,12 +54,13 @@ def measure(
         python: The interpreter for all systems.
         cache: The folder for environments, stores and results.
         into: A file of results to add to; it keeps its other rows.
+        facts: What to say about the machine besides the usual.
     """
     results = load_results(into) if into is not None and into.exists() else Results({})
     path = into or cache / "results" / f"{name}-{results.started.replace(' ', '-').replace(':', '')}.json"
     with _alone_in(cache):
         runner = Runner(cache, Environments(cache, python), scale)
-        results.machine = machine.facts(runner.folder)
+        results.machine = machine.facts(runner.folder) | (facts or {})
         results.load[:] = results.load[:1] or [machine.load()]
         for number, row in enumerate(rows, start=1):
             print(f"{number}/{len(rows)}  {row.title}", file=sys.stderr, flush=True)
@@ -152,6 +154,7 @@ class Runner:
         spec: dict[str, Any] = {
             "system": system.id,
             "adapter": system.adapter,
+            "on_server": system.on_server,
             "without": system.without,
             "workload": "commits" if system is BARE else row.workload,
             "path": path,

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -37,12 +37,18 @@ class Store:
         """The SQLite file, once opened."""
         self.synchronous: str = spec["synchronous"]
         self.watch = watch
+        self.at_end = ExitStack()
+        """What to do after the workload."""
         self._spec = spec
         self._adapter = adapter
         self._prepared = PreparedStores(Path(spec["prepared"]))
         self._waits: bool = spec.get("wait", False)
         """Whether to wait for the runner's word before measuring begins."""
         self._fillings: list[tuple[int, Any, bool]] = []
+
+    def address(self) -> str:
+        """What the system opens."""
+        return self.path
 
     @contextmanager
     def open(self, *, workers: int = _WORKERS) -> Iterator[Any]:
@@ -57,7 +63,7 @@ class Store:
     def _opened(self, synchronous: str, workers: int = _WORKERS) -> Iterator[Any]:
         self.watch.synchronous = synchronous
         self.watch.forget()
-        adapter = self._adapter(self.path, synchronous, workers)
+        adapter = self._adapter(self.address(), synchronous, workers)
         try:
             yield adapter
         finally:

@@ -8,7 +8,7 @@ from typing import Final
 
 @dataclass(frozen=True)
 class System:
-    """A task queue on SQLite."""
+    """A task queue."""
 
     id: str
     title: str
@@ -31,6 +31,8 @@ class System:
     """The system that creates the large stores of this one, which then upgrades them."""
     without: str | None = None
     """The mechanism that is switched off (see `mechanisms`)."""
+    on_server: bool = False
+    """Whether its store is on PostgreSQL."""
 
 
 BARE: Final = System(
@@ -86,6 +88,30 @@ DBOS: Final = System(
     starts_slowly=True,
 )
 
+_PSYCOPG: Final = "psycopg[binary]==3.3.10"
+
+ON_SERVER: Final = System(
+    "dura-postgres", "dura on PostgreSQL", "dura", 5_000, (_PSYCOPG,), promise=OURS.promise, on_server=True
+)
+DBOS_ON_SERVER: Final = System(
+    "dbos-postgres",
+    "DBOS 3.8.0 on PostgreSQL",
+    "dbos",
+    600,
+    requirements=("dbos==3.8.0", "sqlalchemy==2.1.9", "pysqlite3==0.6.1", _PSYCOPG),
+    promise=DBOS.promise,
+    on_server=True,
+)
+ABSURD: Final = System(
+    "absurd",
+    "Absurd 0.5.1",
+    "absurd",
+    300,
+    requirements=("absurd-sdk==0.5.1", "absurdctl==0.5.1", _PSYCOPG),
+    promise="leases without fencing, retries, durable steps, full history",
+    on_server=True,
+)
+
 EVERYONE: Final = (OURS, RELEASE, HUEY, PERSIST_QUEUE, LITEQUEUE, DBOS)
-ALL: Final = (*EVERYONE, FUNCTIONS, UPGRADED, BARE)
+ALL: Final = (*EVERYONE, FUNCTIONS, UPGRADED, BARE, ON_SERVER, DBOS_ON_SERVER, ABSURD)
 BY_ID: Final = {system.id: system for system in ALL}

@@ -25,7 +25,7 @@ class Adapter(Protocol):
         """Open the store, and create it if necessary.
 
         Args:
-            path: The file, or the folder for a system that wants one.
+            path: The file, the folder for a system that wants one, or the URL of a database.
             synchronous: The level that is asked for. Systems without such an option have had it executed on each new
                 connection already (`watching`), and need to do something only if they set a level of their own.
             workers: How many workers a pool will have, for systems that must know early.

@@ -1,4 +1,4 @@
-"""DBOS on its SQLite backend: workflows from a queue, on as many executor threads as a pool has workers.
+"""DBOS on SQLite or PostgreSQL: workflows from a queue, on as many executor threads as a pool has workers.
 
 Its schema needs SQLite 3.42. If Python has an older one, that of the package pysqlite3 is used. The queue is polled every 10 ms
 instead of every second, which makes DBOS faster.
@@ -49,7 +49,7 @@ class System:
         DBOS(
             config={
                 "name": "bench",
-                "system_database_url": f"sqlite:///{path}",
+                "system_database_url": path if path.startswith("postgresql:") else f"sqlite:///{path}",
                 "application_version": "1",
                 "log_level": "ERROR",
                 "max_executor_threads": workers,

@@ -18,11 +18,11 @@ def run(store: Store, *, seconds: float, tasks: int) -> dict[str, float]:
     for pools, workers in ((1, 8), (4, 2)):
         store.path = str(Path(base).with_name(f"store-{pools}.db"))
         store.fill(tasks)
-        rates[pools] = _together(store, pools, workers, seconds)
+        rates[pools] = together(store, pools, workers, seconds)
     return {"one": rates[1], "four": rates[4], "share": rates[4] / rates[1]}
 
 
-def _together(store: Store, pools: int, workers: int, seconds: float) -> float:
+def together(store: Store, pools: int, workers: int, seconds: float) -> float:
     with ExitStack() as stack:
         others = [stack.enter_context(store.second("pool", workers=workers)) for _ in range(pools)]
         for other in others:
