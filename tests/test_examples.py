@@ -11,18 +11,20 @@ from pathlib import Path
 
 import pytest
 
+from conftest import Address
 from dura import DurableEngine
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 GAVE_UP = r"order: task \w+ failed for good: nobody approved it\n"
+TOOK_OVER = r"worker \S+ no longer runs; another worker continues run \w+\n"
 NAMES = sorted(path.stem for path in EXAMPLES.glob("*.py"))
 
 
-def run(name: str, *arguments: str, temporary: Path, warning: str = "") -> list[str]:
+def run(name: str, *arguments: str, temporary: Path | None, warning: str = "") -> list[str]:
     """Run an example, which must succeed and log nothing but this warning (a regular expression). Returns its output."""
     done = subprocess.run(
         [sys.executable, str(EXAMPLES / f"{name}.py"), *arguments],
-        env={**os.environ, "TMPDIR": str(temporary)},
+        env=None if temporary is None else {**os.environ, "TMPDIR": str(temporary)},
         capture_output=True,
         text=True,
         timeout=60,
@@ -33,17 +35,18 @@ def run(name: str, *arguments: str, temporary: Path, warning: str = "") -> list[
     return done.stdout.splitlines()
 
 
-def story(name: str, path: Path, *, warning: str = "") -> list[str]:
-    """Run an example on a path, and check the store."""
-    lines = run(name, str(path), temporary=path.parent, warning=warning)
-    assert sorted(file.name for file in path.parent.iterdir()) == [path.name]
+def story(name: str, path: Address, *, warning: str = "") -> list[str]:
+    """Run an example on a file or a server, and check the store."""
+    folder = path.parent if isinstance(path, Path) else None
+    lines = run(name, str(path), temporary=folder, warning=warning)
+    assert folder is None or list(folder.iterdir()) == [path]
     engine = DurableEngine(path, create=False)
     assert engine.check() == ()
     engine.close()
     return lines
 
 
-def test_quickstart_runs_each_step_once_and_spawns_once(path: Path) -> None:
+def test_quickstart_runs_each_step_once_and_spawns_once(path: Address) -> None:
     assert story("quickstart", path) == [
         "spawned twice with the same key, which made one task: True",
         "  step charge: 42 EUR for ord_1",
@@ -52,7 +55,7 @@ def test_quickstart_runs_each_step_once_and_spawns_once(path: Path) -> None:
     ]
 
 
-def test_approval_ships_what_was_approved_and_refunds_what_was_not(path: Path) -> None:
+def test_approval_ships_what_was_approved_and_refunds_what_was_not(path: Address) -> None:
     lines = story("approval", path, warning=GAVE_UP)
     assert sorted(lines[:2]) == ["charging ord_1", "charging ord_2"]
     assert lines[2:] == [
@@ -64,7 +67,7 @@ def test_approval_ships_what_was_approved_and_refunds_what_was_not(path: Path) -
     ]
 
 
-def test_retries_keep_the_finished_step_and_end_when_the_task_gives_up(path: Path) -> None:
+def test_retries_keep_the_finished_step_and_end_when_the_task_gives_up(path: Address) -> None:
     lines = story("retries", path)
     assert sum("loaded" in line for line in lines) == 2
     assert [line for line in lines if line.startswith("  flaky: push")] == [
@@ -78,7 +81,7 @@ def test_retries_keep_the_finished_step_and_end_when_the_task_gives_up(path: Pat
     ]
 
 
-def test_booking_goes_on_with_something_else_or_undoes_everything(path: Path) -> None:
+def test_booking_goes_on_with_something_else_or_undoes_everything(path: Address) -> None:
     assert story("booking", path) == [
         *("ada: booked a flight", "ada: booked a car", "ada: booked a tent", "tent of ada"),
         *(
@@ -91,18 +94,14 @@ def test_booking_goes_on_with_something_else_or_undoes_everything(path: Path) ->
     ]
 
 
-def test_etl_fetches_again_only_what_failed(path: Path) -> None:
+def test_etl_fetches_again_only_what_failed(path: Address) -> None:
     lines = story("etl", path)
     assert sorted(lines[:3]) == ["fetching north", "fetching south", "fetching west"]
     assert lines[3:] == ["fetching south", "2026-01-31: sold 15", "total: 15"]
 
 
-def test_crash_and_resume_runs_the_finished_step_once_and_the_interrupted_one_again(path: Path) -> None:
-    assert story(
-        "crash_and_resume",
-        path,
-        warning=r"worker \S+ no longer runs; another worker continues run \w+\n",
-    ) == [
+def test_crash_and_resume_runs_the_finished_step_once_and_the_interrupted_one_again(path: Address) -> None:
+    assert story("crash_and_resume", path, warning=TOOK_OVER) == [
         "the function starts, attempt 1",
         "  step reserve runs",
         "  step charge runs",
@@ -113,7 +112,16 @@ def test_crash_and_resume_runs_the_finished_step_once_and_the_interrupted_one_ag
     ]
 
 
-def test_sleep_and_schedule_lets_turns_pass_while_the_only_worker_is_free(path: Path) -> None:
+def test_two_machines_share_the_work_and_one_takes_over(path: Address) -> None:
+    assert story("two_machines", path, warning=f"({TOOK_OVER})?") == [
+        "north begins to ship ord_1",
+        "ord_2: charged on south, shipped from south, attempt 1",
+        "north has failed",
+        "ord_1: charged on north, shipped from south, attempt 1",
+    ]
+
+
+def test_sleep_and_schedule_lets_turns_pass_while_the_only_worker_is_free(path: Address) -> None:
     lines = story("sleep_and_schedule", path)
     assert [line for line in lines if line.startswith("remind")] == [
         "remind ada: first mail",
@@ -122,7 +130,7 @@ def test_sleep_and_schedule_lets_turns_pass_while_the_only_worker_is_free(path: 
     assert lines.index("report: orders") < lines.index("remind ada: second mail")
 
 
-def test_state_cursor_reads_every_entry_once(path: Path) -> None:
+def test_state_cursor_reads_every_entry_once(path: Address) -> None:
     assert story("state_cursor", path) == [
         "poll from 0: v1.0, v1.1",
         "poll from 2: v1.2, v2.0",
@@ -133,7 +141,7 @@ def test_state_cursor_reads_every_entry_once(path: Path) -> None:
     ]
 
 
-def test_queues_and_lanes_keep_to_priority_queue_and_lane(path: Path) -> None:
+def test_queues_and_lanes_keep_to_priority_queue_and_lane(path: Address) -> None:
     lines = story("queues_and_lanes", path)
     assert lines[1:4] == [f"  dura-worker-0: {what}" for what in ("express order", "order", "newsletter")]
     report = lines.index("  dura-worker-0: report")
@@ -143,7 +151,7 @@ def test_queues_and_lanes_keep_to_priority_queue_and_lane(path: Path) -> None:
     assert all(line.startswith("  dura-worker-1") for line in rush if "express" in line)
 
 
-def test_monitor_json_prints_a_dashboard_and_json(path: Path) -> None:
+def test_monitor_json_prints_a_dashboard_and_json(path: Address) -> None:
     *lines, text = story("monitor_json", path)
     assert lines == [
         "tasks: 2 completed, 1 failed, 1 sleeping",

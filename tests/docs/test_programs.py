@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import can_be_told_to_end, wait_until
+from conftest import Address, can_be_told_to_end, wait_until
 from docs.pages import DOCS, ENVIRONMENT, PAGES, ROOT, Block, blocks
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
@@ -157,36 +157,36 @@ def run_pytest(folder: Path) -> None:
 @pytest.mark.crash
 @pytest.mark.parametrize(("answer", "printed"), [("yes", ""), ("no", "refunding ch_o1\n")])
 def test_readme_example_survives_a_kill_and_takes_an_answer(
-    answer: str, printed: str, tmp_path: Path
+    answer: str, printed: str, tmp_path: Path, path: Address
 ) -> None:
     [program, _] = blocks(README, "python")
     assert program.saved_as == "shop.py"
-    engine = DurableEngine(tmp_path / "shop.db")
+    engine, text = DurableEngine(path), program.text.replace("shop.db", str(path))
 
     def asked() -> list[str]:
         """The ids of tasks that ask something."""
         ids = engine.database.read(lambda store: store.execute("SELECT task_id FROM tasks").fetchall())
         return [task_id for (task_id,) in ids if engine.open_questions(task_id)]
 
-    first = Program(program.text, tmp_path, "shop.py")
+    first = Program(text, tmp_path, "shop.py")
     wait_until(lambda: first.printed() == "charging o1\n" and asked() != [])
     first.process.kill()
     first.process.wait()
 
-    second = Program(program.text, tmp_path, "shop.py")
+    second = Program(text, tmp_path, "shop.py")
     try:
         [task_id] = asked()
         subprocess.run(
-            ["dura", "answer", "shop.db", task_id, answer], cwd=tmp_path, env=ENVIRONMENT, check=True, capture_output=True
+            ["dura", "answer", path, task_id, answer], cwd=tmp_path, env=ENVIRONMENT, check=True, capture_output=True
         )  # fmt: skip
         ended = {"yes": {"sleeping": 1}, "no": {"failed": 1}}[answer]
         wait_until(lambda: not asked() and engine.task_counts_by_state() == ended)
         assert second.printed() == printed
+        assert engine.check() == ()
     finally:
         second.process.kill()
         second.process.wait()
         engine.close()
-    check_stores(tmp_path)
 
 
 def test_readme_s_test_passes(tmp_path: Path) -> None:

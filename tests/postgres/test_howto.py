@@ -1,0 +1,107 @@
+"""The commands of the how-to work as they are written: over TCP, with a password, and without a superuser."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from cli.shop import stock
+from conftest import dump, started
+from docs.pages import BIN, DOCS, ROOT, blocks
+from dura import DurableEngine, StoreError
+from postgres.server import LocalServer, programs
+
+ADDRESS = "postgresql://shop@db.internal/shop"
+
+
+def block_with(text: str) -> str:
+    [found] = [block.text for block in blocks(DOCS / "howto" / "postgres.md") if text in block.text]
+    return found
+
+
+def shell(script: str, folder: Path) -> str:
+    environment = {**os.environ, "PATH": f"{BIN}:{programs()}:{os.environ['PATH']}"}
+    done = subprocess.run(
+        ["sh", "-ec", script], cwd=folder, env=environment, capture_output=True, text=True, timeout=120, check=False
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def administrator() -> Iterator[psycopg.Connection]:
+    """A connection to the database `shop` of a server that stands for db.internal."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    server = LocalServer(listen_addresses="127.0.0.1", port=port, fsync="off")
+    server.settings["hba_file"] = rules = server.folder / "hba.conf"
+    rules.write_text("local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n")
+    rules.chmod(0o644)
+    server.url += f"&port={port}"
+    with server, pytest.MonkeyPatch.context() as environment:
+        with psycopg.connect(server.url, autocommit=True) as first:
+            for statement in block_with("CREATE DATABASE").splitlines():
+                first.execute(statement)
+        passwords = server.folder / "pgpass"
+        passwords.write_text(block_with("db.internal:*"))
+        passwords.chmod(0o600)
+        with psycopg.connect(server.url, dbname="shop", autocommit=True) as connection:
+            for name, value in {"PGHOSTADDR": "127.0.0.1", "PGPORT": port, "PGPASSFILE": passwords}.items():
+                environment.setenv(name, str(value))
+            yield connection
+
+
+@pytest.fixture(autouse=True)
+def _no_store(administrator: psycopg.Connection) -> None:
+    administrator.execute("DROP SCHEMA IF EXISTS dura CASCADE")
+
+
+def test_store_is_moved_backed_up_and_restored(tmp_path: Path, administrator: psycopg.Connection) -> None:
+    shop = stock(tmp_path / "shop.db")
+    shell(block_with("dura copy") + block_with("pg_dump"), tmp_path)
+    before = dump(ADDRESS)
+    with closing(DurableEngine(ADDRESS)) as engine:
+        engine.cancel_task(shop.waiting)
+    assert "is sound" in shell(block_with("pg_restore"), tmp_path)
+    assert dump(ADDRESS) == before
+
+    administrator.execute("DROP SCHEMA dura CASCADE")
+    shell(block_with("pg_restore"), tmp_path)
+    with closing(DurableEngine(ADDRESS, create=False)) as engine:
+        engine.complete_run(run_id=started(engine, priority=99).run_id, result=1)
+        assert sum(engine.task_counts_by_state().values()) == 9
+
+
+def test_granted_permissions_are_enough(
+    administrator: psycopg.Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    DurableEngine(ADDRESS).close()
+    administrator.execute(block_with("GRANT"))
+    monkeypatch.setenv("PGPASSWORD", "choose-one")
+    viewer, worker = (ADDRESS.replace("shop@", f"{user}@") for user in ("viewer", "worker"))
+    assert "completed" in shell(f"python examples/quickstart.py {worker}; dura status {viewer}", ROOT)
+    with closing(DurableEngine(viewer)) as engine, pytest.raises(StoreError, match="permission"):
+        engine.spawn_task(name="one", params=None)
+
+    administrator.execute("CREATE SCHEMA given AUTHORIZATION worker")
+    DurableEngine(f"{worker}?schema=given").close()
+
+
+def test_program_about_transactions_needs_only_the_address(tmp_path: Path) -> None:
+    program, printed, *_ = blocks(DOCS / "howto" / "transactions.md")
+    (tmp_path / "program.py").write_text(program.text.replace("shop.db", ADDRESS))
+    assert shell("python program.py", tmp_path) == printed.text
+
+
+@pytest.mark.crash
+def test_one_machine_finishes_the_task_of_another() -> None:
+    assert shell(block_with("two_machines"), ROOT).endswith(
+        "ord_1: charged on north, shipped from south, attempt 1\n"
+    )
