@@ -22,7 +22,7 @@ import pytest
 
 from cli.shop import Command, run_command, stock
 from conftest import TABLES, claim, dump, rows, started, wait_until
-from dura import ActionRefused, DurableEngine, LeaseLost, StoreMoved
+from dura import ActionRefused, Dura, DurableEngine, LeaseLost, StoreMoved
 from dura.address import is_server
 from dura.store.audit import Actor
 from dura.store.backend import Backend
@@ -196,6 +196,23 @@ def test_copy_that_is_called_off_stops_and_the_next_one_starts_again(
         source.cancel_task(shop.running)
     assert dura("copy", *pair).code == 0
     assert content(pair[0]) == content(pair[1])
+
+
+def test_workers_wait_for_a_copy_and_lose_nothing_if_it_is_called_off(
+    dura: Command, pair: Pair, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = Dura(pair[0])
+
+    @app.task(attempts=1)
+    def begin_copy() -> bool:
+        return copy_until(pair, 3)
+
+    with closing(app.engine), app.workers(2):
+        handle = begin_copy.spawn()
+        # One worker cannot settle, and the other one is idle.
+        wait_until(lambda: caplog.text.count("cannot work") == 2)
+        assert "accepts work again" in dura("copy", pair[0], "--abort").out
+        assert handle.result(timeout=60) is False
 
 
 def test_target_with_other_content_is_refused(dura: Command, pair: Pair) -> None:
