@@ -9,6 +9,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
+import pytest
+
 import dura
 from docs.pages import DOCS
 from dura import ClaimedTask, DurableEngine, run_workers
@@ -18,6 +20,7 @@ from dura.records import TaskQuery, Want
 SOURCE = Path(dura.__file__).parents[1]
 
 
+@pytest.mark.sqlite
 def test_every_function_of_the_path_is_called(path: Path) -> None:
     section = (
         (DOCS / "architecture.md").read_text("utf-8").split("## The path of a task")[1].split("\n## ")[0]

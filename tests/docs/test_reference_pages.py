@@ -215,6 +215,7 @@ def test_schema_page_has_every_table_with_its_columns(engine: DurableEngine, pat
             assert described == columns, table
 
 
+@pytest.mark.sqlite
 def test_schema_page_has_every_index_and_trigger(engine: DurableEngine, path: Path) -> None:
     page = text_of(SCHEMA)
     with plain(path) as connection:
@@ -231,6 +232,7 @@ def test_schema_page_has_every_index_and_trigger(engine: DurableEngine, path: Pa
 
 
 @pytest.mark.parametrize("block", blocks(SCHEMA, "sql"), ids=lambda block: block.name)
+@pytest.mark.sqlite
 def test_queries_of_the_schema_page_run(block: Block, engine: DurableEngine, path: Path) -> None:
     engine.spawn_task(name="job", params={})
     with plain(path) as connection:
@@ -278,6 +280,7 @@ def test_an_upgraded_store_can_go_back_as_the_page_says(tmp_path: Path) -> None:
     engine.close()
 
 
+@pytest.mark.sqlite
 def test_a_store_made_here_cannot_go_back_that_way(engine: DurableEngine, path: Path) -> None:
     [script] = blocks(MOVING, "sql")
     with plain(path) as connection:
