@@ -14,7 +14,7 @@ import math
 import sqlite3
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import filterfalse
 from sys import getsizeof
 from time import monotonic
@@ -133,7 +133,7 @@ class Transaction:
     def lock_runs(self, run_ids: Sequence[str]) -> None:
         """Lock the tasks of these runs."""
 
-    def lock_free_runs(self, run_ids: Sequence[str]) -> Container[str]:  # noqa: ARG002
+    def lock_free_runs(self, run_ids: Sequence[str]) -> Collection[str]:  # noqa: ARG002
         """`lock_runs` without waiting. Returns the runs that other transactions have locked."""
         return ()
 

@@ -20,7 +20,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from dura.codec import encode
 from dura.current import CurrentClaim, holding
@@ -185,7 +185,7 @@ def failed(claim: CurrentClaim, error: BaseException) -> Settlement | None:
     if claim.ended:
         _report_swallowed(claim)
         return None
-    if claim.engine.database.was_disconnected(error):
+    if cast("DurableEngine", claim.engine).database.was_disconnected(error):
         logger.warning(
             "%s: task %s was interrupted, and keeps its attempt: %s", task.name, task.task_id, error
         )

@@ -4,7 +4,8 @@ Threads share commits through the write queue, as with a file (see `store/transa
 and waits for a lock only briefly. If that fails, each thread repeats its own operation outside the queue, with backoff, until the busy
 timeout. So a locked row delays only the callers that need it, and a restart of the server looks like a long wait.
 
-The main thread never joins the queue. Ctrl-C can interrupt it anywhere, and then only its own connection is closed.
+The main thread never joins the queue. Ctrl-C can interrupt it anywhere, and then only its own connection is closed. Its
+claims are made on another thread, which gives them back after an interrupt.
 """
 
 from __future__ import annotations

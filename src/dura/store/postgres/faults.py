@@ -55,11 +55,10 @@ def server_error(path: str, code: str, message: str) -> EngineError:
             f"{path} contains an invalid value ({message}). `dura check` says where. Nothing was written.",
             path=path,
         )
-    advice = (
-        "Grant the permission, or connect as another user"
-        if code == "42501"
-        else "The server's log says more"
-    )
+    advice = {
+        "42501": "Grant the permission, or connect as another user",
+        "53200": "If one transaction uses thousands of events or keys, divide it, or raise max_locks_per_transaction",
+    }.get(code, "The server's log says more")
     return (StatementCancelledError if code == "57014" else StoreError)(
         f"{path}: the server has refused a statement ({code}: {message}). Nothing was written. {advice}.",
         path=path,

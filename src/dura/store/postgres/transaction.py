@@ -15,8 +15,8 @@ transaction delays only the tasks that it has touched.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Container, Mapping, Sequence
-from typing import Any, cast
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, cast
 
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection, Rows, Values
 from dura.store.postgres.counters import ADD_TO_COUNTER
@@ -24,6 +24,9 @@ from dura.store.postgres.dialect import with_percent_signs
 from dura.store.postgres.faults import Conflict
 from dura.store.transaction import DueCheckTimer, Transaction
 from dura.store.waking import CHILDREN_ENDED
+
+_MOST_NAMES: Final = 2_000
+"""An operation that needs more locks the whole store. By default, a server has room for about 10,000 locks in all."""
 
 
 def lock_store(connection: Connection, schema: str | None = None) -> None:
@@ -53,6 +56,7 @@ class ServerTransaction(Transaction):
         self._time: Rows | str = began
         self._locked: set[object] = set()
         """Ids of tasks and runs, rowids of tasks, and pairs of a name and whether its lock is shared."""
+        self._names = 0
 
     @property
     def now(self) -> str:
@@ -73,7 +77,7 @@ class ServerTransaction(Transaction):
     def lock_runs(self, run_ids: Sequence[str]) -> None:
         self._lock("SELECT lock_runs(?)", run_ids)
 
-    def lock_free_runs(self, run_ids: Sequence[str]) -> Container[str]:
+    def lock_free_runs(self, run_ids: Sequence[str]) -> Collection[str]:
         found = self.server.execute(
             "SELECT run_id, (SELECT 1 FROM tasks WHERE task_id = runs.task_id FOR UPDATE SKIP LOCKED) FROM runs WHERE run_id = ANY (?)",
             (run_ids,),
@@ -91,7 +95,7 @@ class ServerTransaction(Transaction):
     def unless_locked(self, change: Callable[[], object]) -> bool:
         self.server.execute("SAVEPOINT optional")
         timeout = self.server.execute("SHOW lock_timeout").fetchone()
-        before = self.counters.copy(), self._locked.copy(), self._time
+        before = self.counters.copy(), self._locked.copy(), self._names, self._time
         try:
             self.server.execute("SET LOCAL lock_timeout = '2ms'")
             change()
@@ -100,12 +104,15 @@ class ServerTransaction(Transaction):
             self.server.send()
         except Conflict:
             self.server.execute_script("ROLLBACK TO optional; RELEASE optional")
-            self.counters, self._locked, self._time = before
+            self.counters, self._locked, self._names, self._time = before
             return False
         return True
 
     def lock_name(self, name: str, *, shared: bool = False) -> None:
-        if (name, shared) not in self._locked:
+        if (name, shared) not in self._locked and self._names < _MOST_NAMES:
+            self._names += 1
+            if self._names == _MOST_NAMES:
+                self.lock_store()
             self._locked.add((name, shared))
             self._time = self.server.execute("SELECT lock_name(?, ?)", (name, shared))
 
