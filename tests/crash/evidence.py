@@ -17,9 +17,11 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from conftest import TABLES, ManualClock, plain
+import contents
+from conftest import TABLES, Address, ManualClock, plain, wait_until
 from crash.operations import OPERATIONS, Facts, seeded
 from dura import DurableEngine
+from dura.address import is_server
 
 Picture = dict[str, list[str]]
 
@@ -35,7 +37,7 @@ def copy_store(source: Path, target: Path) -> None:
     shutil.copy(source, target)
 
 
-def picture(path: Path, known: frozenset[str] = frozenset()) -> tuple[Picture, set[str]]:
+def picture(path: Address, known: frozenset[str] = frozenset()) -> tuple[Picture, set[str]]:
     """Every row, with ids that are not known replaced by their order, and which writes of the neighbours in its batch are there."""
     seen: dict[str, str] = {}
 
@@ -47,6 +49,11 @@ def picture(path: Path, known: frozenset[str] = frozenset()) -> tuple[Picture, s
         rows = {
             table: connection.execute(f"SELECT * FROM {table} ORDER BY {order[table]}").fetchall()
             for table in TABLES
+        }
+    if isinstance(path, str):
+        # Without rowids, which a server also spends on what it rolls back, and the time of the store's creation.
+        rows = {
+            table: [row[:-1] for row in found if row[0] != "dura.schema"] for table, found in rows.items()
         }
     there = {row[0] for row in rows["state"] if row[0] in _NEIGHBOURS}
     rows["state"] = [row for row in rows["state"] if row[0] not in _NEIGHBOURS]
@@ -65,8 +72,16 @@ class Victims:
         """Let a victim carry out the order, and return what was heard of it."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
+        address = order["path"]
+        if is_server(address):
+            order["path"] += "&application_name=victim"
         print(json.dumps(order), file=self._process.stdin, flush=True)
         heard = json.loads(self._process.stdout.readline())
+        if is_server(address):
+            # The server finishes what it was sent.
+            with plain(address) as connection:
+                left = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'victim'"
+                wait_until(lambda: not connection.execute(left).fetchall())
         said = dict(line.split(" ", 1) for line in heard["said"])
         return Report(said, heard["exit"])
 
@@ -92,15 +107,17 @@ class Report:
 class Scene:
     """A store that is ready for an operation, kept aside, and a copy of it to spoil."""
 
-    def __init__(self, folder: Path, victims: Victims, name: str, *, batched: bool) -> None:
+    def __init__(self, path: Address, victims: Victims, name: str, *, batched: bool) -> None:
         self.name, self.batched, self.victims = name, batched, victims
         self.operation = OPERATIONS[name]
-        self.kept, self.path = folder / "kept.db", folder / "store.db"
+        self.path = path
+        self.kept = path.with_name("kept.db") if isinstance(path, Path) else path
         self.clock = ManualClock()
         with self.opened(self.kept) as engine:
             self.facts: Facts = self.operation.prepare(engine, self.clock)
         with plain(self.kept) as connection:
-            self.known = frozenset(_ID.findall("\n".join(connection.iterdump())))
+            self.rows = contents.keep(connection)
+        self.known = frozenset(_ID.findall(repr(self.rows)))
         self.before, _ = picture(self.kept, self.known)
         whole = self.interrupt()
         assert whole.exit == 0, whole
@@ -109,18 +126,22 @@ class Scene:
         ), whole
         self.after, _ = picture(self.path, self.known)
         assert self.after != self.before
-        self.statements, self.bytes = int(whole.said["statements"]), int(whole.said["wal"])
+        self.statements, self.bytes = int(whole.said["statements"]), int(whole.said.get("wal", 0))
         self.interruptions = 0
 
     @contextmanager
-    def opened(self, path: Path) -> Iterator[DurableEngine]:
+    def opened(self, path: Address) -> Iterator[DurableEngine]:
         engine = DurableEngine(path, clock=self.clock, synchronous="NORMAL")
         yield engine
         engine.close()
 
     def interrupt(self, **trap: Any) -> Report:
         """Do the operation on a fresh copy, with a trap."""
-        copy_store(self.kept, self.path)
+        if isinstance(self.path, Path):
+            copy_store(Path(self.kept), self.path)
+        else:
+            with plain(self.path) as connection:
+                contents.restore(connection, self.rows)
         moment: datetime = self.clock.moment
         return self.victims.suffer(
             path=str(self.path),

@@ -4,28 +4,17 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from contextlib import closing
-from pathlib import Path
 
 import pytest
 
-from conftest import rows
+from conftest import Address
 from crash import transfer
 
 
 @pytest.mark.crash
-def test_a_transfer_is_ordered_and_booked_once_or_not_at_all(tmp_path: Path) -> None:
-    subprocess.run([sys.executable, transfer.__file__, str(tmp_path)], check=True, timeout=100)
-    killed, finished = set(), set()
-    for path in list(tmp_path.glob("*.db")):
-        with closing(transfer.open_store(path, day=2)) as engine:
-            killed.add(_ledger(path))
-            transfer.work()
-            finished.add(_ledger(path))
-            assert engine.check() == ()
-    assert killed == {"", "ordered", "ordered booked"}
-    assert finished == {"", "ordered booked"}
-
-
-def _ledger(path: Path) -> str:
-    return " ".join(entry for (entry,) in rows(path, "SELECT entry FROM ledger"))
+def test_a_transfer_is_ordered_and_booked_once_or_not_at_all(path: Address) -> None:
+    if isinstance(path, str):
+        # So that the ledger is in the test's own schema.
+        path += f"&options=-csearch_path%3D{path.rpartition('=')[2]}"
+    printed = subprocess.check_output([sys.executable, transfer.__file__, path], text=True, timeout=100)
+    assert set(printed.splitlines()) == {",", "ordered,ordered booked", "ordered booked,ordered booked"}

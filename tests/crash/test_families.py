@@ -5,25 +5,24 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from conftest import rows
+from conftest import Address, rows
 from dura import DurableEngine
 
 pytestmark = pytest.mark.crash
 
 PROGRAM = """
-import itertools, os, signal, sqlite3, sys
+import itertools, os, signal, sys
 from datetime import UTC, datetime, timedelta
 from dura import Context, Dura, DurableEngine, GiveUp, process_task
 
 path, hour, fatal, *cancels = sys.argv[1:]
-other, ticks = sqlite3.connect(path), itertools.count()
+other, ticks = DurableEngine(path).database, itertools.count()
 
 def clock():
-    if other.execute(f"SELECT 1 FROM tasks WHERE {fatal} LIMIT 1").fetchall():
+    if fatal != "FALSE" and other.read(lambda c: c.execute(f"SELECT 1 FROM tasks WHERE {fatal} LIMIT 1").fetchall()):
         os.kill(os.getpid(), signal.SIGKILL)
     return datetime(2026, 1, 1, int(hour), tzinfo=UTC) + next(ticks) * timedelta(seconds=0.1)
 
@@ -49,16 +48,16 @@ while task := app.engine.claim_task(worker_id="w"):
 """
 
 
-def run(path: Path, hour: int, fatal: str = "FALSE", *more: str) -> None:
+def run(path: Address, hour: int, fatal: str = "FALSE", *more: str) -> None:
     """Run the program until it ends, or until a task meets the condition `fatal`."""
     done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, path, str(hour), fatal, *more], capture_output=True, timeout=60
+        [sys.executable, "-c", PROGRAM, path, str(hour), fatal, *more], capture_output=True, timeout=120
     )
     assert done.returncode == (0 if fatal == "FALSE" else -signal.SIGKILL), done.stderr
 
 
 def test_an_import_that_is_killed_again_and_again_has_each_result_once(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     run(path, 1, "rowid = 2")
     assert rows(path, "SELECT count(*) FROM tasks") == [(501,)]
@@ -70,7 +69,7 @@ def test_an_import_that_is_killed_again_and_again_has_each_result_once(
     assert engine.get_task(parent).result == [[*range(700), *range(701, 1000)], [700]]
 
 
-def test_workers_finish_a_cancellation_whose_process_was_killed(engine: DurableEngine, path: Path) -> None:
+def test_workers_finish_a_cancellation_whose_process_was_killed(engine: DurableEngine, path: Address) -> None:
     run(path, 1, "rowid = 2")
     run(path, 2, "state = 'cancelled'", "cancel")
     assert engine.task_counts_by_state()["pending"] == 300

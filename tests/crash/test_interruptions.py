@@ -10,12 +10,13 @@ import faulthandler
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
-from conftest import ManualClock, with_own_disks
+from conftest import Address, ManualClock, plain, with_own_disks
 from counts import Count
 from crash.evidence import Scene, Victims, copy_store, picture, some
 from crash.operations import OPERATIONS
@@ -50,25 +51,44 @@ def _named(scene: tuple[str, bool]) -> str:
     return f"{scene[0]} {'in a batch' if scene[1] else 'alone'}"
 
 
-@pytest.fixture(scope="module", params=_SCENES if SOAK else _A_HALF, ids=_named)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "scene" in metafunc.fixturenames:
+        # On a server, each interruption takes several new sessions.
+        quick = _A_HALF[1::4] if metafunc.config.getoption("--postgres") else _A_HALF
+        metafunc.parametrize("scene", _SCENES if SOAK else quick, ids=_named, indirect=True, scope="module")
+
+
+@pytest.fixture(scope="module")
 def scene(
-    request: pytest.FixtureRequest, victims: Victims, tmp_path_factory: pytest.TempPathFactory
-) -> Scene:
+    request: pytest.FixtureRequest, victims: Victims, tmp_path_factory: pytest.TempPathFactory, server: Any
+) -> Iterator[Scene]:
     name, batched = request.param
-    return Scene(tmp_path_factory.mktemp("scene"), victims, name, batched=batched)
+    path = tmp_path_factory.mktemp("scene") / "store.db" if server is None else server.new_address()
+    with nullcontext() if server is None else server.empty_store(path):
+        yield Scene(path, victims, name, batched=batched)
 
 
 def test_operation_that_is_killed_at_a_statement_is_done_wholly_or_not_at_all(
     scene: Scene, count: Count
 ) -> None:
-    for number in some(range(1, scene.statements + 1), scene.name, count=2, everywhere=SOAK):
+    on_server = isinstance(scene.path, str)
+    for number in some(
+        range(1, scene.statements + 1), scene.name, count=1 if on_server else 2, everywhere=SOAK
+    ):
         report = scene.interrupt(kill_at=number)
         assert report.ended_by(signal.SIGKILL, or_survived=scene.batched)
         scene.inspect(report)
+        if on_server:
+            # The same holds if only its connection is killed, and then the process goes on.
+            report = scene.interrupt(cut_at=scene.statements + 1 - number)
+            assert report.said["operation"] in ("told", "error CommitUnknown") or scene.name == "transaction"
+            assert report.told("later")
+            scene.inspect(report)
     count("operations interrupted by kills at statements", scene.interruptions)
     scene.tell("kills at statements")
 
 
+@pytest.mark.sqlite
 def test_operation_that_is_killed_in_a_torn_write_is_done_wholly_or_not_at_all(
     scene: Scene, count: Count
 ) -> None:
@@ -80,6 +100,7 @@ def test_operation_that_is_killed_in_a_torn_write_is_done_wholly_or_not_at_all(
     scene.tell("kills in writes")
 
 
+@pytest.mark.sqlite
 def test_operation_whose_writes_fail_is_refused_or_unknown(scene: Scene, count: Count) -> None:
     for size in some(scene.sizes(), scene.name, everywhere=SOAK):
         report = scene.interrupt(bytes=size, fatal=False)
@@ -90,6 +111,7 @@ def test_operation_whose_writes_fail_is_refused_or_unknown(scene: Scene, count: 
     scene.tell("failed writes")
 
 
+@pytest.mark.sqlite
 def test_operation_without_free_pages_is_refused(scene: Scene, count: Count) -> None:
     for pages in some(range(40), scene.name, everywhere=SOAK):
         report = scene.interrupt(pages=pages)
@@ -117,16 +139,18 @@ def test_what_an_operation_has_returned_outlives_a_kill(scene: Scene) -> None:
         assert picture(scene.path, scene.known)[0] == scene.after
 
 
-@pytest.mark.parametrize("old", [False, True], ids=["new", "1.3.0"])
-def test_opening_that_is_killed_on_its_way_leaves_a_file_that_opens(
-    tmp_path: Path, victims: Victims, clock: ManualClock, old: bool
+@pytest.mark.parametrize("old", [False, pytest.param(True, marks=pytest.mark.sqlite)], ids=["new", "1.3.0"])
+def test_opening_that_is_killed_on_its_way_leaves_a_store_that_opens(
+    path: Address, victims: Victims, clock: ManualClock, old: bool
 ) -> None:
-    path = tmp_path / "store.db"
-
     def open_on_the_way(**trap: int) -> dict[str, str]:
-        path.unlink(missing_ok=True)
+        if isinstance(path, Path):
+            path.unlink(missing_ok=True)
+        else:
+            with plain(path) as connection:
+                connection.execute(f"DROP SCHEMA IF EXISTS {path.rpartition('=')[2]} CASCADE")
         if old:
-            copy_store(RELEASE_1_3_0, path)
+            copy_store(RELEASE_1_3_0, Path(path))
         moment = clock().isoformat()
         return victims.suffer(
             path=str(path), name="open", facts={}, moment=moment, batched=False, **trap

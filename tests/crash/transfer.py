@@ -1,23 +1,25 @@
-"""Records a transfer and books it in a step, and is killed before its nth statement: `python transfer.py FOLDER`.
+"""Records a transfer and books it in a step, and is killed before its nth statement: `python transfer.py STORE`.
 
-It does so for each n, in a forked process with a store of its own, until one comes through.
+It does so for each n, in a forked process, until one comes through. For each it prints the ledger after the kill, and after another worker
+has finished.
 """
 
 from __future__ import annotations
 
 import os
-import sqlite3
 import sys
 from contextlib import closing
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
-from shutil import copy
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import contents
+from conftest import plain
 from crash.victims import Trap
 from dura import Context, Dura, DurableEngine, Transaction, process_task
+from dura.address import is_server
 
 app = Dura("bank.db")
 
@@ -31,7 +33,7 @@ def transfer(ctx: Context) -> None:
     ctx.transaction("book", book)
 
 
-def open_store(path: Path, day: int) -> DurableEngine:
+def open_store(path: str, day: int) -> DurableEngine:
     app.use(DurableEngine(path, clock=lambda: datetime(2026, 1, day, tzinfo=UTC), synchronous="NORMAL"))
     return app.engine
 
@@ -41,28 +43,47 @@ def work() -> None:
         process_task(app.engine, handlers=app.handlers(), task=task)
 
 
-def _victim(path: Path, kill_at: int) -> None:
-    trap = Trap({"kill_at": kill_at})
+def _victim(path: str, kill_at: int) -> None:
+    trap = Trap({"path": path, "kill_at": kill_at})
     open_store(path, day=1)
     trap.armed = True
-    with sqlite3.connect(path) as connection:
+    with plain(path) as connection:
+        connection.execute("BEGIN")
         connection.execute("INSERT INTO ledger VALUES ('ordered')")
-        app.using(connection).spawn(transfer)
+        app.using(getattr(connection, "driver", connection)).spawn(transfer)
+        connection.execute("COMMIT")
     work()
     os._exit(0)
 
 
-def main(folder: Path) -> None:
-    with closing(open_store(folder / "blank", day=1)), app.transaction() as tx:
-        tx.execute("CREATE TABLE ledger (entry TEXT)")
+def _ledger(path: str) -> str:
+    with plain(path) as connection:
+        # A server may still be committing for the killed process.
+        connection.execute("BEGIN IMMEDIATE")
+        return " ".join(
+            entry for (entry,) in connection.execute("SELECT entry FROM ledger ORDER BY entry DESC")
+        )
+
+
+def main(path: str) -> None:
+    with closing(open_store(path, day=1)), plain(path) as connection:
+        connection.execute("CREATE TABLE ledger (entry TEXT)")
+        blank = contents.keep(connection) | {"ledger": []}
     app.handlers()  # Loads their modules once for all.
-    for number in count(1):
-        path = Path(copy(folder / "blank", folder / f"{number}.db"))
+    for number in count(1, 5 if is_server(path) and "DURA_TEST_SOAK" not in os.environ else 1):
+        with plain(path) as connection:
+            contents.restore(connection, blank)
         if os.fork() == 0:
             _victim(path, number)
-        if (code := os.waitstatus_to_exitcode(os.wait()[1])) >= 0:
+        code = os.waitstatus_to_exitcode(os.wait()[1])
+        with closing(open_store(path, day=2)) as engine:
+            killed = _ledger(path)
+            work()
+            sys.stdout.write(f"{killed},{_ledger(path)}\n")
+            assert engine.check() == ()
+        if code >= 0:
             sys.exit(code)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(sys.argv[1])

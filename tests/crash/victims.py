@@ -3,6 +3,8 @@
 The forked process opens the store and runs an operation, alone or between two others in one batch. It is killed on the way, or its disk
 fails. The engine itself is not changed: the interruptions use SQLite's report of each statement, the kernel's limit on the size of a file,
 SQLite's limit on pages, and a lock of another connection. What the engine reports to its callers is written to a pipe immediately.
+
+On a server, it is killed or loses its connection before it sends statements, or before it has their answer.
 """
 
 from __future__ import annotations
@@ -11,20 +13,25 @@ import json
 import os
 import resource
 import signal
+import socket
 import sqlite3
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from conftest import plain
 from crash.operations import OPERATIONS, seeded
 from dura import DurableEngine, EngineError
+from dura.address import is_server
+from dura.store.transaction import WriteRequest
 
 _plain_connect: Final = sqlite3.connect
 _NO_LIMIT: Final = 2**30
@@ -43,6 +50,32 @@ class Trap:
         self.statements = 0
         self.connections: list[sqlite3.Connection] = []
         sqlite3.connect = self.connect  # type: ignore[assignment]
+        if is_server(order["path"]):
+            self._watch_exchanges(order.get("cut_at"))
+
+    def _watch_exchanges(self, cut_at: int | None) -> None:
+        from dura.store.postgres.connection import Connection
+
+        results, receive, unanswered = Connection._results, Connection._receive, set()
+
+        def interrupt(connection: Connection) -> None:
+            self.statement("")
+            if self.armed and self.statements == cut_at:
+                with socket.socket() as unconnected:
+                    os.dup2(unconnected.fileno(), connection.driver.fileno())
+
+        def sending(connection: Connection, text: bytes) -> Any:
+            interrupt(connection)
+            unanswered.add(connection)
+            return results(connection, text)
+
+        def receiving(connection: Connection, *about: Any) -> None:
+            if connection in unanswered:
+                unanswered.remove(connection)
+                interrupt(connection)
+            receive(connection, *about)
+
+        Connection._results, Connection._receive = sending, receiving  # type: ignore[assignment,method-assign]
 
     def connect(self, *arguments: Any, **options: Any) -> sqlite3.Connection:
         connection: sqlite3.Connection = _plain_connect(*arguments, **options)
@@ -86,11 +119,19 @@ def room(path: str, order: dict[str, Any]) -> Iterator[None]:
 
 @contextmanager
 def foreign_lock(path: str) -> Iterator[None]:
-    other = _plain_connect(path, isolation_level=None)
-    other.execute("BEGIN IMMEDIATE")
+    with plain(path) if is_server(path) else closing(_plain_connect(path, isolation_level=None)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        yield
+        other.execute("ROLLBACK")
+
+
+@contextmanager
+def held_queue(engine: DurableEngine) -> Iterator[None]:
+    """On a server, a leader does not wait for a lock before it takes its followers."""
+    first: WriteRequest[None] = WriteRequest(void)
+    engine.database._queue.join(first)
     yield
-    other.execute("ROLLBACK")
-    other.close()
+    engine.database._queue.leave(first)
 
 
 def call(who: str, do: Callable[[], object], say: Say, *, untold: bool = False) -> None:
@@ -108,11 +149,12 @@ def together(engine: DurableEngine, calls: dict[str, Callable[[], object]], say:
     """Make the calls from threads that stand in line one behind the other, so that one of them serves all."""
     threads = [threading.Thread(target=call, args=(who, do, say)) for who, do in calls.items()]
     line = engine.database._queue
-    with foreign_lock(engine.db_path):
-        for place, thread in enumerate(threads):
+    with held_queue(engine) if is_server(engine.db_path) else foreign_lock(engine.db_path):
+        for thread in threads:
+            place = len(line)
             thread.start()
             deadline = time.monotonic() + _PATIENCE
-            while len(line) <= place and time.monotonic() < deadline:
+            while len(line) <= place and thread.is_alive() and time.monotonic() < deadline:
                 time.sleep(0.001)
     for thread in threads:
         thread.join()
@@ -152,7 +194,8 @@ def suffer(order: dict[str, Any], say: Say) -> None:
                 call("operation", calls["operation"], say, untold=order.get("untold", False))
         if "bytes" not in order:
             say(f"statements {trap.statements}")
-        say(f"wal {Path(f'{path}-wal').stat().st_size}")
+        if not is_server(path):
+            say(f"wal {Path(f'{path}-wal').stat().st_size}")
         trap.lift()
         call("later", lambda: engine.set_state(namespace="later", key="k", value=1), say)
         engine.close()
@@ -161,6 +204,8 @@ def suffer(order: dict[str, Any], say: Say) -> None:
 
 def forked(order: dict[str, Any]) -> dict[str, Any]:
     """Let a child carry out the order, and return what it said and how it ended."""
+    if is_server(order["path"]):
+        import_module("dura.store.postgres.database")  # Once for all children.
     reading, writing = os.pipe()
     victim = os.fork()
     if victim == 0:

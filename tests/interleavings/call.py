@@ -23,6 +23,8 @@ class Reference:
     now: datetime
     notes: dict[str, Any] = field(default_factory=dict)
     """What the first moment of a call has told the next."""
+    locked: tuple[str, ...] = ()
+    """The tasks that a claim skips at this moment."""
 
 
 class OtherwiseError(Exception):
@@ -80,8 +82,15 @@ def claims_by(
     """A claim by the rules, which looks for what is due first, or takes what is pending."""
 
     def claims(reference: Reference, look: bool) -> ClaimedTask | None:
+        free = {
+            task_id: task
+            for task_id, task in reference.store.tasks.items()
+            if task_id not in reference.locked
+        }
+        store, every = reference.store, reference.store.tasks
+        store.tasks = free
         found = tasks.claim(
-            reference.store,
+            store,
             reference.now,
             worker=worker,
             lease=lease,
@@ -89,6 +98,7 @@ def claims_by(
             ceiling=ceiling,
             look=look,
         )
+        store.tasks = every
         if found is None and not look:
             raise OtherwiseError
         return None if found is None else as_returned(*found)

@@ -1,15 +1,16 @@
 """Checks whether the results of concurrent calls, and the store after them, could also come from calls made one after the other.
 
 A call that had returned before another one began comes first. A call that could not get the lock has the effects that its error reports.
+On a server, a claim skips locked tasks, so it may miss any of them while another call is under way.
 """
 
 from __future__ import annotations
 
 import pickle
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from itertools import product
+from itertools import combinations, product
 from typing import Any
 
 from dura import EngineError, StoreBusy
@@ -28,6 +29,7 @@ class Made:
     moment: datetime
     """The time when it began."""
     got: Any
+    skips: bool = False
 
     def busy(self) -> bool:
         return self.got is StoreBusy or (isinstance(self.got, tuple) and StoreBusy in self.got)
@@ -36,15 +38,28 @@ class Made:
         return f"player {self.player}, {self.call.what} ({self.began} to {self.ended}): {self.got!r}"
 
 
-def explained(before: bytes, made: list[Made], after: Store) -> bool:
+def explained(before: bytes, made: list[Made], after: Store, *, skips: bool) -> bool:
     """Whether there is such an order.
 
     Args:
         before: The reference before, pickled.
         made: The calls.
         after: The store as it was left.
+        skips: Whether claims skip locked tasks.
     """
-    return _follow(before, made, (0,) * len(made), after, set())
+    start = (0,) * len(made)
+    if _follow(before, made, start, after, set()):
+        return True
+    overlapping = [
+        replace(
+            one,
+            skips=any(
+                other is not one and other.began <= one.ended and one.began <= other.ended for other in made
+            ),
+        )
+        for one in made
+    ]
+    return skips and _follow(before, overlapping, start, after, set())
 
 
 def _follow(
@@ -62,13 +77,18 @@ def _follow(
         return True
     for number in _next(made, places):
         call, place = made[number], places[number]
-        for way, early in product(call.call.moments[place].ways(), (False, True)):
+        moment = call.call.moments[place]
+        most = len(after.tasks) if call.skips and moment.either else 0
+        skipped = [some for size in range(most + 1) for some in combinations(after.tasks, size)]
+        for locked, way, early in product(skipped, moment.ways(), (False, True)):
             reference: Reference = pickle.loads(pickled)
+            reference.locked = locked
             if early and reference.now <= call.moment:
                 continue
             place_then = _moment(reference, call, place, way, early=early)
             if place_then is None:
                 continue
+            reference.locked = ()
             _learn(reference.store, after)
             then = (*places[:number], place_then, *places[number + 1 :])
             if _follow(pickle.dumps(reference), made, then, after, tried):

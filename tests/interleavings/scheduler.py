@@ -102,6 +102,10 @@ class Scheduler:
             self._batons[place].release()
             thread.join(60)
 
+    def plays(self) -> bool:
+        """Whether the calling thread is a player."""
+        return threading.get_ident() in self._places
+
     def give_way(self, where: str) -> None:
         """A yield point: another player may go on here. Threads that do not play pass."""
         place = self._places.get(threading.get_ident())
@@ -156,10 +160,10 @@ class Scheduler:
         late = [place for place, (_, seconds) in self._waiting.items() if seconds < math.inf]
         if late and self._impatient and self.chance.random() < self._impatient:
             return self.chance.choice(sorted(late))
-        ready = self._ready()
+        ready = self.ready()
         if not ready and self._quiet is not None:
             self.stuck = self._quiet()
-            ready = self._ready()
+            ready = self.ready()
         if not ready:
             self.stuck = ", ".join(
                 f"player {place} waits for {gate.what}" for place, (gate, _) in self._waiting.items()
@@ -168,7 +172,7 @@ class Scheduler:
             ready = sorted(self._waiting)
         return self.chance.choice(ready)
 
-    def _ready(self) -> list[int]:
+    def ready(self) -> list[int]:
         """Who plays and waits for nothing, or for a gate that is open, or not for long."""
         return [
             place for place in self._playing if place not in self._waiting or _soon(*self._waiting[place])

@@ -3,7 +3,7 @@
 The engines yield to the scheduler where threads of a process, or processes that compete for SQLite's lock, can affect each other: before
 and after each read, before each write, in the write queue, when a leader takes followers, before each operation in a transaction, and
 before and after the commit. Everything that blocks a thread is replaced by a `Gate` of the scheduler: its request in the queue, the signal
-that idle workers wait for, and SQLite's write lock.
+that idle workers wait for, and SQLite's write lock. `statements` has the yield points on a server.
 """
 
 from __future__ import annotations
@@ -18,36 +18,42 @@ from typing import Any
 
 import pytest
 
-from conftest import TABLES, ManualClock
+import contents
+from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.current import CurrentClaim
 from dura.engine import maintenance
-from dura.store import claim, counts, invariants, transaction, work_signal
+from dura.store import backend, claim, counts, invariants, transaction, work_signal
 from dura.store.sqlite import database
 from dura.store.sqlite.database import Database
 from dura.store.transaction import DueCheckTimer, WriteQueue, WriteRequest
 from dura.store.work_signal import WorkSignal, _Waiter
 from interleavings.scheduler import Gate, Scheduler
 
-Rows = dict[str, list[tuple[Any, ...]]]
-
-_TABLES = (*TABLES, "failure_counts")
-
 
 class Stage:
     """A store, two engines on it, and the threads that play."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, *, largest_batch: int) -> None:
-        self.path = folder / "store.db"
+    def __init__(self, path: Address, monkeypatch: pytest.MonkeyPatch, *, largest_batch: int) -> None:
+        self.path = path
+        self.on_server = isinstance(path, str)
+        if self.on_server:
+            path = f"{path}&options=-cdeadlock_timeout%3D1ms"
         self.clock = ManualClock()
         self.scheduler = Scheduler(4)
         self.engines = [
-            DurableEngine(self.path, clock=self.clock, synchronous="NORMAL", busy_timeout_ms=20_000)
+            DurableEngine(path, clock=self.clock, synchronous="NORMAL", busy_timeout_ms=20_000)
             for _ in range(2)
         ]
         """They have a write queue each, as if they were of two processes."""
-        self.other = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
-        self.other.execute("PRAGMA synchronous=OFF")
+        self._opened = ExitStack()
+        if self.on_server:
+            self.other = self._opened.enter_context(plain(path))
+            self.other.execute("SET jit = off")
+        else:
+            self.other = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+            self._opened.callback(self.other.close)
+            self.other.execute("PRAGMA synchronous=OFF")
         self.signals: list[WorkSignal] = []
         """What the idle workers of each engine wait for, while there are any."""
         self.idle_workers_end = False
@@ -56,7 +62,6 @@ class Stage:
         self._lock = Gate(self.scheduler, "SQLite's lock", held=False)
         self._hurries = False
         self._seconds = self._waited = 0.0
-        self._inserts = {table: self._insert(table) for table in _TABLES}
         self._empty = self.keep()
         monkeypatch.setattr(transaction, "_LARGEST_BATCH", largest_batch)
         self._put_yield_points(monkeypatch)
@@ -72,41 +77,27 @@ class Stage:
         self.scheduler.play([close] * 4, "end")
         self.scheduler.end()
         close()
-        self.other.close()
-        assert [file.name for file in self.path.parent.iterdir()] == [self.path.name]
+        self._opened.close()
+        if isinstance(self.path, Path):
+            assert [file.name for file in self.path.parent.iterdir()] == [self.path.name]
 
     def clear(self) -> None:
         """Empty the store, on the first day."""
         self.clock.moment = ManualClock().moment
         self.restore(self._empty)
 
-    def keep(self) -> Rows:
+    def keep(self) -> contents.Rows:
         """Every row of the store, to begin with again and again."""
-        return {
-            table: self.other.execute(f"SELECT rowid, * FROM {table} ORDER BY rowid").fetchall()
-            for table in _TABLES
-        }
+        return contents.keep(self.other)
 
-    def restore(self, kept: Rows) -> None:
+    def restore(self, kept: contents.Rows) -> None:
         """Make the store what it was, ids and all."""
-        self.other.execute("BEGIN IMMEDIATE")
-        # The rows of the table `state` last: triggers count in it what happens to the others.
-        for table in _TABLES:
-            self.other.execute(f"DELETE FROM {table}")
-        for table, rows in kept.items():
-            if table == "state":
-                self.other.execute("DELETE FROM state")
-            self.other.executemany(self._inserts[table], rows)
-        self.other.execute("COMMIT")
+        contents.restore(self.other, kept)
         self.claims.clear()
         for engine in self.engines:
             # As if nobody had looked for what is due yet, or had waited in the queue.
             engine.database.due_timer = DueCheckTimer()
             vars(engine.database._queue).update(vars(WriteQueue()))
-
-    def _insert(self, table: str) -> str:
-        columns = [name for (name,) in self.other.execute("SELECT name FROM pragma_table_info(?)", (table,))]
-        return f"INSERT INTO {table} (rowid, {', '.join(columns)}) VALUES (?{', ?' * len(columns)})"
 
     @contextmanager
     def pools(self) -> Iterator[None]:
@@ -150,7 +141,8 @@ class Stage:
 
             def __init__(self, *about: Any, **options: Any) -> None:
                 super().__init__(*about, **options)
-                self.woken = Patience(scheduler, "its turn", held=True)  # type: ignore[assignment]
+                if scheduler.plays():
+                    self.woken = Patience(scheduler, "its turn", held=True)  # type: ignore[assignment]
 
         class ScheduledWaiter(_Waiter):
             __slots__ = ()
@@ -170,6 +162,21 @@ class Stage:
                 return result
 
             patch.setattr(owner, name, giving_way)
+
+        for module in (backend, database):
+            patch.setattr(module, "WriteRequest", ScheduledRequest)
+        patch.setattr(work_signal, "_Waiter", ScheduledWaiter)
+        before(WriteQueue, "wait", "queues")
+        before(WriteQueue, "take_followers", "takes followers")
+        before(WriteQueue, "leave", "leaves", after="has left")
+        before(type(self.engines[0].database), "read", "reads", after="has read")
+        for name in ("write", "write_together"):
+            before(backend.Backend, name, "writes")
+        if self.on_server:
+            from interleavings.statements import yield_at_statements
+
+            yield_at_statements(patch, scheduler, self.other)
+            return
 
         commit_batch, lock = Database._commit_batch, self._lock
         begin, block, in_block = Database._begin, Database.transaction, threading.local()
@@ -192,19 +199,11 @@ class Stage:
             with lock:
                 commit_batch(self, batch)
 
-        patch.setattr(database, "WriteRequest", ScheduledRequest)
-        patch.setattr(work_signal, "_Waiter", ScheduledWaiter)
         patch.setattr(Database, "_commit_batch", commit_under_the_lock)
         patch.setattr(Database, "transaction", block_under_the_lock)
         patch.setattr(Database, "_begin", begin_under_the_lock)
         before(Database, "_commit", "commits", after="has committed")
         before(database, "_run", "operates")
-        before(WriteQueue, "wait", "queues")
-        before(WriteQueue, "take_followers", "takes followers")
-        before(WriteQueue, "leave", "leaves", after="has left")
-        before(Database, "read", "reads", after="has read")
-        for name in ("write", "write_together"):
-            before(Database, name, "writes")
 
     def _stop_watches(self, patch: pytest.MonkeyPatch) -> None:
         """Let no play depend on how fast the machine is."""

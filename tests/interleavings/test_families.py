@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from pathlib import Path
 
 import pytest
 
+from conftest import Address
 from dura import StoreBusy
 from interleavings.stage import Stage, exceptions
 from interleavings.test_interleavings import seeds
@@ -15,17 +15,17 @@ from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 
 
 @pytest.fixture
-def stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def stage(path: Address, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
     monkeypatch.setattr("dura.app.children.BATCH", 1)
     monkeypatch.setattr("dura.store.cancelling._BATCH", 1)
-    stage = Stage(tmp_path, monkeypatch, largest_batch=64)
+    stage = Stage(path, monkeypatch, largest_batch=64)
     yield stage
     stage.end()
 
 
 def plays(stage: Stage) -> Iterator[tuple[int, Program, Program]]:
     """For some of the seeds: an empty store, and the program in two processes."""
-    for seed in seeds()[::4]:
+    for seed in seeds(stage)[::4]:
         stage.clear()
         yield seed, Program(stage.engines[0]), Program(stage.engines[1])
 

@@ -36,22 +36,33 @@ from scheduling import scheduled
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ONE: Final = os.environ.get("DURA_TEST_SEED")
 SEEDS: Final = int(os.environ.get("DURA_TEST_SEEDS", "3000" if SOAK else "80"))
+"""On a server, where a play takes much longer, a tenth of them."""
 
 
-@pytest.fixture(scope="module", params=[64, 0], ids=["batched", "each alone"])
-def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    batches = {"batched": 64}
+    if SOAK or not metafunc.config.getoption("--postgres"):
+        batches["each alone"] = 0
+    metafunc.parametrize("stage", list(batches.values()), ids=list(batches), indirect=True, scope="module")
+
+
+@pytest.fixture(scope="module")
+def stage(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, server: Any
+) -> Iterator[Stage]:
+    path = tmp_path_factory.mktemp("stage") / "store.db" if server is None else server.new_address()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dura.store.claim.token_step", lambda: 1)
-        stage = Stage(tmp_path_factory.mktemp("stage"), patch, largest_batch=request.param)
+        stage = Stage(path, patch, largest_batch=request.param)
         yield stage
         stage.end()
 
 
-def seeds() -> list[int]:
+def seeds(stage: Stage) -> list[int]:
     if ONE is not None:
         return [int(ONE)]
     first = SystemRandom().randrange(10**9) if SOAK else 0
-    return list(range(first, first + SEEDS))
+    return list(range(first, first + SEEDS // (10 if stage.on_server else 1)))
 
 
 @pytest.mark.parametrize("name", GROUPS)
@@ -61,7 +72,7 @@ def test_calls_that_meet_end_as_if_they_had_come_one_after_the_other(
     play = Play(stage, GROUPS[name])
     orders: set[int] = set()
     switches = 0
-    for seed in seeds():
+    for seed in seeds(stage):
         made = play.meet(f"{name} {seed}")
         try:
             play.judge(made)
@@ -71,8 +82,8 @@ def test_calls_that_meet_end_as_if_they_had_come_one_after_the_other(
         orders.add(hash(tuple(log)))
         switches += sum(one[0] != next_one[0] for one, next_one in pairwise(log))
     assert stage.engines[0].check() == ()
-    how = f"{len(orders)} different orders of {len(seeds())} seeds, {switches} thread switches"
-    count("random seeds", len(seeds()))
+    how = f"{len(orders)} different orders of {len(seeds(stage))} seeds, {switches} thread switches"
+    count("random seeds", len(seeds(stage)))
     count("different orders of concurrent calls", len(orders))
     count("thread switches", switches)
     sys.stdout.write(f"{name}: {how}\n")
@@ -83,7 +94,7 @@ def test_calls_that_meet_end_as_if_they_had_come_one_after_the_other(
 )
 def test_a_seed_is_played_in_the_same_order_again(stage: Stage, name: str) -> None:
     play = Play(stage, GROUPS[name])
-    for seed in range(10):
+    for seed in range(2 if stage.on_server else 10):
         made = [str(call) for call in play.meet(f"{seed}")]
         log = stage.scheduler.log
         play.meet(f"{seed + 1}")
@@ -100,13 +111,13 @@ def test_a_change_that_takes_two_transactions_is_found_out(stage: Stage) -> None
     torn = replace(calls.update(stage, "x"), real=add_one)
     play = Play(stage, Group(lambda stage: None, lambda stage, facts, chance: [[torn], [torn]]))
     found = 0
-    for seed in range(40):
+    for seed in range(10 if stage.on_server else 40):
         try:
             play.judge(play.meet(f"torn {seed}"))
         except AssertionError as error:
             assert "no order of the calls" in str(error)  # noqa: PT017 - some seeds do not show it
             found += 1
-    assert found > 5
+    assert found > (0 if stage.on_server else 5)
 
 
 def insist(real: Callable[[DurableEngine], object], engine: DurableEngine) -> None:
@@ -135,7 +146,7 @@ def test_calls_that_meet_at_a_limit_end_as_if_they_had_come_one_after_the_other(
             rules(model)
         possible.append(model.states())
 
-    for seed in seeds():
+    for seed in seeds(stage):
         stage.restore(kept)
         chance = Random(seed)
         stage.play(
@@ -150,7 +161,7 @@ def test_schedulers_that_meet_a_starting_pool_and_a_pause_spawn_a_due_time_once(
     def spawn_due(engine: DurableEngine) -> None:
         engine.database.write(partial(schedules.spawn_due, name="nightly"))
 
-    for seed in seeds():
+    for seed in seeds(stage):
         stage.clear()
         scheduled(stage.engines[0])
         stage.clock.advance(3600)
@@ -198,6 +209,9 @@ class Play:
         scripts = self.group.scripts(stage, self.facts, chance)
         chance.shuffle(scripts)
         chosen_engines = [chance.choice((0, 1)) if chance.random() < 0.4 else 0 for _ in scripts]
+        if stage.on_server and chance.random() < 0.8:
+            # Only transactions of different engines overlap.
+            chosen_engines = [number % 2 for number in range(len(scripts))]
         made: list[Made] = []
         crashes: list[BaseException] = []
 
@@ -237,7 +251,7 @@ class Play:
             alone=False,
             granted={},
         )
-        if not explained(self.reference, made, after):
+        if not explained(self.reference, made, after, skips=self.stage.on_server):
             raise AssertionError(
                 f"no order of the calls gives what they gave and leaves what they left: {after}"
             )

@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from dura import DurableEngine, RetryStrategy
+from dura import CommitUnknown, DurableEngine, RetryStrategy, StoreBusy
 from soak.ledger import Ledger
 from soak.worker import WAITS
 
@@ -63,4 +64,9 @@ def approve(engine: DurableEngine, ledger: Ledger, numbers: list[int], orders: i
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    while True:
+        # What it does twice counts once, so it need not read anything back.
+        with suppress(CommitUnknown, StoreBusy):
+            main(*sys.argv[1:])
+            break
+        time.sleep(0.1)

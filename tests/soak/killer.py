@@ -51,13 +51,18 @@ class Program:
 
 
 def _of_session(session: int) -> list[int]:
+    return [pid for pid, _, of in processes() if of == session]
+
+
+def processes() -> list[tuple[int, int, int]]:
+    """The id, parent and session of each process that still runs."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
             with suppress(OSError):
-                state, _, _, of = (entry / "stat").read_text().rpartition(")")[2].split()[:4]
-                if int(of) == session and state != "Z":
-                    found.append(int(entry.name))
+                state, parent, _, session = (entry / "stat").read_text().rpartition(")")[2].split()[:4]
+                if state != "Z":
+                    found.append((int(entry.name), int(parent), int(session)))
     return found
 
 
@@ -84,6 +89,11 @@ class Killer:
         self._stopped: dict[int, float] = {}
         """Processes that stand still, and until when on the monotonic clock."""
         self._sessions = {program.process.pid for program in programs}
+
+    def add(self, program: Program) -> None:
+        """Take charge of one more program."""
+        self.programs.append(program)
+        self._sessions.add(program.process.pid)
 
     def strike(self) -> None:
         """Kill or stop a program that is at work, all of its processes at once, its parent alone, or one of the others.

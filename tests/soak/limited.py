@@ -1,4 +1,4 @@
-"""Mails of which ten may be sent at once. Run as a program, it works on them: `limited.py FOLDER`.
+"""Mails of which ten may be sent at once. Run as a program, it works on them: `limited.py STORE FOLDER`.
 
 The mail server has ten connections, which are locks on files, so the kernel frees those of a killed process. Each mail is a line of the
 file `sent`: which connection it had, and from when to when.
@@ -18,8 +18,8 @@ from dura import Dura, Limit
 LIMIT: Final = 10
 
 
-def make_app(folder: Path) -> Dura:
-    app = Dura(folder / "mail.db")
+def make_app(store: Path | str, folder: Path) -> Dura:
+    app = Dura(store)
     app.queue("mail", concurrency=LIMIT)
 
     def connect(opened: ExitStack) -> int:
@@ -38,6 +38,9 @@ def make_app(folder: Path) -> Dura:
         with ExitStack() as opened, (folder / "sent").open("a") as sent:
             connection, began = connect(opened), time.monotonic()
             time.sleep(0.2)
+            # The first mails wait until the last connection is used, however slowly a busy machine starts them.
+            while not (folder / str(LIMIT - 1)).exists():
+                time.sleep(0.05)
             sent.write(f"{connection} {began} {time.monotonic()}\n")
 
     app.task(name="per queue", queue="mail")(send)
@@ -46,4 +49,4 @@ def make_app(folder: Path) -> Dura:
 
 
 if __name__ == "__main__":
-    make_app(Path(sys.argv[1])).run(workers=6, lease=3600)
+    make_app(sys.argv[1], Path(sys.argv[2])).run(workers=6, lease=3600)

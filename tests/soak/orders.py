@@ -1,4 +1,4 @@
-"""Orders with steps of every kind. Run as a program, it works on them: `orders.py FOLDER`.
+"""Orders with steps of every kind. Run as a program, it works on them: `orders.py STORE FOLDER`.
 
 Each effect is a line of the file `effects`: the task, the effect, and the process.
 """
@@ -13,8 +13,8 @@ from pathlib import Path
 from dura import Context, Dura, GiveUp, RetryAfter, StepFailed, TaskFailed
 
 
-def make_app(folder: Path) -> Dura:
-    app = Dura(folder / "orders.db")
+def make_app(store: Path | str, folder: Path) -> Dura:
+    app = Dura(store)
 
     def note(task_id: str, effect: str) -> None:
         with (folder / "effects").open("a") as effects:
@@ -57,4 +57,4 @@ def make_app(folder: Path) -> Dura:
 
 if __name__ == "__main__":
     # Longer than any pause of a busy machine: nobody else takes the runs of a process that lives.
-    make_app(Path(sys.argv[1])).run(workers=3, lease=3600)
+    make_app(sys.argv[1], Path(sys.argv[2])).run(workers=3, lease=3600)

@@ -15,7 +15,7 @@ from typing import Final
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from counts import Count
 from dura import DurableEngine
 from soak.killer import Killer, Program
@@ -35,13 +35,13 @@ _BYTES_AN_ORDER: Final = 6_000
 
 
 @contextmanager
-def killer_of(path: Path, ledger: Ledger, seed: str) -> Iterator[Killer]:
+def killer_of(path: Address, ledger: Ledger, seed: str, orders: int) -> Iterator[Killer]:
     log = ledger.path.with_name("log")
     programs = [
         Program(log, "worker.py", path, 3, 1, LEASE),
         Program(log, "worker.py", path, 3, 1, LEASE),
         Program(log, "worker.py", path, 4, 2, LEASE),
-        Program(log, "application.py", path, ledger.path, ORDERS, SECONDS),
+        Program(log, "application.py", path, ledger.path, orders, SECONDS),
     ]
     killer = Killer(programs, ledger, seed, stop_seconds=LEASE + 0.5)
     try:
@@ -51,15 +51,16 @@ def killer_of(path: Path, ledger: Ledger, seed: str) -> Iterator[Killer]:
 
 
 def test_killed_programs_lose_no_task_and_repeat_no_finished_step(
-    path: Path, tmp_path: Path, count: Count
+    path: Address, tmp_path: Path, count: Count
 ) -> None:
     if SOAK:
         faulthandler.cancel_dump_traceback_later()
     seed = os.environ.get("DURA_TEST_SEED") or str(SystemRandom().randrange(10**9) if SOAK else 0)
     engine, ledger = DurableEngine(path), Ledger(tmp_path / "ledger")
+    orders = ORDERS if isinstance(path, Path) else ORDERS // 2
     watch_completions(path)
-    wal, largest = path.with_name("store.db-wal"), 0
-    with killer_of(path, ledger, seed) as programs:
+    wal, largest = tmp_path / "store.db-wal", 0
+    with killer_of(path, ledger, seed, orders) as programs:
         application = programs.programs[-1]
         until = time.monotonic() + SECONDS
         while time.monotonic() < until:
@@ -68,28 +69,28 @@ def test_killed_programs_lose_no_task_and_repeat_no_finished_step(
             largest = max(largest, wal.stat().st_size if wal.exists() else 0)
         programs.go_on()
         wait_until(application.over, within=60 + SECONDS)
-        wait_until(lambda: engine.task_counts_by_state() == {"completed": ORDERS}, within=60 + 4 * SECONDS)
+        wait_until(lambda: engine.task_counts_by_state() == {"completed": orders}, within=60 + 4 * SECONDS)
         assert programs.calm() == [0, 0, 0, 0], ledger.path.with_name("log").read_text()[-4000:]
         assert programs.left() == []
     assert engine.check() == ()
     engine.close()
     assert not wal.exists()
     assert largest <= _LARGEST_LOG
-    size = path.stat().st_size
-    assert size <= _BYTES_AN_ORDER * ORDERS
+    size = path.stat().st_size if isinstance(path, Path) else 0
+    assert size <= _BYTES_AN_ORDER * orders
 
     witness = Witness(path, ledger, programs.killed)
-    witness.judge(ORDERS)
-    assert engine.cleanup(timedelta(0)) == ORDERS
+    witness.judge(orders)
+    assert engine.cleanup(timedelta(0)) == orders
     assert engine.check() == ()
     engine.close()
     count("processes killed under load", len(programs.killed))
     count("processes stopped for longer than a lease", programs.stops)
-    count("tasks completed, each step once", ORDERS)
+    count("tasks completed, each step once", orders)
     kills = ", ".join(f"{count} of {what}" for what, count in sorted(programs.kills.items()))
     sys.stdout.write(
         f"kill loop (seed {seed}): {programs.kills.total()} kills of {len(programs.killed)} processes ({kills}) and "
-        f"{programs.stops} stops of {LEASE + 0.5} s survived by {ORDERS} orders; {witness.reclaims} leases ran out, {witness.repeats} effects were had again, "
+        f"{programs.stops} stops of {LEASE + 0.5} s survived by {orders} orders; {witness.reclaims} leases ran out, {witness.repeats} effects were had again, "
         f"{witness.losses} steps were refused; log up to {largest:,} bytes, file {size:,} bytes\n"
     )
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from soak.limited import LIMIT, make_app
 
 pytestmark = pytest.mark.crash
@@ -21,13 +21,13 @@ MAILS: Final = (KILLS + 1) * MAILS_BETWEEN_KILLS
 
 
 @pytest.mark.parametrize("kind", ["per queue", "per key"])
-def test_a_limit_is_reached_and_never_exceeded(tmp_path: Path, kind: str) -> None:
-    app = make_app(tmp_path)
+def test_a_limit_is_reached_and_never_exceeded(path: Address, tmp_path: Path, kind: str) -> None:
+    app = make_app(path, tmp_path)
     for _ in range(MAILS):
         app.tasks[kind].spawn()
 
     def start() -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, Path(__file__).with_name("limited.py"), tmp_path])
+        return subprocess.Popen([sys.executable, Path(__file__).with_name("limited.py"), path, tmp_path])
 
     def have_sent(mails: int) -> bool:
         return app.engine.task_counts_by_state().get("completed", 0) >= mails

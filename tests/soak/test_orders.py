@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import Handle
 from soak.orders import make_app
 
@@ -23,12 +23,14 @@ SECONDS: Final = 60.0 if os.environ.get("DURA_TEST_SOAK") else 5.0
 """How long they are killed."""
 
 
-def test_each_effect_happens_once_and_is_undone_if_its_order_does_not_complete(tmp_path: Path) -> None:
-    app, random = make_app(tmp_path), Random(os.environ.get("DURA_TEST_SEED", "0"))
+def test_each_effect_happens_once_and_is_undone_if_its_order_does_not_complete(
+    path: Address, tmp_path: Path
+) -> None:
+    app, random = make_app(path, tmp_path), Random(os.environ.get("DURA_TEST_SEED", "0"))
     order = app.tasks["order"]
 
     def start() -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, Path(__file__).with_name("orders.py"), tmp_path])
+        return subprocess.Popen([sys.executable, Path(__file__).with_name("orders.py"), path, tmp_path])
 
     app.engine.task_counts_by_state()
     workers, killed = [start(), start()], set()

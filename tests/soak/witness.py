@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from collections import Counter, defaultdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from conftest import plain, rows
+from conftest import Address, plain, rows
 from soak.ledger import Entry, Ledger
 from soak.worker import FAILS, SLEEPS, WAITS
 
@@ -18,11 +18,17 @@ BEGIN INSERT INTO completions VALUES (NEW.task_id); END;
 """
 """An application's own table beside the six: every time that a task becomes completed."""
 
+_COMPLETIONS_ON_A_SERVER: Final = """
+CREATE TABLE completions (task_id text NOT NULL);
+CREATE FUNCTION completed() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO completions VALUES (NEW.task_id); RETURN NULL; END';
+CREATE TRIGGER completed AFTER UPDATE OF state ON tasks FOR EACH ROW WHEN (NEW.state = 'completed') EXECUTE FUNCTION completed();
+"""
+
 
 class Witness:
     """Judges the store by the ledger, and the other way round."""
 
-    def __init__(self, path: Path, ledger: Ledger, killed: set[int]) -> None:
+    def __init__(self, path: Address, ledger: Ledger, killed: set[int]) -> None:
         self.path = path
         self.ledger = ledger
         self.killed = killed
@@ -125,6 +131,9 @@ def unaccounted(entries: list[Entry], killed: set[int]) -> list[Entry]:
     return wrong
 
 
-def watch_completions(path: Path) -> None:
+def watch_completions(path: Address) -> None:
     with plain(path) as connection:
-        connection.executescript(COMPLETIONS)
+        if isinstance(path, Path):
+            connection.executescript(COMPLETIONS)
+        else:
+            cast("Any", connection).execute_script(_COMPLETIONS_ON_A_SERVER)

@@ -1,0 +1,36 @@
+"""Keeps the rows of a store and puts them back, ids and all, for tests that begin with the same store many times."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any
+
+from conftest import TABLES
+
+Rows = dict[str, list[tuple[Any, ...]]]
+
+
+def keep(connection: Any) -> Rows:
+    """Every row of the store."""
+    if isinstance(connection, sqlite3.Connection):
+        tables, sql = ["failure_counts"], "SELECT rowid, * FROM {} ORDER BY rowid"
+    else:
+        tables, sql = ["failure_count_shards", "task_count_shards"], "SELECT * FROM {}"
+    return {table: connection.execute(sql.format(table)).fetchall() for table in (*TABLES, *tables)}
+
+
+def restore(connection: Any, kept: Rows) -> None:
+    """Make the store what it was."""
+    connection.execute("BEGIN IMMEDIATE")
+    # `state` comes after the tables whose triggers count in it.
+    for table, rows in kept.items():
+        connection.execute(f"DELETE FROM {table}")
+        if rows:
+            columns = ""
+            if isinstance(connection, sqlite3.Connection):
+                names = connection.execute("SELECT group_concat(name) FROM pragma_table_info(?)", (table,))
+                columns = f"(rowid, {names.fetchone()[0]})"
+            connection.executemany(
+                f"INSERT INTO {table} {columns} VALUES ({', '.join('?' * len(rows[0]))})", rows
+            )
+    connection.execute("COMMIT")
