@@ -66,7 +66,8 @@ def test_a_call_that_is_cut_at_its_commit_is_unknown_and_not_repeated(
 
 
 def test_each_caller_in_a_batch_is_told_the_truth(proxy: Proxy, remote: DurableEngine, path: str) -> None:
-    told, cuts = set(), iter((None, "after", None, "before") * 5)
+    plan: list[When | None] = [None, "after", None, "before"]
+    told, cuts = set(), iter(plan * 5)
 
     def write(thread: int) -> None:
         for number in range(20):
@@ -74,7 +75,7 @@ def test_each_caller_in_a_batch_is_told_the_truth(proxy: Proxy, remote: DurableE
                 spawn(remote, name=f"{thread} {number}")
                 told.add(f"{thread} {number}")
 
-    proxy.on_message = lambda message: next(cuts, None) if b";COMMIT" in message else None  # type: ignore[assignment,return-value]
+    proxy.on_message = lambda message: next(cuts, None) if b";COMMIT" in message else None
     together(*(partial(write, thread) for thread in range(6)))
     there = dict(rows(path, "SELECT task_name, count(*) FROM tasks GROUP BY 1"))
     assert told < there.keys()

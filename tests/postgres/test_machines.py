@@ -1,0 +1,129 @@
+"""Pools on several machines: how they wake each other, notice a death, and agree on the time. Also behind PgBouncer."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from functools import partial
+
+import psycopg
+import pytest
+
+from conftest import rows, wait_until
+from dura import ClaimedTask, DurableEngine
+from dura.store.postgres.server import Server
+from dura.store.postgres.sessions import NOTIFY_SECONDS
+from postgres.pools import HOUR, machine, pool, reaches, spawn
+from postgres.server import AS_NOBODY, LocalServer
+
+
+@pytest.fixture
+def clock() -> None:
+    """Engines use the server's clock here."""
+
+
+def test_a_killed_pool_is_noticed_by_its_lock_on_another_machine(engine: DurableEngine, path: str) -> None:
+    with machine(path, "east") as east:
+        orphan = spawn(engine, name="hang")
+        reaches(engine, orphan, "running")
+        with machine(path, "west"):
+            reaches(engine, spawn(engine, name="hang", queue="west"), "running")
+            east.kill()
+            assert reaches(engine, orphan) == "west"
+            assert rows(path, "SELECT attempt, reclaims FROM runs ORDER BY rowid") == [(1, 1), (1, 0)]
+
+
+def test_clocks_that_are_hours_apart_end_no_lease_and_no_sleep(engine: DurableEngine, path: str) -> None:
+    began = engine.now().timestamp()
+    with machine(path, "slow", ahead=-HOUR), machine(path, "fast", ahead=HOUR):
+        reaches(engine, spawn(engine, name="hang", queue="slow"), "running")
+        reaches(engine, spawn(engine, name="nap", params=600, queue="slow"), "sleeping")
+        for queue in ("fast", "slow"):
+            assert abs(reaches(engine, spawn(engine, name="nap", params=0.05, queue=queue)) - began) < 600
+        assert engine.task_counts_by_state() == {"running": 1, "sleeping": 1, "completed": 2}
+
+
+def test_a_pool_is_woken_by_commits_of_others_also_after_its_sessions_were_ended(
+    engine: DurableEngine, path: str
+) -> None:
+    sessions = "FROM pg_stat_activity WHERE application_name = 'sleeper'"
+    # Its last statement was long enough ago that it has stopped looking for work.
+    is_idle = partial(
+        rows,
+        path,
+        f"SELECT 1 {sessions} HAVING bool_or(query LIKE 'LISTEN%') AND max(query_start) < now() - interval '0.2 s'",
+    )
+    with pool(DurableEngine(f"{path}&application_name=sleeper"), lambda *_: None, poll_interval=HOUR):
+        wait_until(is_idle)
+        reaches(engine, spawn(engine))
+        rows(path, f"SELECT pg_terminate_backend(pid) {sessions}")
+        wait_until(is_idle)
+        with engine.database.transaction():
+            task_id = spawn(engine)
+        reaches(engine, task_id)
+
+
+def test_many_commits_send_few_notifications(engine: DurableEngine, server: LocalServer, path: str) -> None:
+    with psycopg.connect(server.url, autocommit=True) as listener:
+        listener.execute(f"LISTEN {Server(path).schema}")
+        began = time.monotonic()
+        for _ in range(100):
+            spawn(engine)
+        most = 1 + (time.monotonic() - began) / NOTIFY_SECONDS
+        notifications = [*listener.notifies(timeout=60, stop_after=1), *listener.notifies(timeout=0.1)]
+    assert 1 <= len(notifications) <= most
+
+
+@pytest.fixture
+def pooled(engine: DurableEngine, server: LocalServer, path: str) -> Iterator[str]:
+    """The store's address through PgBouncer, which gives each transaction the next of two sessions."""
+    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+    if program is None:
+        pytest.skip("PgBouncer is not installed")
+    settings = server.folder / "pgbouncer.ini"
+    settings.write_text(
+        f"[databases]\npostgres = host={server.folder} user=dura\n"
+        f"[pgbouncer]\nunix_socket_dir = {server.folder}\nlisten_port = 6432\nauth_type = any\n"
+        "pool_mode = transaction\ndefault_pool_size = 2\nserver_round_robin = 1\n"
+    )
+    with subprocess.Popen([program, "-q", settings], **AS_NOBODY) as process:
+        try:
+            wait_until(lambda: _answers(f"{server.url}&port=6432"))
+            yield f"{path}&port=6432"
+        finally:
+            process.kill()
+
+
+def _answers(url: str) -> bool:
+    return psycopg.pq.PGconn.ping(url.encode()) == psycopg.pq.Ping.OK
+
+
+def test_a_pool_behind_pgbouncer_polls_and_leaves_nothing_in_its_sessions(
+    engine: DurableEngine, server: LocalServer, pooled: str
+) -> None:
+    def job(engine: DurableEngine, task: ClaimedTask) -> None:
+        engine.checkpoint(task_id=task.task_id, step_name="first", fn=int)
+        engine.wait_for_event(run_id=task.run_id, task_id=task.task_id, step_name="wait", event_name="go")
+        with engine.database.transaction():
+            engine.update_state(namespace="n", key="k", fn=lambda value: value + 1, default=0)
+
+    with pool(DurableEngine(pooled), job, worker_count=4, poll_interval=HOUR):
+        for _ in range(20):
+            spawn(engine)
+        wait_until(lambda: engine.task_counts_by_state() == {"sleeping": 20})
+        engine.emit_event(event_name="go")
+        wait_until(lambda: engine.task_counts_by_state() == {"completed": 20})
+    assert engine.list_state("n") == {"k": 20}
+    with psycopg.connect(f"{server.url}&port=6432", autocommit=True) as connection:
+        for _ in range(2):
+            left = connection.execute(
+                "SELECT name FROM pg_settings WHERE source = 'session' AND name != 'application_name' UNION SELECT pg_listening_channels() "
+                "UNION SELECT mode FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+            )
+            assert left.fetchall() == []
+
+
+def test_behind_pgbouncer_a_pool_has_no_lock_so_its_leases_decide(pooled: str) -> None:
+    assert DurableEngine(pooled).database.pool_lock().suffix == ""
