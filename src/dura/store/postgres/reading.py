@@ -34,6 +34,9 @@ _FIRST_BATCH: Final = 256
 _LARGEST_BATCH: Final = 4096
 """Rows in one exchange. A scan begins with few, since most end after a page."""
 
+_MOST_UNITED: Final = 64
+"""Queries in one statement, since planning it has no time limit."""
+
 _LEAST_SECONDS: Final = 0.05
 """What a query gets when its part's time is over: enough to look up a row."""
 
@@ -171,8 +174,18 @@ class ServerReadTransaction(ReadTransaction):
             self._cursors.remove(number)
             self._server.execute(f"CLOSE {cursor}")
 
+    def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[sqlite3.Row]:
+        found: list[sqlite3.Row] = []
+        for start in range(0, len(each), _MOST_UNITED):
+            some = each[start : start + _MOST_UNITED]
+            try:
+                found.extend(self.stream(" UNION ALL ".join([f"({sql})"] * len(some)), [*chain(*some)]))
+            except OutOfTimeError:
+                break
+        return found
+
     def counts(self, sql: str, each: Sequence[Sequence[Any]]) -> list[int | None]:
-        rows = self.rows(" UNION ALL ".join([sql] * len(each)), [*chain(*each)]) if each else []
+        rows = self.rows_for_each(sql, each)
         return [row[0] for row in rows] + [None] * (len(each) - len(rows))
 
     def living(self, pools: Collection[str]) -> dict[str, bool]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Final
 
 from dura.checks import RESERVED
@@ -70,26 +71,30 @@ def awaited_events(tx: ReadTransaction, limit: int, part: str | None) -> tuple[A
     for (_, name), timeout in waiting.items():
         soonest[name] = min(soonest.get(name, FOREVER), timeout)
     names = sorted(soonest, key=lambda name: (soonest[name], name))[:limit]
-    return tuple(found for name in names if (found := awaited_event(tx, name)) is not None)
+    return _awaited(tx, names)
 
 
 def awaited_event(tx: ReadTransaction, name: str) -> AwaitedEvent | None:
     """Return which runs wait for the event with exactly this name; None if none does."""
-    if name.startswith(RESERVED):
-        return None
-    rows = tx.rows(
+    return None if name.startswith(RESERVED) else next(iter(_awaited(tx, [name])), None)
+
+
+def _awaited(tx: ReadTransaction, names: Sequence[str]) -> tuple[AwaitedEvent, ...]:
+    rows = tx.rows_for_each(
         f"""
         SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at
         FROM (SELECT * FROM waits WHERE event_name = ? LIMIT ?) w
         CROSS JOIN runs r ON r.run_id = w.run_id CROSS JOIN tasks t ON t.task_id = w.task_id
         WHERE {PARKED} ORDER BY w.timeout_at IS NULL, w.timeout_at LIMIT ?
         """,  # noqa: S608 - a constant
-        (name, _MOST_WAITERS, _WAITERS_SHOWN),
+        [(name, _MOST_WAITERS, _WAITERS_SHOWN) for name in names],
     )
-    if not rows:
-        return None
-    waiters = tuple(record(Waiter, row, waiting=True) for row in rows)
-    count = waits = len(rows)
+    by_event = groupby((record(Waiter, row, waiting=True) for row in rows), lambda waiter: waiter.event_name)
+    return tuple(_with_count(tx, name, tuple(waiters)) for name, waiters in by_event)
+
+
+def _with_count(tx: ReadTransaction, name: str, waiters: tuple[Waiter, ...]) -> AwaitedEvent:
+    count = waits = len(waiters)
     if count == _WAITERS_SHOWN:
         counted = tx.first(
             f"""

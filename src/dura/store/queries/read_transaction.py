@@ -148,6 +148,10 @@ class ReadTransaction:
         row = self.first(sql, values)
         return int(row[0]) if row else 0
 
+    def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[sqlite3.Row]:
+        """Return the rows that a query finds with each set of values. A server is asked for many at once."""
+        return [row for values in each for row in self.rows(sql, values)]
+
     def counts(self, sql: str, each: Sequence[Sequence[Any]]) -> list[int | None]:
         """Return what a `SELECT COUNT(*)` finds for each set of values; None where the time was over."""
         return [row[0] if (row := self.first(sql, values)) else None for values in each]
