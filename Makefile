@@ -65,7 +65,7 @@ imports: $(STAMP) ## Check imports
 
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/model tests/interleavings tests/crash tests/soak tests/postgres
+	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/model tests/interleavings tests/crash tests/soak tests/postgres tests/tui
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json

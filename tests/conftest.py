@@ -59,7 +59,25 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return collection_path == Path(__file__).with_name(other) or None
 
 
+_SCREENS_ON_POSTGRES = (
+    "actions",
+    "failures",
+    "families",
+    "numbers",
+    "once",
+    "schedules",
+    "under_fire",
+    "watch",
+)
+"""The modules of `tests/tui` that always run on both. The others spend their time on keys and drawing; `make soak` runs them on both."""
+
+
 def _runs_on_postgres(item: pytest.Item) -> bool:
+    is_left_to_soak = (
+        item.path.parent.name == "tui" and item.path.stem.removeprefix("test_") not in _SCREENS_ON_POSTGRES
+    )
+    if is_left_to_soak and "DURA_TEST_SOAK" not in os.environ:
+        return False
     takes_a_store = "server" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("sqlite")
     return takes_a_store or item.path.parent.name == "postgres"
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim, plain, started, wait_until
+from conftest import Address, ManualClock, claim, plain, started, wait_until
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import NotADuraStore, StoreNotFound, StoreTooNew
 from dura.monitor import Monitor
@@ -41,7 +41,7 @@ EVERYTHING = Want(
 
 
 @pytest.fixture
-def monitor(path: Path, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:
+def monitor(path: Address, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:
     engine.ready_run_count()  # From now on the engine has the file open.
     with Monitor(path, clock=clock) as monitor:
         yield monitor
@@ -67,7 +67,7 @@ def after(clock: ManualClock, seconds: float) -> datetime:
 # --- the parts --------------------------------------------------------------------------------------------------------
 
 
-def test_new_store_is_empty(monitor: Monitor, clock: ManualClock, path: Path) -> None:
+def test_new_store_is_empty(monitor: Monitor, clock: ManualClock, path: Address) -> None:
     snapshot = monitor.snapshot(EVERYTHING)
     assert snapshot.counts == ()
     assert snapshot.counts_exact
@@ -397,8 +397,7 @@ def test_worker_of_a_pool_is_alive_as_long_as_the_pool_whatever_its_host_and_pro
     lock = engine.database.pool_lock()
     engine.spawn_task(name="job", params=None)
     claim(engine, worker_id=f"elsewhere:1:worker_0{lock.suffix}")
-    # A server that has just started does not know yet.
-    wait_until(lambda: monitor.snapshot(Want(workers=True)).workers[0].presence == "alive")
+    assert monitor.snapshot(Want(workers=True)).workers[0].presence == "alive"
     lock.release()
     wait_until(lambda: monitor.snapshot(Want(workers=True)).workers[0].presence == "gone")
 
@@ -539,7 +538,7 @@ def test_empty_file_is_not_a_store_until_it_is_one(path: Path, clock: ManualCloc
         engine.close()
 
 
-def test_newer_store_is_refused_by_name(path: Path, clock: ManualClock) -> None:
+def test_newer_store_is_refused_by_name(path: Address, clock: ManualClock) -> None:
     DurableEngine(path, clock=clock).close()
     with plain(path) as connection:
         connection.execute("UPDATE state SET value = '99' WHERE namespace = 'dura.schema'")

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import ManualClock, claim, started
+from conftest import Address, ManualClock, claim, started
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.filters import FIELDS, TASK_FIELDS, parse
@@ -27,7 +27,7 @@ FIXTURE = Path(__file__).parent / "fixtures" / "store-1.3.0.db"
 
 
 @pytest.fixture
-def monitor(path: Path, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:
+def monitor(path: Address, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:
     with Monitor(path, clock=clock) as monitor:
         yield monitor
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, rows
+from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
@@ -26,7 +25,7 @@ def work(engine: DurableEngine, clock: ManualClock, *, wait: float, run: float, 
         engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
 
 
-def ended(path: Path, clock: ManualClock, period: Period) -> tuple[int, int]:
+def ended(path: Address, clock: ManualClock, period: Period) -> tuple[int, int]:
     with Monitor(path, clock=clock) as monitor:
         found = monitor.snapshot(Want(throughput=True, period=period)).throughput
     assert found is not None
@@ -35,7 +34,7 @@ def ended(path: Path, clock: ManualClock, period: Period) -> tuple[int, int]:
 
 @pytest.mark.parametrize(("period", "numbers"), [("10m", (1, 0)), ("1h", (2, 1)), ("24h", (3, 1))])
 def test_numbers_cover_their_period(
-    period: Period, numbers: tuple[int, int], path: Path, engine: DurableEngine, clock: ManualClock
+    period: Period, numbers: tuple[int, int], path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     work(engine, clock, wait=0, run=1)
     clock.advance(7200)
@@ -47,7 +46,7 @@ def test_numbers_cover_their_period(
 
 
 def test_a_day_has_the_same_numbers_after_a_cleanup(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(5):
         work(engine, clock, wait=0, run=1)
@@ -65,7 +64,7 @@ def test_a_day_has_the_same_numbers_after_a_cleanup(
 
 
 def test_waiting_and_running_are_measured_by_name(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for number in range(20):
         work(engine, clock, wait=2, run=50 if number == 0 else 3)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, plain, started
+from conftest import Address, ManualClock, claim, plain, started
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
@@ -24,7 +24,7 @@ STATES = (None, "pending", "running", "sleeping", "completed", "failed", "cancel
 
 
 @pytest.fixture
-def monitor(path: Path, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:
+def monitor(path: Address, clock: ManualClock, engine: DurableEngine) -> Iterator[Monitor]:
     with Monitor(path, clock=clock) as monitor:
         yield monitor
 
@@ -239,7 +239,7 @@ MANY = 12_000
 
 
 @pytest.fixture
-def large(path: Path, clock: ManualClock) -> Path:
+def large(path: Address, clock: ManualClock) -> Address:
     """A store with very many pending tasks, the oldest of which alone is named `needle`."""
     DurableEngine(path, clock=clock).close()
     at = clock().isoformat(timespec="microseconds")
@@ -275,7 +275,7 @@ class Impatient(ReadTransaction):
         return self._asked > 10
 
 
-def look_briefly(path: Path, now: datetime, query: TaskQuery) -> TaskPage:
+def look_briefly(path: Address, now: datetime, query: TaskQuery) -> TaskPage:
     def view(connection: Any, source: FileStatus) -> TaskPage:
         with closing(Impatient(connection, str(path), now)) as look:
             return task_page(look, query, StepTotals())

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 import dura.records
-from conftest import claim
+from conftest import Address, claim
 from dura import DurableEngine, InvalidValue
+from dura.address import is_server
 from dura.monitor import Monitor
 from dura.records import AuditQuery, Snapshot, TaskQuery, Want
 from dura.records.redacted import _VALUES, redacted
@@ -22,7 +23,7 @@ from dura.redaction import MARK, Redaction
 from secret_store import SECRET, fill
 
 
-def look(path: Path, task_id: str, redaction: Redaction | None) -> list[Snapshot]:
+def look(path: Address, task_id: str, redaction: Redaction | None) -> list[Snapshot]:
     everything = Want(
         events=50, event="otp:8", approvals=50, template="otp:9", failures=50, failure_groups="error",
         tasks=TaskQuery(), task_id=task_id, namespace="stripe", audit=50, audit_query=AuditQuery(), find=task_id[-8:],
@@ -42,7 +43,7 @@ def text_of(snapshots: list[Snapshot]) -> str:
 
 
 def test_no_secret_is_in_anything_that_a_monitor_with_rules_hands_out(
-    path: Path, engine: DurableEngine
+    path: Address, engine: DurableEngine
 ) -> None:
     task_id = fill(engine)
     assert text_of(look(path, task_id, None)).count(SECRET) > 30
@@ -51,7 +52,7 @@ def test_no_secret_is_in_anything_that_a_monitor_with_rules_hands_out(
     assert seen.count(MARK) > 30
 
 
-def test_what_is_not_a_secret_is_handed_out_as_it_is(path: Path, engine: DurableEngine) -> None:
+def test_what_is_not_a_secret_is_handed_out_as_it_is(path: Address, engine: DurableEngine) -> None:
     task_id = fill(engine)
     first, *rest = look(path, task_id, Redaction())
     assert first.task is not None
@@ -73,7 +74,7 @@ def test_what_is_not_a_secret_is_handed_out_as_it_is(path: Path, engine: Durable
     assert issued.result == f'["{MARK}"]'
 
 
-def test_a_snapshot_says_whether_something_in_it_is_hidden(path: Path, engine: DurableEngine) -> None:
+def test_a_snapshot_says_whether_something_in_it_is_hidden(path: Address, engine: DurableEngine) -> None:
     engine.set_state(namespace="poller", key="cursor", value=1)
     engine.set_state(namespace="poller2", key="cursor", value={"token": "x"})
     with Monitor(path, redaction=Redaction()) as monitor:
@@ -83,7 +84,7 @@ def test_a_snapshot_says_whether_something_in_it_is_hidden(path: Path, engine: D
         assert not monitor.snapshot(Want(namespace="poller2")).hidden
 
 
-def test_records_without_a_secret_are_the_very_same_objects(path: Path, engine: DurableEngine) -> None:
+def test_records_without_a_secret_are_the_very_same_objects(path: Address, engine: DurableEngine) -> None:
     for number in range(3):
         engine.set_state(
             namespace="poller", key=f"cursor{number}", value={"token": "x"} if number == 1 else number
@@ -96,16 +97,18 @@ def test_records_without_a_secret_are_the_very_same_objects(path: Path, engine: 
 
 
 def test_what_the_engine_keeps_for_itself_is_not_hidden_by_names_of_tasks(
-    path: Path, engine: DurableEngine
+    path: Address, engine: DurableEngine
 ) -> None:
     engine.spawn_task(name="refresh_token", params=None, queue="session")
+    engine.pause_queue("session")
+    namespace = "dura.paused" if is_server(engine.db_path) else "dura.counts"
     with Monitor(path, redaction=Redaction()) as monitor:
-        counts = monitor.snapshot(Want(namespace="dura.counts"))
+        counts = monitor.snapshot(Want(namespace=namespace))
     assert counts.state
     assert not counts.hidden
 
 
-def test_a_failure_reason_of_any_shape_is_read(path: Path, engine: DurableEngine) -> None:
+def test_a_failure_reason_of_any_shape_is_read(path: Address, engine: DurableEngine) -> None:
     reasons: list[Any] = ["password=x", ["a", {"token": "b"}], {"type": None, "message": 5}, 7, None]
     for reason in reasons:
         engine.spawn_task(name="job", params=None, max_attempts=1)
@@ -118,7 +121,7 @@ def test_a_failure_reason_of_any_shape_is_read(path: Path, engine: DurableEngine
 
 
 @pytest.mark.parametrize("redaction", [True, "password", object()])
-def test_rules_of_another_kind_are_refused(path: Path, redaction: Any) -> None:
+def test_rules_of_another_kind_are_refused(path: Address, redaction: Any) -> None:
     with pytest.raises(InvalidValue, match="redaction must be"):
         Monitor(path, redaction=redaction)
 

@@ -9,11 +9,10 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import product
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.monitor import Monitor
 from dura.records import AttemptRow, Snapshot, Want
@@ -167,7 +166,7 @@ def _claims(attempt: AttemptRow, held: list[tuple[datetime, datetime]], now: dat
 
 @pytest.mark.parametrize("first", EVENTS)
 def test_times_are_true_after_whatever_happened(
-    path: Path, engine: DurableEngine, clock: ManualClock, first: str
+    path: Address, engine: DurableEngine, clock: ManualClock, first: str
 ) -> None:
     with Monitor(path, clock=clock) as monitor:
         for rest in product(EVENTS, repeat=1):

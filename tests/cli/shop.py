@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import pytest
 
-from conftest import claim, started
+from conftest import Address, claim, started
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.cli import main
 
@@ -50,7 +50,8 @@ def run_command(capsys: pytest.CaptureFixture[str], *arguments: str | Path) -> D
 class Shop:
     """The store and the ids of its tasks."""
 
-    path: Path
+    path: Any
+    """A `Path`, or with `--postgres` a URL."""
     waiting: str
     """Sleeps on approved:ord_1 at its step `approval`, two steps being finished."""
     failed: str
@@ -62,7 +63,7 @@ class Shop:
     pending: str
 
 
-def stock(path: Path) -> Shop:
+def stock(path: Address) -> Shop:
     """Make the store. Its engine is closed: only the command has it open."""
     engine = DurableEngine(path)
     try:
@@ -71,7 +72,7 @@ def stock(path: Path) -> Shop:
         engine.close()
 
 
-def _stocked(engine: DurableEngine, path: Path) -> Shop:
+def _stocked(engine: DurableEngine, path: Address) -> Shop:
     waiting = started(
         engine, name="charge_order", params={"order_id": "ord_1"}, idempotency_key="charge:ord_1",
         queue="orders", steps=["reserve", "charge", "approval"], max_attempts=5,
@@ -118,7 +119,7 @@ def _same(value: Any) -> Any:
     return value
 
 
-def claim_and_fail(path: Path, name: str) -> None:
+def claim_and_fail(path: Address, name: str) -> None:
     """Let a worker claim the one task that is due and fail it for good."""
     engine = DurableEngine(path)
     task = claim(engine)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command, Shop, claim_and_fail
-from conftest import claim, dump, rows
+from conftest import claim, dump, plain, rows
 from dura import DurableEngine
 
 ACTIONS = {
@@ -238,15 +238,12 @@ def test_one_task_and_yes_are_not_asked_about(shop: Shop) -> None:
 
 
 def test_a_store_that_is_locked_is_busy_after_the_lock_timeout(dura: Command, shop: Shop) -> None:
-    engine = DurableEngine(shop.path)
-
-    def while_locked(_: object) -> None:
+    with plain(shop.path) as other:
+        other.execute("BEGIN IMMEDIATE")
         done = dura("cancel", shop.path, shop.pending, "--lock-timeout", "0.1", "--json")
         assert (done.code, done.out) == (3, "")
         assert str(shop.path) in done.err
-
-    engine.update_state(namespace="test", key="lock", fn=while_locked)
-    engine.close()
+        other.execute("ROLLBACK")
     assert dura("cancel", shop.path, shop.pending, "--lock-timeout", "100ms").code == 0
 
 

@@ -20,7 +20,7 @@ from typing import IO
 import pytest
 
 from cli.shop import Command, Shop
-from conftest import dump, plain, wait_until
+from conftest import Address, dump, plain, wait_until
 from dura import DurableEngine
 from dura.cli.commands import COMMANDS
 from dura.cli.exits import MEANINGS, Exit
@@ -100,7 +100,7 @@ def test_a_value_that_looks_like_an_option_is_answered_with_how_to_write_it(
     assert "write" not in dura("tasks", shop.path, "--sort").err
 
 
-def make_other_database(path: Path) -> None:
+def make_other_database(path: Address) -> None:
     connection = sqlite3.connect(path)
     connection.execute("CREATE TABLE books (title TEXT)")
     connection.close()
@@ -159,7 +159,7 @@ def test_the_module_and_the_command_are_the_same_program(shop: Shop) -> None:
     assert missing.returncode == 3
 
 
-def test_a_reader_that_leaves_ends_the_program_quietly(path: Path) -> None:
+def test_a_reader_that_leaves_ends_the_program_quietly(path: Address) -> None:
     engine = DurableEngine(path, synchronous="NORMAL")
     engine.set_state_many(namespace="many", items={f"key-{number:05}": "x" * 300 for number in range(1_000)})
     engine.close()

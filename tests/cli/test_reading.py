@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import NASTY, Command, Shop
-from conftest import plain
+from conftest import Address, plain
 from dura import DurableEngine
 
 LOOKS = ("status", "tasks", "leases", "sleeping", "events", "state", "audit")
@@ -226,7 +226,7 @@ def test_state_that_is_not_there_is_not_found(dura: Command, shop: Shop) -> None
 
 
 def test_a_value_longer_than_a_list_carries_is_cut_there_and_whole_by_itself(
-    dura: Command, path: Path
+    dura: Command, path: Address
 ) -> None:
     engine = DurableEngine(path)
     engine.set_state(namespace="big", key="text", value="x" * 100_000)

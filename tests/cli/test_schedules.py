@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from cli.shop import Command
+from conftest import Address
 from dura import DurableEngine
 from scheduling import scheduled
 
 
 def test_the_list_has_the_next_time_and_the_latest_task(
-    dura: Command, engine: DurableEngine, path: Path
+    dura: Command, engine: DurableEngine, path: Address
 ) -> None:
     assert "No schedules" in dura("schedules", path).err
     scheduled(engine)
@@ -24,7 +23,7 @@ def test_the_list_has_the_next_time_and_the_latest_task(
     assert "schedule nightly is overdue" in dura("status", path).out
 
 
-def test_each_action_is_done_and_audited_once(dura: Command, engine: DurableEngine, path: Path) -> None:
+def test_each_action_is_done_and_audited_once(dura: Command, engine: DurableEngine, path: Address) -> None:
     scheduled(engine)
     for action in ("pause", "resume", "delete"):
         assert [dura("schedule", path, action, "nightly").code for _ in range(2)] == [0, 1]
@@ -33,7 +32,7 @@ def test_each_action_is_done_and_audited_once(dura: Command, engine: DurableEngi
 
 @pytest.mark.parametrize("action", ["pause", "resume", "run", "delete"])
 def test_a_wrong_name_is_refused_with_the_right_ones(
-    dura: Command, engine: DurableEngine, path: Path, action: str
+    dura: Command, engine: DurableEngine, path: Address, action: str
 ) -> None:
     scheduled(engine)
     done = dura("schedule", path, action, "nihgtly")
@@ -41,7 +40,7 @@ def test_a_wrong_name_is_refused_with_the_right_ones(
     assert "Workers have registered: 'nightly'" in done.err
 
 
-def test_secrets_of_a_schedule_are_hidden(dura: Command, engine: DurableEngine, path: Path) -> None:
+def test_secrets_of_a_schedule_are_hidden(dura: Command, engine: DurableEngine, path: Address) -> None:
     scheduled(engine, params={"password": "hunter2"})
     engine.pause_schedule("nightly", actor="ana", reason="password=hunter2 is wrong")
     for done in (dura("schedules", path, "--json"), dura("state", path, "dura.schedules", "nightly")):

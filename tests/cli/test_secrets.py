@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command
-from conftest import dump, started
+from conftest import Address, dump, started
 from dura import DurableEngine
 from dura.cli.commands import _SHOW
 
@@ -15,7 +15,7 @@ SECRET = "hunter2-qX7"
 
 
 @pytest.fixture
-def failed(path: Path) -> str:
+def failed(path: Address) -> str:
     """The id of a task that failed, in a store with the secret in every kind of value."""
     engine = DurableEngine(path)
     task = started(engine, max_attempts=1, params={"user": "ann", "password": SECRET})
@@ -37,7 +37,7 @@ def commands(failed: str) -> list[list[str]]:
 
 @pytest.mark.parametrize("json", [[], ["--json"]], ids=["table", "json"])
 def test_no_looking_command_shows_a_secret_and_each_says_how_to_see_it(
-    dura: Command, path: Path, failed: str, json: list[str]
+    dura: Command, path: Address, failed: str, json: list[str]
 ) -> None:
     for command, *rest in commands(failed):
         done = dura(command, path, *rest, *json)
@@ -49,7 +49,7 @@ def test_no_looking_command_shows_a_secret_and_each_says_how_to_see_it(
 
 @pytest.mark.parametrize("json", [[], ["--json"]], ids=["table", "json"])
 def test_reveal_shows_what_is_hidden_and_says_nothing_of_it(
-    dura: Command, path: Path, failed: str, json: list[str]
+    dura: Command, path: Address, failed: str, json: list[str]
 ) -> None:
     for command, *rest in commands(failed):
         done = dura(command, path, *rest, *json, "--reveal")
@@ -59,14 +59,14 @@ def test_reveal_shows_what_is_hidden_and_says_nothing_of_it(
         assert "--reveal" not in done.err
 
 
-def test_a_hidden_value_keeps_its_shape_in_json(dura: Command, path: Path, failed: str) -> None:
+def test_a_hidden_value_keeps_its_shape_in_json(dura: Command, path: Address, failed: str) -> None:
     found = dura("state", path, "stripe", "api_key", "--json").json
     assert found["value"] == {"live": "[hidden]", "limit": None}
     assert found["as_text"] == []
     assert dura("task", path, failed, "--json").json["params"] == {"user": "ann", "password": "[hidden]"}
 
 
-def test_where_nothing_is_hidden_nothing_is_said(dura: Command, path: Path) -> None:
+def test_where_nothing_is_hidden_nothing_is_said(dura: Command, path: Address) -> None:
     engine = DurableEngine(path)
     engine.set_state(namespace="poller", key="cursor", value={"page": 3})
     engine.close()
@@ -74,7 +74,7 @@ def test_where_nothing_is_hidden_nothing_is_said(dura: Command, path: Path) -> N
         assert "--reveal" not in dura(command[0], path, *command[1:]).err
 
 
-def test_every_looking_command_takes_reveal(dura: Command, path: Path, failed: str) -> None:
+def test_every_looking_command_takes_reveal(dura: Command, path: Address, failed: str) -> None:
     for command in _SHOW:
         assert (
             command.parser()
@@ -84,7 +84,7 @@ def test_every_looking_command_takes_reveal(dura: Command, path: Path, failed: s
 
 
 def test_names_of_one_s_own_come_from_the_environment(
-    dura: Command, path: Path, failed: str, monkeypatch: pytest.MonkeyPatch
+    dura: Command, path: Address, failed: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DURA_HIDE", "user")
     monkeypatch.setenv("DURA_SHOW", "password")
@@ -96,7 +96,9 @@ def test_names_of_one_s_own_come_from_the_environment(
     assert "DURA_HIDE has the pattern '-'" in done.err
 
 
-def test_a_search_finds_what_is_hidden_and_does_not_show_it(dura: Command, path: Path, failed: str) -> None:
+def test_a_search_finds_what_is_hidden_and_does_not_show_it(
+    dura: Command, path: Address, failed: str
+) -> None:
     done = dura("tasks", path, "--text", SECRET)
     assert failed in done.out
     assert SECRET not in done.out
@@ -106,7 +108,7 @@ def test_a_search_finds_what_is_hidden_and_does_not_show_it(dura: Command, path:
     "value", ['"[hidden]"', '{"api_key": "[hidden]", "n": 1}', '["db://ann:[hidden]@db"]']
 )
 def test_the_mark_of_something_hidden_is_never_written_as_a_value(
-    dura: Command, path: Path, failed: str, value: str, tmp_path: Path
+    dura: Command, path: Address, failed: str, value: str, tmp_path: Path
 ) -> None:
     copied = tmp_path / "value.json"
     copied.write_text(value)
@@ -126,7 +128,7 @@ def test_the_mark_of_something_hidden_is_never_written_as_a_value(
 
 
 def test_what_a_hidden_value_became_since_is_not_told_by_a_refusal(
-    dura: Command, path: Path, failed: str
+    dura: Command, path: Address, failed: str
 ) -> None:
     done = dura(
         "set-state", path, "stripe", "api_key", "--value", "1", "--seen-at", "2026-01-01T00:00:00+00:00"

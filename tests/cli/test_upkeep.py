@@ -12,6 +12,7 @@ import pytest
 
 from cli.shop import Command, Shop
 from conftest import dump, plain, rows
+from dura.address import is_server
 
 
 @pytest.mark.parametrize("command", ["cleanup", "check", "upgrade"])
@@ -80,7 +81,7 @@ def test_a_broken_rule_is_named_with_who_breaks_it(dura: Command, shop: Shop) ->
         assert done.code == 1
         assert "broken: every task has the state of its latest run" in done.out
         assert shop.pending in done.out
-        assert "copy the file" in done.err
+        assert ("pg_dump" if is_server(str(shop.path)) else "copy the file") in done.err
     findings = dura("check", shop.path, "--json").json["findings"]
     assert [shop.pending] in [finding["breaches"] for finding in findings]
 
@@ -88,7 +89,9 @@ def test_a_broken_rule_is_named_with_who_breaks_it(dura: Command, shop: Shop) ->
 def test_wrong_counters_are_found_and_repaired(dura: Command, shop: Shop) -> None:
     with plain(shop.path) as connection:
         connection.execute(
-            "UPDATE state SET value = '99' WHERE namespace = 'dura.counts' AND key LIKE '%failed%'"
+            "UPDATE task_count_shards SET tasks = 99 WHERE state = 'failed'"
+            if is_server(str(shop.path))
+            else "UPDATE state SET value = '99' WHERE namespace = 'dura.counts' AND key LIKE '%failed%'"
         )
     found = dura("check", shop.path)
     assert found.code == 1

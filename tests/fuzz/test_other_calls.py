@@ -7,6 +7,7 @@ import sqlite3
 import threading
 from collections import Counter
 from collections.abc import Callable
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +20,8 @@ import dura
 from conftest import ManualClock, claim, dump
 from counts import Count
 from dura import DurableEngine, EngineError, Heartbeat, InvalidValue, RetryStrategy, StoreError
+from dura.address import is_server
+from dura.errors import NotStorable
 from dura.monitor import Monitor
 from dura.retry import delay_seconds
 from fuzz.calls import obey
@@ -228,10 +231,12 @@ def storing(engine: DurableEngine, value: Any) -> dict[str, Callable[[], Any]]:
 
 def test_values_of_twenty_megabytes_are_kept_and_come_back(engine: DurableEngine, path: Path) -> None:
     value = "ü" * (LARGE // 6)
-    for call in storing(engine, value).values():
-        call()
+    too_long = ("name", "key") if is_server(engine.db_path) else ()
+    for what, call in storing(engine, value).items():
+        with pytest.raises(NotStorable) if what in too_long else nullcontext():
+            call()
     assert engine.get_state(namespace="large", key="other") == value
-    assert len(engine.list_state("large")) == 3
+    assert len(engine.list_state("large")) == (2 if too_long else 3)
     assert claim(engine, queue="default").params in (None, value)
     with Monitor(path) as monitor:
         assert monitor.snapshot().totals()["completed"] == 1

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from conftest import ManualClock
+from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura.cli import main as dura
 from dura.lists.printing import _all_widths, _fitting_widths
@@ -18,7 +16,7 @@ from tui.harness import fill
 
 @pytest.mark.parametrize("view", ["tasks", "leases", "sleeping", "events", "state"])
 def test_both_programs_print_the_same_list(
-    path: Path, clock: ManualClock, capsys: pytest.CaptureFixture[str], view: str
+    path: Address, clock: ManualClock, capsys: pytest.CaptureFixture[str], view: str
 ) -> None:
     engine = DurableEngine(path, clock=clock)
     fill(engine)

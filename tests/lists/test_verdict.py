@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from conftest import plain as plain_connection
 from dura import DurableEngine, RetryStrategy
 from dura.cli import main as dura
@@ -35,7 +35,7 @@ ALIVE = f"{socket.gethostname()}:{os.getpid()}:worker_1"
 
 
 @pytest.fixture
-def look(path: Path, clock: ManualClock) -> Look:
+def look(path: Address, clock: ManualClock) -> Look:
     """Reads what a verdict needs."""
 
     def read() -> Snapshot:
@@ -125,6 +125,7 @@ def test_attempts_that_are_tried_again_are_a_problem_only_in_numbers(
     ]
 
 
+@pytest.mark.sqlite
 def test_a_count_that_was_cut_says_at_least(
     engine: DurableEngine, look: Look, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -315,7 +316,7 @@ def test_clocks_that_differ_make_no_negative_times(
 
 
 def test_every_problem_and_change_opens_a_view_with_a_filter_that_finds_it(
-    path: Path,
+    path: Address,
     engine: DurableEngine,
     clock: ManualClock,
     dead: str,
@@ -338,7 +339,7 @@ def test_every_problem_and_change_opens_a_view_with_a_filter_that_finds_it(
             assert len(capsys.readouterr().out.split("\n\n")) > 1
 
 
-def test_both_programs_begin_with_the_verdict(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_both_programs_begin_with_the_verdict(path: Address, capsys: pytest.CaptureFixture[str]) -> None:
     engine = DurableEngine(path)
     fail(engine, "imports", "KeyError", "'day'")
     engine.close()

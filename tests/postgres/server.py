@@ -133,6 +133,24 @@ class LocalServer:
             self._spares.append(f"spare_{schema}")
 
 
+class Standby(LocalServer):
+    """A copy of a server, which follows it."""
+
+    def __init__(self, primary: LocalServer) -> None:
+        super().__init__(fsync="off", primary_conninfo=f"host={primary.folder} user=dura")
+        self._primary = primary
+
+    def __enter__(self) -> Self:
+        if AS_NOBODY:
+            shutil.chown(self.folder, "nobody")
+        self._primary.stop(signal.SIGINT)
+        subprocess.run(["cp", "-a", self._primary.folder / "data", self.folder], check=True)
+        (self.folder / "data" / "standby.signal").write_bytes(b"")
+        self._primary.start()
+        self.start()
+        return self
+
+
 class _AtOnce(Connection):
     def executemany(self, sql: str, each: Any) -> Rows:
         if sql == "BEGIN IMMEDIATE":
@@ -147,7 +165,7 @@ class _AtOnce(Connection):
 @contextmanager
 def plain_connection(address: str) -> Iterator[Any]:
     """A connection to a store in autocommit mode, which takes statements as `sqlite3` does."""
-    server = Server(address)
+    server = Server(address, writes=False)
     with closing(server.connect()) as opened:
         opened.execute_script(f"SET search_path = {server.schema}")
         yield _AtOnce(opened.driver, server.path)

@@ -13,6 +13,8 @@ import pytest
 
 from conftest import rows, wait_until
 from dura import ClaimedTask, DurableEngine
+from dura.monitor import Monitor
+from dura.records import TaskQuery, Want
 from dura.store.postgres.server import Server
 from dura.store.postgres.sessions import NOTIFY_SECONDS
 from postgres.pools import HOUR, machine, pool, reaches, spawn
@@ -127,3 +129,14 @@ def test_a_pool_behind_pgbouncer_polls_and_leaves_nothing_in_its_sessions(
 
 def test_behind_pgbouncer_a_pool_has_no_lock_so_its_leases_decide(pooled: str) -> None:
     assert DurableEngine(pooled).database.pool_lock().suffix == ""
+
+
+def test_the_monitor_reads_through_pgbouncer(engine: DurableEngine, pooled: str) -> None:
+    with Monitor(pooled) as monitor:
+        for count in (300, 600, 900):
+            engine.spawn_many([{"name": "job", "params": None}] * 300)
+            assert monitor.changed()
+            page = monitor.snapshot(Want(tasks=TaskQuery(limit=1000), throughput=True)).tasks
+            assert page is not None
+            assert len(page.tasks) == count
+            assert not monitor.changed()

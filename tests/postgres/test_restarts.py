@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
-import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
 import psycopg
 import pytest
@@ -19,7 +17,7 @@ from dura import DurableEngine
 from dura.store.postgres import sessions
 from dura.store.sqlite.liveness import pool_number
 from postgres.pools import HOUR, machine, reaches, spawn
-from postgres.server import AS_NOBODY, LocalServer
+from postgres.server import LocalServer, Standby
 from soak.killer import Killer, Program, processes
 from soak.ledger import Ledger
 from soak.witness import Witness, watch_completions
@@ -29,24 +27,6 @@ pytestmark = pytest.mark.crash
 RESTARTS: Final = 20 if os.environ.get("DURA_TEST_SOAK") else 2
 
 _ORDERS_BETWEEN: Final = 40
-
-
-class Standby(LocalServer):
-    """A copy of a server, which follows it."""
-
-    def __init__(self, primary: LocalServer) -> None:
-        super().__init__(fsync="off", primary_conninfo=f"host={primary.folder} user=dura")
-        self._primary = primary
-
-    def __enter__(self) -> Self:
-        if AS_NOBODY:
-            shutil.chown(self.folder, "nobody")
-        self._primary.stop(signal.SIGINT)
-        subprocess.run(["cp", "-a", self._primary.folder / "data", self.folder], check=True)
-        (self.folder / "data" / "standby.signal").write_bytes(b"")
-        self._primary.start()
-        self.start()
-        return self
 
 
 @pytest.fixture(scope="module")

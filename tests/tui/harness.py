@@ -15,7 +15,7 @@ from typing import Any
 
 from textual.pilot import Pilot
 
-from conftest import ManualClock, claim, dump
+from conftest import Address, ManualClock, claim, dump
 from dura import (
     ClaimedTask,
     Context,
@@ -69,7 +69,7 @@ _filled: tuple[bytes, Shop] | None = None
 """The file that `fill` has made of an empty store, and its tasks."""
 
 
-def fail_in_step(engine: DurableEngine, path: Path, *, finished: str, failed: str) -> str:
+def fail_in_step(engine: DurableEngine, path: Address, *, finished: str, failed: str) -> str:
     """A function named sync that finished one step and failed for good in the next. Returns its task's id."""
     app = Dura(path)
     app.use(engine)
@@ -183,7 +183,7 @@ def ask(
 
 @asynccontextmanager
 async def running(
-    path: Path,
+    path: Address,
     clock: ManualClock,
     *,
     others: Sequence[Path] = (),

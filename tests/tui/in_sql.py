@@ -6,10 +6,9 @@ import os
 from collections import Counter
 from datetime import datetime, timedelta
 from itertools import pairwise
-from pathlib import Path
 from typing import Any, Final
 
-from conftest import plain
+from conftest import Address, plain
 from dura.clock import to_text
 from dura.display import plural, size
 from dura.durations import duration
@@ -28,7 +27,7 @@ Lines = dict[str, list[str]]
 class Store:
     """Asks the file in SQL, and writes the answers as the monitor writes counts and times."""
 
-    def __init__(self, path: Path, now: datetime) -> None:
+    def __init__(self, path: Address, now: datetime) -> None:
         self.path, self.now = path, now
 
     def all(self, sql: str, *values: Any) -> list[tuple[Any, ...]]:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 from textual.widgets import Input, TextArea
 
-from conftest import ManualClock, claim, rows
+from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.action import ActionDialog
@@ -38,7 +37,7 @@ def shop(engine: DurableEngine) -> Shop:
     return fill(engine)
 
 
-def run_of(path: Path, task_id: str) -> dict[str, object]:
+def run_of(path: Address, task_id: str) -> dict[str, object]:
     """A task's latest run."""
     names = ("run_id", "state", "attempt", "claim_expires_at")
     found = rows(
@@ -47,7 +46,7 @@ def run_of(path: Path, task_id: str) -> dict[str, object]:
     return dict(zip(names, found[0], strict=True))
 
 
-def audit(path: Path) -> list[dict[str, object]]:
+def audit(path: Address) -> list[dict[str, object]]:
     """The audit entries, oldest first."""
     found = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key")
     return [json.loads(value) for (value,) in found]
@@ -62,7 +61,7 @@ async def type_over(pilot: Screen, value: str) -> None:
 
 
 async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", f"awaited\0{EVENT}")
@@ -97,7 +96,7 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
 
 
 async def test_back_leads_from_the_buttons_to_what_was_typed(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", f"awaited\0{EVENT}")
@@ -114,7 +113,7 @@ async def test_back_leads_from_the_buttons_to_what_was_typed(
 
 
 async def test_emit_completes_names_that_runs_wait_for(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", "event\0catalog.ready")
@@ -133,7 +132,7 @@ async def test_emit_completes_names_that_runs_wait_for(
 
 
 async def test_extend_adds_to_what_is_left_without_a_question(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     before = str(run_of(path, shop.running)["claim_expires_at"])
     async with running(path, clock) as pilot:
@@ -163,7 +162,7 @@ async def test_requeue_offers_which_steps_to_keep(
     downs: int,
     kept: list[str],
     forecast: str,
-    path: Path,
+    path: Address,
     shop: Shop,
     engine: DurableEngine,
     clock: ManualClock,
@@ -187,7 +186,7 @@ async def test_requeue_offers_which_steps_to_keep(
 
 
 async def test_cancel_asks_with_cancel_focused_and_escape_changes_nothing(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
@@ -205,7 +204,7 @@ async def test_cancel_asks_with_cancel_focused_and_escape_changes_nothing(
 
 
 async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_button_that_acts(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
@@ -223,7 +222,7 @@ async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_button_that_acts
 @pytest.mark.parametrize("typed", ["yesterday", "no, 4 ?"])
 async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
     typed: str,
-    path: Path,
+    path: Address,
     shop: Shop,
     engine: DurableEngine,
     clock: ManualClock,
@@ -246,7 +245,7 @@ async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
 
 
 async def test_wake_makes_a_backed_off_task_due_at_once(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.backed_off)["run_id"]))
@@ -259,7 +258,7 @@ async def test_wake_makes_a_backed_off_task_due_at_once(
 
 
 async def test_an_action_that_does_not_fit_is_not_begun(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", shop.completed)
@@ -279,7 +278,7 @@ async def test_an_action_that_does_not_fit_is_not_begun(
 
 
 async def test_an_action_on_a_claim_that_moved_on_is_refused_with_the_present_state(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     """The screen is frozen, the run is reclaimed by another worker, and the key comes late."""
     run_id = str(run_of(path, shop.running)["run_id"])
@@ -299,7 +298,7 @@ async def test_an_action_on_a_claim_that_moved_on_is_refused_with_the_present_st
 
 
 async def test_a_key_meets_the_row_that_has_just_left_never_its_neighbour(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     first, second = (str(run_of(path, task)["run_id"]) for task in (shop.backed_off, shop.delayed))
     async with running(path, clock) as pilot:
@@ -319,7 +318,7 @@ async def test_a_key_meets_the_row_that_has_just_left_never_its_neighbour(
 
 
 async def test_the_palette_runs_the_same_actions(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.backed_off)["run_id"]))
@@ -335,7 +334,7 @@ async def test_the_palette_runs_the_same_actions(
 
 @pytest.mark.parametrize("name", ACTIONS)
 async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
-    name: str, path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    name: str, path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     question = ""
     if name == "answer":

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
@@ -17,7 +17,7 @@ from dura_tui.config import Settings
 from tui.harness import Screen, gone, monitor, running, says, text, tick, until
 
 
-def look(path: Path, clock: ManualClock) -> Snapshot:
+def look(path: Address, clock: ManualClock) -> Snapshot:
     with Monitor(path, clock=clock) as monitor:
         return monitor.snapshot(Want(throughput=True))
 
@@ -53,7 +53,7 @@ def test_what_is_not_an_alert_is_refused_with_a_reason(said: str, why: str) -> N
         parse_alert(said)
 
 
-def test_an_alert_rises_once_and_falls(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
+def test_an_alert_rises_once_and_falls(path: Address, engine: DurableEngine, clock: ManualClock) -> None:
     alarms = Alarms([parse_alert("oldest-due>5m")])
     task = engine.spawn_task(name="a", params=None)
     clock.advance(300)
@@ -70,7 +70,7 @@ def test_an_alert_rises_once_and_falls(path: Path, engine: DurableEngine, clock:
 
 
 def test_a_quieted_alert_stays_quiet_until_it_rises_again(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     alarms = Alarms([parse_alert("oldest-due>5m")])
     task = engine.spawn_task(name="a", params=None)
@@ -89,7 +89,7 @@ def test_a_quieted_alert_stays_quiet_until_it_rises_again(
 
 
 def test_failures_count_as_a_rate_over_five_minutes(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     alarms = Alarms([parse_alert("failures-per-minute>0.9")])
     assert alarms.needs_throughput
@@ -114,7 +114,7 @@ def test_the_size_of_the_log_counts(path: Path, engine: DurableEngine, clock: Ma
 
 
 async def test_the_monitor_shows_rings_and_quiets(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rung: list[str] = []
     monkeypatch.setattr(DuraApp, "bell", lambda self: rung.append("!"))

@@ -19,7 +19,7 @@ from hypothesis.errors import HypothesisWarning
 from rich.cells import cell_len
 from rich.style import Style
 
-from conftest import ManualClock, plain
+from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.lists import cells
 from dura.lists.detail import facts, summary
@@ -200,7 +200,7 @@ def look_at(rows: list[Row[Any]], shown: LiveTable[Any]) -> None:
 
 @pytest.mark.parametrize("size", [(80, 24), (200, 50)])
 async def test_every_view_shows_any_look_at_a_store(
-    size: tuple[int, int], path: Path, engine: DurableEngine, clock: ManualClock
+    size: tuple[int, int], path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=size) as pilot:
         await until(pilot, lambda: set(KINDS) <= set(monitor(pilot).main.panes.views))

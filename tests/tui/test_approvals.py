@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from textual.widgets import TextArea
 
-from conftest import ManualClock, at_once, claim, rows
+from conftest import Address, ManualClock, at_once, claim, rows
 from dura import DurableEngine, WorkflowSuspended
 from dura.monitor import Monitor
 from dura.records import Want
@@ -39,7 +38,7 @@ def editor(pilot: Screen) -> TextArea:
 
 
 async def test_what_expires_soon_is_at_the_top_then_the_oldest(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     waits = {}
     for seconds in (None, 900, 800, 100):
@@ -54,7 +53,7 @@ async def test_what_expires_soon_is_at_the_top_then_the_oldest(
 
 
 async def test_waits_say_what_their_deadline_means(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     open_end, late, soon = (wait(engine, f"approved:{seconds}", seconds) for seconds in (None, 900, 50))
     async with running(path, clock) as pilot:
@@ -74,7 +73,7 @@ async def test_waits_say_what_their_deadline_means(
 
 
 async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="approved:ord_1", payload={"approved": True, "by": "ann"})
     engine.emit_event(event_name="shipped:ord_1", payload=7)
@@ -100,7 +99,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
 
 
 async def test_what_somebody_has_begun_to_write_no_template_replaces(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     run = wait(engine, "approved:ord_2")
     async with running(path, clock) as pilot:
@@ -116,7 +115,7 @@ async def test_what_somebody_has_begun_to_write_no_template_replaces(
 
 
 async def test_an_answer_that_comes_too_late_for_the_run_is_refused(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     run = wait(engine, "approved:ord_2")
     async with running(path, clock) as pilot:
@@ -132,7 +131,7 @@ async def test_an_answer_that_comes_too_late_for_the_run_is_refused(
 
 
 def test_templates_are_found_by_name_then_by_beginning_then_among_events(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     def found(name: str) -> tuple[str, str, object] | None:
         with Monitor(path, clock=clock) as monitor:
@@ -155,7 +154,7 @@ def test_templates_are_found_by_name_then_by_beginning_then_among_events(
 
 
 def test_the_count_is_that_of_the_list_and_ends_where_it_is_capped(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(20):
         wait(engine, f"{'az'[number % 2]}:{number}", 600 - number)
@@ -196,7 +195,7 @@ def test_text_that_a_terminal_could_obey_is_escaped() -> None:
 
 
 async def test_the_dialog_fits_where_there_is_little_room(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     run = wait(engine, "approved:ord_2")
     async with running(path, clock, size=(40, 10)) as pilot:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from conftest import ManualClock, plain
+from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.errors import InvalidValue
 from dura.filters import parse
@@ -29,7 +27,7 @@ def acted(engine: DurableEngine, clock: ManualClock) -> list[str]:
     return tasks
 
 
-def page(path: Path, clock: ManualClock, **query: object) -> AuditPage:
+def page(path: Address, clock: ManualClock, **query: object) -> AuditPage:
     with Monitor(path, clock=clock) as monitor:
         found = monitor.snapshot(Want(audit_query=AuditQuery(**query))).audit_page  # type: ignore[arg-type]
     assert found is not None
@@ -37,7 +35,7 @@ def page(path: Path, clock: ManualClock, **query: object) -> AuditPage:
 
 
 def test_entries_are_found_by_each_field_the_latest_first(
-    path: Path, acted: list[str], clock: ManualClock
+    path: Address, acted: list[str], clock: ManualClock
 ) -> None:
     entries = page(path, clock).entries
     assert [entry.action for entry in entries] == ["emit", "requeue", "cancel", "cancel", "cancel"]
@@ -51,7 +49,7 @@ def test_entries_are_found_by_each_field_the_latest_first(
     assert page(path, clock, actor="ann", action="emit").entries == ()
 
 
-def test_pages_go_through_all_entries_once(path: Path, acted: list[str], clock: ManualClock) -> None:
+def test_pages_go_through_all_entries_once(path: Address, acted: list[str], clock: ManualClock) -> None:
     after, keys = None, []
     while True:
         found = page(path, clock, limit=2, after=after)
@@ -64,7 +62,7 @@ def test_pages_go_through_all_entries_once(path: Path, acted: list[str], clock: 
 
 
 def test_an_invalid_entry_is_shown_as_far_as_it_goes(
-    path: Path, acted: list[str], clock: ManualClock
+    path: Address, acted: list[str], clock: ManualClock
 ) -> None:
     with plain(path) as connection:
         for key, value in (("zz1", "not json"), ("zz2", "[1]"), ("zz3", '{"actor": 7, "target": null}')):
@@ -88,19 +86,21 @@ def test_an_invalid_entry_is_shown_as_far_as_it_goes(
     ],
 )
 def test_the_audit_is_filtered_by_conditions(
-    path: Path, acted: list[str], clock: ManualClock, line: str, actions: int
+    path: Address, acted: list[str], clock: ManualClock, line: str, actions: int
 ) -> None:
     entries = page(path, clock, where=parse(line, VIEW_FILTERS["audit"].fields)).entries
     assert len(entries) == actions
 
 
-def test_a_field_that_the_audit_has_not_is_refused(path: Path, acted: list[str], clock: ManualClock) -> None:
+def test_a_field_that_the_audit_has_not_is_refused(
+    path: Address, acted: list[str], clock: ManualClock
+) -> None:
     with pytest.raises(InvalidValue, match="no field 'name'"):
         page(path, clock, where=(Condition(field="name", values=("x",)),))
 
 
 async def test_the_audit_is_filtered_and_leads_to_the_task(
-    path: Path, acted: list[str], engine: DurableEngine, clock: ManualClock
+    path: Address, acted: list[str], engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 24)) as pilot:
         await pilot.press("a")
@@ -125,7 +125,7 @@ async def test_the_audit_is_filtered_and_leads_to_the_task(
 
 
 async def test_older_entries_are_a_page_away(
-    path: Path, acted: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, acted: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura_tui.views.audit.PAGE", 2)
     async with running(path, clock) as pilot:
@@ -140,7 +140,7 @@ async def test_older_entries_are_a_page_away(
 
 
 async def test_an_action_on_many_is_one_entry_that_leads_to_its_tasks(
-    path: Path, acted: list[str], engine: DurableEngine, clock: ManualClock
+    path: Address, acted: list[str], engine: DurableEngine, clock: ManualClock
 ) -> None:
     for number in range(3):
         engine.spawn_task(name=f"flood{number}", params=None)

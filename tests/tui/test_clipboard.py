@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, wait_until
+from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura_tui.config import Settings
 from dura_tui.terminal import clipboard
@@ -65,7 +65,7 @@ def test_without_a_cache_folder_the_file_is_a_temporary_one(
 
 
 async def test_a_file_is_told_by_its_path(
-    path: Path, engine: DurableEngine, clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     shop = fill(engine)
@@ -76,7 +76,7 @@ async def test_a_file_is_told_by_its_path(
         assert (tmp_path / "dura-tui" / "copied.txt").read_text() == shop.failed
 
 
-def test_a_copied_id_reaches_the_terminal(path: Path) -> None:
+def test_a_copied_id_reaches_the_terminal(path: Address) -> None:
     engine = DurableEngine(path)
     task = engine.spawn_task(name="charge_order", params=None)
     engine.close()

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from itertools import combinations
-from pathlib import Path
 
 import pytest
 from rich.color import Color, ColorSystem
 
-from conftest import ManualClock, wait_until
+from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.lists import cells
 from dura.states import State
@@ -93,7 +92,9 @@ def test_the_themes_follow_each_other_in_a_circle() -> None:
     assert tuple(OURS) == THEMES
 
 
-async def test_a_key_goes_through_the_themes(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
+async def test_a_key_goes_through_the_themes(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
         palettes = [monitor(pilot).ansi_theme]
@@ -104,7 +105,7 @@ async def test_a_key_goes_through_the_themes(path: Path, engine: DurableEngine, 
         assert palettes == [palette for _, palette in OURS.values()]
 
 
-def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Path) -> None:
+def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Address) -> None:
     engine = DurableEngine(path)
     fill(engine)
     engine.close()
@@ -144,7 +145,7 @@ def test_a_theme_looks_the_same_with_256_colours(theme: str) -> None:
         assert all(abs(a - b) <= 10 for a, b in zip(shown, colour.get_truecolor(), strict=True)), colour
 
 
-def test_a_terminal_with_sixteen_colours_uses_its_own(path: Path) -> None:
+def test_a_terminal_with_sixteen_colours_uses_its_own(path: Address) -> None:
     engine = DurableEngine(path)
     fill(engine)
     engine.close()

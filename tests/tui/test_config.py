@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from textual.keys import _character_to_key
 
-from conftest import ManualClock, wait_until
+from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura_tui.config import Settings, SettingsError, default_text, load, parse
 from dura_tui.keys import DEFAULT_KEYMAP, KEYS, MOVING, as_textual, displayed
@@ -122,7 +122,7 @@ def test_a_number_that_cannot_be_written_in_digits_is_reported() -> None:
     assert line.startswith("c.toml, line 1: refresh = ")
 
 
-def test_wrong_settings_start_nothing(path: Path, tmp_path: Path) -> None:
+def test_wrong_settings_start_nothing(path: Address, tmp_path: Path) -> None:
     DurableEngine(path).close()
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("slow = 1")
@@ -170,7 +170,7 @@ def test_the_table_of_keys_shows_them_as_they_are() -> None:
 
 
 async def test_changed_keys_act_and_are_shown_everywhere(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
     settings = parse("[keys]\ntasks = 'f4'\nfreeze = 'f3'\ndown = 'J'\nhelp = 'f1'", "c")
@@ -198,7 +198,7 @@ async def test_changed_keys_act_and_are_shown_everywhere(
 
 
 async def test_the_help_of_each_view_names_the_keys_as_they_are(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
     settings = parse("[keys]\nother-way = 'f6'\nwake = 'f7'", "c")

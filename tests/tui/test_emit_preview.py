@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from textual.widgets import Input
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from dura_tui.actions.payload import parse_payload
 from tui.harness import monitor, running, says, text
@@ -36,7 +35,7 @@ def test_a_number_that_cannot_be_stored_is_refused_while_it_is_typed(text: str) 
 
 
 async def test_a_run_that_waits_is_named_though_very_many_others_wait_for_other_events(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     last = [wait(engine, f"approved:{number}", 600 + number) for number in range(230)][-1]
     async with running(path, clock) as pilot:
@@ -49,7 +48,7 @@ async def test_a_run_that_waits_is_named_though_very_many_others_wait_for_other_
 
 
 async def test_an_event_that_was_emitted_says_so_though_many_names_hold_its_own(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="ready", payload=7)
     for number in range(60):
@@ -62,7 +61,7 @@ async def test_an_event_that_was_emitted_says_so_though_many_names_hold_its_own(
 
 
 async def test_a_run_whose_deadline_is_past_is_not_said_to_be_woken(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     wait(engine, "approved", 10)
     late = wait(engine, "approved", 20)
@@ -78,7 +77,7 @@ async def test_a_run_whose_deadline_is_past_is_not_said_to_be_woken(
 
 
 async def test_a_name_is_asked_about_only_once_its_waiters_were_looked_up(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     wait(engine, "approved", 600)
     async with running(path, clock) as pilot:

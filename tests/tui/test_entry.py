@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from textual.events import Paste
 from textual.widgets import Input, TextArea
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from tui.harness import go_to, monitor, running, says, text, until
 
@@ -36,7 +35,7 @@ def waiting(engine: DurableEngine) -> str:
 
 
 async def test_event_name_in_the_dialog_is_drawn_harmless_and_emitted_as_it_is(
-    path: Path, engine: DurableEngine, waiting: str, clock: ManualClock
+    path: Address, engine: DurableEngine, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", f"awaited\0{EVIL}")
@@ -51,7 +50,7 @@ async def test_event_name_in_the_dialog_is_drawn_harmless_and_emitted_as_it_is(
 
 
 async def test_name_in_the_filter_line_is_drawn_harmless_and_still_finds_its_tasks(
-    path: Path, waiting: str, clock: ManualClock
+    path: Address, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("enter")
@@ -64,7 +63,9 @@ async def test_name_in_the_filter_line_is_drawn_harmless_and_still_finds_its_tas
         await says(pilot, "1 to 1 of 1", waiting[-8:])
 
 
-async def test_pasted_lines_of_a_payload_are_all_kept(path: Path, waiting: str, clock: ManualClock) -> None:
+async def test_pasted_lines_of_a_payload_are_all_kept(
+    path: Address, waiting: str, clock: ManualClock
+) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", f"awaited\0{EVIL}")
         await pilot.press("e")
@@ -78,7 +79,7 @@ async def test_pasted_lines_of_a_payload_are_all_kept(path: Path, waiting: str, 
 
 
 async def test_what_a_terminal_could_obey_is_pasted_into_a_payload_as_its_json_escape(
-    path: Path, waiting: str, clock: ManualClock
+    path: Address, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "5", f"awaited\0{EVIL}")

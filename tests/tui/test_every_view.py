@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from textual.widgets import Input
 
-from conftest import ManualClock
+from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura_tui.keys import VIEW_KEYS, ViewKey
 from dura_tui.views.filtered import FilteredView
@@ -20,7 +18,7 @@ async def opened(pilot: Screen, key: ViewKey) -> None:
 
 
 async def test_every_view_opens_explains_itself_and_is_filtered_sorted_left_and_come_back_to(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     engine.wake_task(shop.backed_off, actor="ann@desk")
@@ -75,7 +73,7 @@ async def looked_for(pilot: Screen) -> None:
 
 
 async def test_a_key_that_a_view_has_no_use_for_is_answered(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
@@ -91,7 +89,7 @@ async def test_a_key_that_a_view_has_no_use_for_is_answered(
 
 
 async def test_an_empty_list_offers_nothing_to_be_done_to_its_rows(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4")
@@ -101,7 +99,7 @@ async def test_an_empty_list_offers_nothing_to_be_done_to_its_rows(
 
 
 async def test_what_is_wrong_with_a_filter_is_said_whole_at_80_columns(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4", "slash", *"state:y", "enter")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from textual.widgets import Static
 
-from conftest import ManualClock, claim, rows
+from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura.filters import parse
 from dura.monitor import Monitor
@@ -61,14 +61,14 @@ def fail(
     return task.task_id
 
 
-def groups(path: Path, clock: ManualClock, by: str, line: str = "") -> FailureGroups:
+def groups(path: Address, clock: ManualClock, by: str, line: str = "") -> FailureGroups:
     with Monitor(path, clock=clock) as monitor:
         found = monitor.snapshot(Want(failure_groups=by, where=parse(line))).failure_groups
     assert found is not None
     return found
 
 
-def states(path: Path) -> dict[str, int]:
+def states(path: Address) -> dict[str, int]:
     return dict(rows(path, "SELECT state, COUNT(*) FROM tasks GROUP BY state"))
 
 
@@ -76,7 +76,7 @@ def states(path: Path) -> dict[str, int]:
 
 
 def test_failures_are_grouped_by_type_and_only_tasks_that_are_failed_now_count_as_failed(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fail(engine, "TimeoutError")
     fail(engine, "ValueError", final=False)
@@ -97,7 +97,7 @@ def test_failures_are_grouped_by_type_and_only_tasks_that_are_failed_now_count_a
 
 
 def test_the_failed_step_is_the_first_declared_one_that_had_not_finished(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     steps = ["load", "push", "note"]
     fail(engine, "E", steps=steps)
@@ -111,7 +111,7 @@ def test_the_failed_step_is_the_first_declared_one_that_had_not_finished(
 
 
 def test_the_failed_step_is_the_one_that_the_reason_names(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = fail_in_step(engine, path, finished="load", failed="push")
     [group] = groups(path, clock, "step").groups
@@ -124,7 +124,7 @@ def test_the_failed_step_is_the_one_that_the_reason_names(
 
 
 def test_steps_that_a_later_attempt_finished_do_not_move_an_earlier_failure(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_task(name="sync", params=None, steps=["load", "push"], max_attempts=2)
     for step in (None, "load"):
@@ -141,7 +141,7 @@ def test_steps_that_a_later_attempt_finished_do_not_move_an_earlier_failure(
 
 
 def test_a_sample_that_does_not_reach_back_leaves_the_bars_open(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura.store.queries.failure_groups._SAMPLE", 2)
     for _ in range(3):
@@ -155,7 +155,7 @@ def test_a_sample_that_does_not_reach_back_leaves_the_bars_open(
 @pytest.mark.parametrize("by", ["error", "step"])
 @pytest.mark.parametrize("release", ["", pytest.param("1.3.0", marks=pytest.mark.sqlite)])
 def test_counts_are_exact_or_marked_as_lower_bounds_however_much_is_read(
-    path: Path,
+    path: Address,
     engine: DurableEngine,
     clock: ManualClock,
     monkeypatch: pytest.MonkeyPatch,
@@ -189,7 +189,7 @@ def test_counts_are_exact_or_marked_as_lower_bounds_however_much_is_read(
 
 
 async def test_a_count_that_may_be_too_low_says_so(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for kind in ("MemoryError", "ValueError", "ValueError", "ValueError"):
         fail(engine, kind, name=kind)
@@ -206,7 +206,7 @@ async def test_a_count_that_may_be_too_low_says_so(
 
 
 def test_failed_tasks_of_a_group_are_those_that_failed_last_and_say_when_there_are_more(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = [fail(engine, "E") for _ in range(4)]
     fail(engine, "F")
@@ -225,7 +225,7 @@ def test_failed_tasks_of_a_group_are_those_that_failed_last_and_say_when_there_a
 # --- many at once ----------------------------------------------------------------------------------------------------
 
 
-def seen(path: Path) -> tuple[Target, ...]:
+def seen(path: Address) -> tuple[Target, ...]:
     """All tasks as they are now."""
     found = rows(path, "SELECT task_id, last_attempt_run, task_name, state FROM tasks ORDER BY rowid")
     return tuple(Target(task_id=task, run_id=run, name=name, state=state) for task, run, name, state in found)
@@ -240,7 +240,7 @@ def bulk(action: str, targets: tuple[Target, ...], **chosen: Any) -> BulkOrder:
 
 
 def do(
-    path: Path, targets: tuple[Target, ...], stop_after: int = 10**6, read_only: bool = False
+    path: Address, targets: tuple[Target, ...], stop_after: int = 10**6, read_only: bool = False
 ) -> list[Tally]:
     told: list[Tally] = []
     asked = iter(range(10**6))
@@ -255,7 +255,7 @@ def do(
 
 
 def test_what_moved_on_is_skipped_what_does_not_fit_is_refused_and_the_rest_is_done(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(4):
         fail(engine, "E")
@@ -271,13 +271,13 @@ def test_what_moved_on_is_skipped_what_does_not_fit_is_refused_and_the_rest_is_d
     assert tally.line == "requeue: changed 3, skipped 1 (moved on), refused 1"
     entries = rows(
         path,
-        "SELECT value ->> 'actor', value ->> 'reason', value ->> 'after' FROM state WHERE namespace = 'dura.audit'",
+        "SELECT json_extract(value, '$.actor'), json_extract(value, '$.reason'), json_extract(value, '$.after') FROM state WHERE namespace = 'dura.audit'",
     )
     assert entries == [("ann@web1", "fixed", "changed 3 of 5, skipped 1, refused 1")]
 
 
 def test_progress_is_reported_after_each_batch_and_a_stop_ends_before_the_next_task(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bulks, "BATCH", 2)
     for _ in range(6):
@@ -296,7 +296,7 @@ def test_a_store_that_cannot_be_opened_ends_it_with_the_reason(tmp_path: Path) -
     assert "not tried 1" in tally.line
 
 
-def test_read_only_refuses_all_of_it(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
+def test_read_only_refuses_all_of_it(path: Address, engine: DurableEngine, clock: ManualClock) -> None:
     fail(engine, "E")
     *_, tally = do(path, seen(path), read_only=True)
     assert (tally.changed, tally.done) == (0, 0)
@@ -308,7 +308,7 @@ def test_read_only_refuses_all_of_it(path: Path, engine: DurableEngine, clock: M
     "name", [name for name, action in ACTIONS.items() if not action.allows_many and name != "cleanup"]
 )
 def test_an_action_for_one_task_is_not_done_to_many(
-    name: str, path: Path, engine: DurableEngine, clock: ManualClock
+    name: str, path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fail(engine, "E")
     tally = carry_out_all(
@@ -328,7 +328,7 @@ async def show(pilot: Screen, key: str) -> None:
 
 
 async def test_the_latest_error_of_a_group_is_shown_below_the_list(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(2):
         fail(engine, "TimeoutError", steps=["load", "push"], done=("load",))
@@ -344,7 +344,7 @@ async def test_the_latest_error_of_a_group_is_shown_below_the_list(
 
 
 async def test_a_group_is_requeued_once_its_number_was_typed(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(12):
         fail(engine, "TimeoutError", steps=["load", "push"], done=("load",))
@@ -377,7 +377,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
 
 
 async def test_a_group_whose_tasks_were_all_tried_again_offers_nothing(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fail(engine, "ValueError", final=False)
     async with running(path, clock) as pilot:
@@ -388,7 +388,7 @@ async def test_a_group_whose_tasks_were_all_tried_again_offers_nothing(
 
 
 async def test_read_only_offers_no_group_either(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fail(engine, "ValueError")
     async with running(path, clock, read_only=True) as pilot:
@@ -404,7 +404,7 @@ def bar_cells(pilot: Screen) -> int:
 
 
 async def test_a_stop_key_ends_a_long_order(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bulks, "BATCH", 1)
     for _ in range(40):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, rows
+from conftest import Address, ManualClock, rows
 from dura import Context, Dura, GiveUp, Question
 from dura.cli import main
 from dura.testing import Sandbox
@@ -47,7 +47,7 @@ def contract(ctx: Context, is_new: bool) -> list[bool]:
 @dataclass
 class Store:
     sandbox: Sandbox
-    path: Path
+    path: Address
     parent: str
     capsys: pytest.CaptureFixture[str]
 

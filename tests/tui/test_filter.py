@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from conftest import Address
 from dura import DurableEngine
 from dura.filters import FIELDS, TASK_FIELDS, parse
 from dura.monitor import Monitor
@@ -109,7 +109,7 @@ def test_counts_alone_tell_how_many_match_by_name_queue_and_state(line: str, cou
     assert total(COUNTS, parse(line)) == count
 
 
-def test_actions_are_offered_by_the_names_under_which_the_audit_keeps_them(path: Path) -> None:
+def test_actions_are_offered_by_the_names_under_which_the_audit_keeps_them(path: Address) -> None:
     engine = DurableEngine(path)
     engine.set_state(namespace="poller", key="page", value=3, actor="ann")
     engine.delete_state(namespace="poller", key="page", actor="ann")

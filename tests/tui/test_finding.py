@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 from textual.widgets import OptionList
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine
+from dura.address import is_server
 from dura.store.queries.read_transaction import ReadTransaction
 from dura_tui.bookmark import Bookmark, InvalidBookmark, bookmark_command
 from dura_tui.cli import begin_with, main
@@ -80,7 +81,9 @@ def out_of_time_in_walks() -> Callable[[ReadTransaction], bool]:
 # --- filters ----------------------------------------------------------------------------------------------------------
 
 
-async def test_every_list_of_runs_is_filtered_by_fields(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_every_list_of_runs_is_filtered_by_fields(
+    path: Address, shop: Shop, clock: ManualClock
+) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("4")
         await type_filter(pilot, "-state:completed step:approval")
@@ -126,7 +129,7 @@ async def add_to_filter(pilot: Screen, *words: str) -> None:
 
 @pytest.mark.parametrize(("number", "state"), [("4", ""), ("2", "running"), ("3", "sleeping")])
 async def test_an_earlier_filter_says_what_it_hides_of_a_later_search(
-    path: Path, engine: DurableEngine, clock: ManualClock, number: str, state: str
+    path: Address, engine: DurableEngine, clock: ManualClock, number: str, state: str
 ) -> None:
     for place in range(6):
         later = timedelta(hours=1) if state == "sleeping" else None
@@ -158,7 +161,7 @@ async def test_an_earlier_filter_says_what_it_hides_of_a_later_search(
 
 
 async def test_a_search_from_the_overview_begins_without_the_last_filter(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4")
@@ -170,7 +173,7 @@ async def test_a_search_from_the_overview_begins_without_the_last_filter(
 
 
 async def test_a_search_of_the_audit_offers_to_leave_the_earlier_filter_out(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="paid", payload=1, actor="ann", reason="she rang")
     async with running(path, clock) as pilot:
@@ -183,7 +186,7 @@ async def test_a_search_of_the_audit_offers_to_leave_the_earlier_filter_out(
 
 
 async def test_keys_of_the_memory_are_filtered_in_the_store(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for place in range(600):
         engine.set_state(namespace="feeds", key=f"cursor {place:03}", value=place)
@@ -206,7 +209,7 @@ async def test_keys_of_the_memory_are_filtered_in_the_store(
 
 
 async def test_a_group_of_filtered_failures_stands_for_the_tasks_that_match(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("7")
@@ -219,7 +222,7 @@ async def test_a_group_of_filtered_failures_stands_for_the_tasks_that_match(
 
 
 async def test_what_is_wrong_in_a_filter_is_said_and_marked(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4", "slash", *"name:a stat:failed", "enter")
@@ -236,7 +239,7 @@ async def test_what_is_wrong_in_a_filter_is_said_and_marked(
 
 
 async def test_tab_completes_fields_and_values_that_the_store_knows(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4", "slash")
@@ -258,7 +261,7 @@ async def test_tab_completes_fields_and_values_that_the_store_knows(
 
 
 async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine.spawn_task(name="needle", params=None)
     engine.spawn_many([{"name": "hay", "params": None} for _ in range(3_000)])
@@ -267,6 +270,10 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
         monkeypatch.setattr(
             "dura.store.queries.read_transaction.ReadTransaction._out_of_time", out_of_time_in_walks()
         )
+        if is_server(engine.db_path):
+            # There, the watch is looked at between two exchanges.
+            for batch in ("_FIRST_BATCH", "_LARGEST_BATCH"):
+                monkeypatch.setattr(f"dura.store.postgres.reading.{batch}", 1)
         await type_filter(pilot, "name:needle age<1d")
         await says(pilot, "search stopped early: n looks on", "Nothing found")
         assert "next page" in text(pilot)
@@ -280,13 +287,13 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
 
 
 async def test_the_help_of_a_list_says_what_its_filter_takes(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("8", "question_mark")
         await says(
             pilot,
-            "/  name: queue: id: key: error: step: age> attempts> event:",
+            "/  name: queue: id: key: error: step: age> attempts> parent: event:",
             "/  any other words: part of",
         )
         await pilot.press("escape", "5", "question_mark")
@@ -297,7 +304,7 @@ async def test_the_help_of_a_list_says_what_its_filter_takes(
 
 
 async def test_tasks_are_sorted_by_any_column_and_turned_round(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(160, 30)) as pilot:
         await pilot.press("4")
@@ -322,7 +329,7 @@ async def test_tasks_are_sorted_by_any_column_and_turned_round(
         await gone(pilot, "sort -")
 
 
-async def test_a_click_on_a_header_sorts_by_it(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_a_click_on_a_header_sorts_by_it(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("3")
         await until(pilot, lambda: len(names(pilot)) == 3)
@@ -341,7 +348,7 @@ async def test_a_click_on_a_header_sorts_by_it(path: Path, shop: Shop, clock: Ma
 
 
 async def test_the_cursor_stays_with_its_row_when_a_list_is_sorted(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("3")
@@ -356,7 +363,7 @@ async def test_the_cursor_stays_with_its_row_when_a_list_is_sorted(
 
 
 async def test_every_list_can_be_sorted_by_each_of_its_columns(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         for key in VIEW_KEYS:
@@ -378,7 +385,7 @@ async def test_every_list_can_be_sorted_by_each_of_its_columns(
 
 
 async def test_a_list_that_is_not_whole_says_of_what_it_is_sorted(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_many(
         [
@@ -396,7 +403,7 @@ async def test_a_list_that_is_not_whole_says_of_what_it_is_sorted(
 # --- jumping ----------------------------------------------------------------------------------------------------------
 
 
-async def test_any_part_of_an_id_leads_to_the_task(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_any_part_of_an_id_leads_to_the_task(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("colon", *shop.failed[-9:], "enter")
         await until(pilot, lambda: monitor(pilot).main.shown == "detail")
@@ -404,7 +411,7 @@ async def test_any_part_of_an_id_leads_to_the_task(path: Path, shop: Shop, clock
 
 
 async def test_a_part_of_an_idempotency_key_leads_to_the_task(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"rd_1", "enter")
@@ -412,7 +419,7 @@ async def test_a_part_of_an_idempotency_key_leads_to_the_task(
         await says(pilot, "charge_order", "key ord_1")
 
 
-async def test_several_tasks_with_a_part_are_a_choice(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_several_tasks_with_a_part_are_a_choice(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("colon", *shop.failed[:4])
         await until(pilot, lambda: monitor(pilot).screen.query_one(OptionList).option_count == 8)
@@ -427,7 +434,7 @@ async def test_several_tasks_with_a_part_are_a_choice(path: Path, shop: Shop, cl
         assert view(pilot).snapshot.task.task.task_id == wanted  # type: ignore[union-attr]
 
 
-async def test_an_id_that_nobody_has_is_reported(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_an_id_that_nobody_has_is_reported(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"zzz")
         await says(pilot, "no task has this in its key or id")
@@ -439,7 +446,7 @@ async def test_an_id_that_nobody_has_is_reported(path: Path, shop: Shop, clock: 
 
 
 async def test_a_filter_that_is_left_before_it_was_read_leaves_the_list_as_it_was(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4")
@@ -451,7 +458,7 @@ async def test_a_filter_that_is_left_before_it_was_read_leaves_the_list_as_it_wa
 
 
 async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
-    path: Path, shop: Shop, clock: ManualClock, kept: Path
+    path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("f")
@@ -476,7 +483,7 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
 
 
 async def test_the_same_name_again_is_asked_about(
-    path: Path, shop: Shop, clock: ManualClock, kept: Path
+    path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4")
@@ -494,7 +501,7 @@ async def test_the_same_name_again_is_asked_about(
 
 
 async def test_a_damaged_file_is_reported_and_left_alone(
-    path: Path, shop: Shop, clock: ManualClock, kept: Path
+    path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     kept.parent.mkdir(parents=True)
     kept.write_text('{"version": 1, "filters": [')
@@ -509,7 +516,7 @@ async def test_a_damaged_file_is_reported_and_left_alone(
 
 
 async def test_the_palette_finds_saved_filters_and_the_jump(
-    path: Path, shop: Shop, clock: ManualClock, kept: Path
+    path: Address, shop: Shop, clock: ManualClock, kept: Path
 ) -> None:
     kept.parent.mkdir(parents=True)
     entry = {"name": "old [imports]", "view": "failures", "filter": "name:import_*", "sort": "-age"}
@@ -529,7 +536,7 @@ async def test_the_palette_finds_saved_filters_and_the_jump(
 # --- bookmarks --------------------------------------------------------------------------------------------------------
 
 
-async def test_the_monitor_begins_where_it_is_told(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_the_monitor_begins_where_it_is_told(path: Address, shop: Shop, clock: ManualClock) -> None:
     start = Bookmark("failures", "name:import_*", "-age")
     async with running(path, clock, size=(110, 30), start=start) as pilot:
         await says(pilot, "ValueError", "filter name:import_*", "sort -age")
@@ -584,7 +591,7 @@ def test_without_a_view_the_tasks_are_meant() -> None:
     ids=["filter", "queues", "view"],
 )
 def test_the_command_ends_with_2_and_marks_what_is_wrong(
-    path: Path, shop: Shop, capsys: pytest.CaptureFixture[str], options: list[str], words: str
+    path: Address, shop: Shop, capsys: pytest.CaptureFixture[str], options: list[str], words: str
 ) -> None:
     assert main([str(path), *options]) == 2
     error = capsys.readouterr().err
@@ -595,7 +602,7 @@ def test_the_command_ends_with_2_and_marks_what_is_wrong(
 
 
 def test_a_printed_list_takes_the_bookmark_of_the_tasks(
-    path: Path, shop: Shop, capsys: pytest.CaptureFixture[str]
+    path: Address, shop: Shop, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for sort in ("age", "-age", "oldest", "name"):
         assert main([str(path), "--view", "tasks", "--filter", "state:pending", f"--sort={sort}"]) == 0

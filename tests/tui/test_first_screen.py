@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 import pytest
 from textual.message import Message
 
-from conftest import ManualClock, wait_until
+from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.clock import system_clock
 from dura.errors import StoreNotFound
@@ -141,7 +141,7 @@ def fed(first: FirstLook, wanted: Want) -> tuple[Feed, list[Message]]:
 
 
 def test_the_feed_posts_the_look_that_was_taken_and_looks_on_through_the_same_eyes(
-    path: Path, monkeypatch: pytest.MonkeyPatch
+    path: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # No read because a while has passed, however busy the machine is.
     monkeypatch.setattr("dura_tui.feed.FULL_READ_SECONDS", 3600.0)
@@ -162,7 +162,7 @@ def test_the_feed_posts_the_look_that_was_taken_and_looks_on_through_the_same_ey
 
 @pytest.mark.parametrize("busy", [True, False])
 def test_a_look_that_failed_or_was_at_something_else_is_followed_by_one_at_once(
-    path: Path, busy: bool
+    path: Address, busy: bool
 ) -> None:
     DurableEngine(path).close()
     first = FirstLook.at(str(path), Want(waiting=True), None)
@@ -171,7 +171,7 @@ def test_a_look_that_failed_or_was_at_something_else_is_followed_by_one_at_once(
     feed.stop()
 
 
-def test_a_feed_that_never_began_closes_what_it_was_given(path: Path) -> None:
+def test_a_feed_that_never_began_closes_what_it_was_given(path: Address) -> None:
     DurableEngine(path).close()
     first = FirstLook.at(str(path), OVERVIEW, None)
     Feed(opened_again, print, refresh=1, clock=system_clock, first=first).stop()
@@ -179,12 +179,12 @@ def test_a_feed_that_never_began_closes_what_it_was_given(path: Path) -> None:
     assert first.source._reader._connection is None
 
 
-def test_a_store_that_cannot_be_shown_is_refused(path: Path) -> None:
+def test_a_store_that_cannot_be_shown_is_refused(path: Address) -> None:
     with pytest.raises(StoreNotFound):
         FirstLook.at(str(path), OVERVIEW, None)
 
 
-async def test_the_overview_wants_what_the_first_look_reads(path: Path, clock: ManualClock) -> None:
+async def test_the_overview_wants_what_the_first_look_reads(path: Address, clock: ManualClock) -> None:
     DurableEngine(path).close()
     async with running(path, clock) as pilot:
         assert monitor(pilot).main.want() == OVERVIEW

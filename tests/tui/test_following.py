@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
@@ -43,7 +42,7 @@ def fail(engine: DurableEngine, kind: str, name: str = "load", done: tuple[str, 
 
 
 async def test_a_failed_task_opens_on_its_error_and_the_line_that_raised_it(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task_id = fail(engine, "KeyError", done=("fetch",))
     async with running(path, clock) as pilot:
@@ -56,7 +55,7 @@ async def test_a_failed_task_opens_on_its_error_and_the_line_that_raised_it(
 
 
 async def test_a_group_of_failures_opens_on_exactly_its_tasks(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(3):
         fail(engine, "KeyError", done=("fetch",))
@@ -78,7 +77,7 @@ async def test_a_group_of_failures_opens_on_exactly_its_tasks(
 
 
 async def test_requeue_from_a_step_on_is_two_keys(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task_id = fail(engine, "KeyError", done=("fetch", "parse"))
     async with running(path, clock) as pilot:
@@ -96,7 +95,7 @@ async def test_requeue_from_a_step_on_is_two_keys(
 
 
 async def test_a_step_that_failed_is_repeated_and_not_kept(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task_id = fail_in_step(engine, path, finished="fetch", failed="parse")
     async with running(path, clock) as pilot:
@@ -106,7 +105,7 @@ async def test_a_step_that_failed_is_repeated_and_not_kept(
 
 
 async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = begin(engine)
     clock.advance(10)
@@ -124,7 +123,7 @@ async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(
 
 
 async def test_a_log_follows_until_somebody_scrolls_up(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = begin(engine)
     note(engine, task, "".join(f"line {number}\n" for number in range(60)))
@@ -149,7 +148,7 @@ async def test_a_log_follows_until_somebody_scrolls_up(
 
 
 async def test_a_log_goes_on_where_the_store_has_cut_its_beginning(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = begin(engine)
     note(engine, task, "".join(f"row {number:05} was read\n" for number in range(900)))
@@ -168,7 +167,7 @@ async def test_a_log_goes_on_where_the_store_has_cut_its_beginning(
 
 
 async def test_a_task_that_says_nothing_has_no_line_for_it(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = begin(engine)
     async with running(path, clock) as pilot:
@@ -183,7 +182,7 @@ async def test_a_task_that_says_nothing_has_no_line_for_it(
 @pytest.mark.parametrize(
     "progress", ["5", "[]", '{"done": "x"}', '{"done": 1e999}', "no JSON", '{"done": true}']
 )
-def test_damaged_progress_is_not_shown(path: Path, engine: DurableEngine, progress: str) -> None:
+def test_damaged_progress_is_not_shown(path: Address, engine: DurableEngine, progress: str) -> None:
     task = begin(engine)
     engine.database.write(lambda tx: note_progress(tx, task.run_id, progress, ""))
     with Monitor(path, redaction=None) as monitor:
@@ -192,7 +191,7 @@ def test_damaged_progress_is_not_shown(path: Path, engine: DurableEngine, progre
     assert detail.attempts[0].progress is None
 
 
-def test_a_secret_whose_name_was_cut_off_is_not_shown(path: Path, engine: DurableEngine) -> None:
+def test_a_secret_whose_name_was_cut_off_is_not_shown(path: Address, engine: DurableEngine) -> None:
     task = begin(engine)
     note(engine, task, f"password=hunter2-{'x' * 30}\n" + "y" * (LONGEST_LOG - 25) + "\n")
     with Monitor(path) as monitor:

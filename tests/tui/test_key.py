@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from threading import Event, Thread
 from typing import Any
 
 import pytest
 from textual.widgets import Button, Input, TextArea
 
-from conftest import ManualClock, rows
+from conftest import Address, ManualClock, rows
 from dura import DurableEngine
 from dura.address import is_server
 from tui.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
@@ -67,7 +66,7 @@ async def edit(pilot: Screen, *, put: str, over: str = "") -> TextArea:
 
 
 async def test_what_others_change_meanwhile_in_an_object_is_shown_and_kept(
-    path: Path, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
+    path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
         editor = await edit(pilot, over="false", put="true")
@@ -84,7 +83,7 @@ async def test_what_others_change_meanwhile_in_an_object_is_shown_and_kept(
 
 @pytest.mark.usefixtures("poller")
 async def test_an_edit_is_never_refused_however_often_the_key_is_written(
-    path: Path, clock: ManualClock
+    path: Address, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await edit(pilot, put='{"page": "mine"}')
@@ -94,7 +93,7 @@ async def test_an_edit_is_never_refused_however_often_the_key_is_written(
 
 
 async def test_an_edit_loses_no_write_of_others(
-    path: Path, engine: DurableEngine, poller: Event, clock: ManualClock
+    path: Address, engine: DurableEngine, poller: Event, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await edit(pilot, over="false", put='true, "by": "ann"')
@@ -106,7 +105,7 @@ async def test_an_edit_loses_no_write_of_others(
 
 
 async def test_a_number_is_replaced_by_what_was_typed_even_if_it_was_that_before(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="feeds", key="cursor", value=100)
     async with running(path, clock) as pilot:
@@ -120,7 +119,7 @@ async def test_a_number_is_replaced_by_what_was_typed_even_if_it_was_that_before
 
 
 async def test_values_are_selected_one_after_the_other_and_enter_goes_on(
-    path: Path, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
+    path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "6", "namespace\0feeds")
@@ -136,7 +135,7 @@ async def test_values_are_selected_one_after_the_other_and_enter_goes_on(
 
 
 async def test_a_refused_deletion_shows_what_is_there_now_and_the_next_key_is_about_that(
-    path: Path, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
+    path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "6", "namespace\0feeds")
@@ -157,7 +156,7 @@ async def test_a_refused_deletion_shows_what_is_there_now_and_the_next_key_is_ab
 
 
 async def test_a_key_is_deleted_as_it_is_now(
-    path: Path, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
+    path: Address, engine: DurableEngine, clock: ManualClock, cursor: dict[str, Any]
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "6", "namespace\0feeds")
@@ -177,7 +176,7 @@ async def test_a_key_is_deleted_as_it_is_now(
 
 @pytest.mark.parametrize("name", ["emit", "requeue", "cancel", "extend", "cleanup", "many"])
 async def test_what_was_typed_outlasts_a_refusal(
-    name: str, path: Path, engine: DurableEngine, clock: ManualClock
+    name: str, path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     """The store refuses every write for a while: what was typed stays, and the same keys do it afterwards."""
     shop = fill(engine)
@@ -221,7 +220,7 @@ async def test_what_was_typed_outlasts_a_refusal(
 
 
 @contextmanager
-def _closed(path: Path) -> Iterator[None]:
+def _closed(path: Address) -> Iterator[None]:
     """The store refuses new audit entries inside the block."""
     close = "CREATE TRIGGER no BEFORE INSERT ON state BEGIN SELECT RAISE(ABORT, 'closed'); END"
     reopen = "DROP TRIGGER no"

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from textual.geometry import Region
 
-from conftest import ManualClock, wait_until
+from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura_tui.keys import VIEW_KEYS
@@ -55,7 +55,7 @@ Start = Callable[..., tuple[Terminal, Callable[[], int]]]
 
 
 @pytest.fixture
-def start(path: Path, tmp_path: Path) -> Iterator[Start]:
+def start(path: Address, tmp_path: Path) -> Iterator[Start]:
     DurableEngine(path).close()
     terminals: list[Terminal] = []
     log = tmp_path / "looks"
@@ -104,7 +104,7 @@ def test_a_slow_line_is_silent_for_a_minute(start: Start) -> None:
     comes_to_write(terminal, looks, lambda written, _: written == b"")
 
 
-def test_drawing_differences_shows_what_drawing_everything_shows(start: Start, engine: DurableEngine) -> None:
+def test_drawing_differences_shows_what_drawing_everything_shows(engine: DurableEngine, start: Start) -> None:
     fill(engine)
     terminal, looks = start(0, "usual", size=(100, 30))
     wait_until(lambda: "charge_order" in terminal.shown().text)
@@ -125,7 +125,7 @@ def test_drawing_differences_shows_what_drawing_everything_shows(start: Start, e
     wait_until(lambda: terminal.shown().text == before)
 
 
-def test_a_terminal_that_changes_its_size_all_the_time_shows_the_last_one(path: Path) -> None:
+def test_a_terminal_that_changes_its_size_all_the_time_shows_the_last_one(path: Address) -> None:
     engine = DurableEngine(path)
     fill(engine)
     engine.close()
@@ -171,7 +171,7 @@ def test_a_look_costs_few_statements_and_one_when_nothing_changed(
 
 
 async def test_a_tick_draws_the_countdowns_and_no_other_word(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:

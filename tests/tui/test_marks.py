@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim, rows
+from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura_tui.views import selections
 from tui.harness import (
@@ -38,11 +37,11 @@ def many(engine: DurableEngine) -> list[str]:
     ]
 
 
-def states(path: Path) -> dict[str, str]:
+def states(path: Address) -> dict[str, str]:
     return dict(rows(path, "SELECT task_id, state FROM tasks"))
 
 
-def run_ids(path: Path, tasks: list[str]) -> list[str]:
+def run_ids(path: Address, tasks: list[str]) -> list[str]:
     return [str(run_of(path, task)["run_id"]) for task in tasks]
 
 
@@ -60,7 +59,7 @@ async def confirm(pilot: Screen, number: str) -> None:
 
 
 async def test_marked_rows_are_acted_upon_and_no_others(
-    path: Path, many: list[str], clock: ManualClock
+    path: Address, many: list[str], clock: ManualClock
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
@@ -82,7 +81,7 @@ async def test_marked_rows_are_acted_upon_and_no_others(
 
 
 async def test_a_range_is_marked_from_the_last_mark_and_taken_away_again(
-    path: Path, many: list[str], clock: ManualClock
+    path: Address, many: list[str], clock: ManualClock
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
@@ -103,7 +102,7 @@ async def test_a_range_is_marked_from_the_last_mark_and_taken_away_again(
 
 
 async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is_of_the_rest(
-    path: Path, many: list[str], engine: DurableEngine, clock: ManualClock
+    path: Address, many: list[str], engine: DurableEngine, clock: ManualClock
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
@@ -122,7 +121,7 @@ async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is
 
 
 async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_present_state(
-    path: Path, many: list[str], engine: DurableEngine, clock: ManualClock
+    path: Address, many: list[str], engine: DurableEngine, clock: ManualClock
 ) -> None:
     runs = run_ids(path, many)
     async with running(path, clock) as pilot:
@@ -147,7 +146,7 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
 
 
 async def test_all_that_match_are_all_pages_of_the_filter_and_no_more(
-    path: Path, many: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, many: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(selections, "PAGE", 2)
     monkeypatch.setattr("dura_tui.views.tasks.PAGE", 2)
@@ -170,7 +169,7 @@ async def test_all_that_match_are_all_pages_of_the_filter_and_no_more(
 
 
 async def test_the_dialog_for_one_task_of_a_filtered_list_offers_all_that_match(
-    path: Path, many: list[str], clock: ManualClock
+    path: Address, many: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", many[-1])
@@ -192,7 +191,9 @@ async def test_the_dialog_for_one_task_of_a_filtered_list_offers_all_that_match(
     assert {task for task, state in states(path).items() if state == "cancelled"} == set(many[2:])
 
 
-async def test_another_filter_begins_without_marks(path: Path, many: list[str], clock: ManualClock) -> None:
+async def test_another_filter_begins_without_marks(
+    path: Address, many: list[str], clock: ManualClock
+) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", many[0])
         await pilot.press("space")
@@ -205,7 +206,7 @@ async def test_another_filter_begins_without_marks(path: Path, many: list[str], 
 
 
 async def test_what_the_action_does_not_fit_is_left_out_before_it_is_counted(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
@@ -218,7 +219,7 @@ async def test_what_the_action_does_not_fit_is_left_out_before_it_is_counted(
 
 
 async def test_a_dialog_about_none_offers_only_to_leave(
-    path: Path, many: list[str], clock: ManualClock
+    path: Address, many: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", many[0])
@@ -231,7 +232,7 @@ async def test_a_dialog_about_none_offers_only_to_leave(
 
 
 async def test_claims_are_extended_each_by_as_much(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for lease in (60, 90):
         engine.spawn_task(name="job", params=None)
@@ -247,7 +248,7 @@ async def test_claims_are_extended_each_by_as_much(
 
 
 async def test_waiting_runs_are_answered_together(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock) as pilot:
@@ -261,7 +262,7 @@ async def test_waiting_runs_are_answered_together(
 
 
 async def test_marks_are_offered_where_something_can_be_done_and_nowhere_else(
-    path: Path, many: list[str], clock: ManualClock
+    path: Address, many: list[str], clock: ManualClock
 ) -> None:
     async with running(path, clock, read_only=True) as pilot:
         for number in "19a":
@@ -277,7 +278,7 @@ async def test_marks_are_offered_where_something_can_be_done_and_nowhere_else(
 
 
 async def test_groups_of_failures_are_requeued_together(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for kind in ("A", "B", "B", "C"):
         engine.spawn_task(name="sync", params=None, max_attempts=1)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from dura_tui.keys import VIEW_KEYS
 from scheduling import scheduled
@@ -56,7 +55,7 @@ def evil(engine: DurableEngine) -> tuple[str, str]:
 
 @pytest.mark.parametrize("size", [(80, 24), (200, 50)])
 async def test_hostile_text_is_shown_as_it_is_in_every_view(
-    size: tuple[int, int], path: Path, engine: DurableEngine, evil: tuple[str, str], clock: ManualClock
+    size: tuple[int, int], path: Address, engine: DurableEngine, evil: tuple[str, str], clock: ManualClock
 ) -> None:
     failed, waiting = evil
     scheduled(engine, name=EVIL)

@@ -10,8 +10,9 @@ from typing import Final
 
 import pytest
 
-from conftest import ManualClock
+from conftest import TABLES, Address, ManualClock, plain, rows
 from dura import DurableEngine
+from dura.address import is_server
 from dura.lists.text import compact
 from tui import in_sql
 from tui.harness import Screen, running, says, text, until, view
@@ -46,18 +47,40 @@ def shown(pilot: Screen) -> Lines:
     return found
 
 
+def as_file(address: Address, folder: Path) -> Path:
+    """A file with the rows of a store on a server, since `in_sql` asks in SQLite's dialect."""
+    with plain(folder / "rows.db") as file:
+        file.execute("BEGIN")
+        for table in TABLES:
+            names = [row[1] for row in rows(address, f"PRAGMA table_info({table})")]
+            file.execute(f"CREATE TABLE {table} ({', '.join(names)})")
+            file.execute(f"CREATE INDEX {table}_id ON {table} ({names[0]})")
+            if "task_id" in names[1:]:
+                file.execute(f"CREATE INDEX {table}_task ON {table} (task_id)")
+            file.executemany(
+                f"INSERT INTO {table} VALUES ({', '.join('?' * len(names))})",
+                rows(address, f"SELECT * FROM {table} ORDER BY rowid"),
+            )
+        file.execute("COMMIT")
+    (folder / "rows.db-wal").touch()
+    return folder / "rows.db"
+
+
 @pytest.mark.parametrize("size", SIZES)
 async def test_every_number_is_what_sql_finds(
-    path: Path, engine: DurableEngine, clock: ManualClock, size: int
+    path: Address, engine: DurableEngine, clock: ManualClock, size: int, tmp_path: Path
 ) -> None:
     make_storm(engine, clock, size)
-    store, wrong = Store(path, clock()), []
+    on_server = is_server(engine.db_path)
+    store, wrong = Store(as_file(path, tmp_path) if on_server else path, clock()), []
     async with running(path, clock, size=SCREEN) as pilot:
         for key, expected in VIEWS.items():
             await pilot.press(key)
             await until(pilot, lambda: view(pilot).snapshot is not None)
             found, wanted = shown(pilot), {"tabs": [in_sql.tabs(store)], **expected(store)}
             assert found.keys() == wanted.keys()
+            if on_server:
+                found.pop("file", None)
             for widget, lines in found.items():
                 assert widget != "LiveTable" or len(lines) >= min(len(wanted[widget]), ROWS)
                 wrong += [f"{key} {widget}: {line}" for line in lines if line not in wanted[widget]]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock
+from conftest import Address, ManualClock
 from dura import DurableEngine
 from tui.harness import EVENT, Shop, fill
 
@@ -24,7 +24,7 @@ sys.exit(f"textual was loaded: {loaded[:3]}" if loaded else code)
 
 
 @pytest.fixture
-def shop(path: Path, clock: ManualClock) -> Shop:
+def shop(path: Address, clock: ManualClock) -> Shop:
     engine = DurableEngine(path, clock=clock)
     shop = fill(engine)
     engine.close()
@@ -42,7 +42,7 @@ def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]
     )
 
 
-def test_tables_are_printed_without_textual(path: Path, shop: Shop) -> None:
+def test_tables_are_printed_without_textual(path: Address, shop: Shop) -> None:
     done = run(str(path), "--once", COLUMNS="160")
     assert (done.returncode, done.stderr) == (0, "")
     for words in (
@@ -57,7 +57,7 @@ def test_tables_are_printed_without_textual(path: Path, shop: Shop) -> None:
     assert "\x1b" not in done.stdout
 
 
-def test_output_that_is_not_a_terminal_is_one_look_anyway_with_nothing_cut(path: Path, shop: Shop) -> None:
+def test_output_that_is_not_a_terminal_is_one_look_anyway_with_nothing_cut(path: Address, shop: Shop) -> None:
     done = run(str(path), COLUMNS="80")
     assert done.returncode == 0
     assert "Leases" in done.stdout
@@ -65,7 +65,7 @@ def test_output_that_is_not_a_terminal_is_one_look_anyway_with_nothing_cut(path:
     assert all(line == line.rstrip() for line in done.stdout.splitlines())
 
 
-def test_json_has_the_fields_of_the_dura_command(path: Path, shop: Shop) -> None:
+def test_json_has_the_fields_of_the_dura_command(path: Address, shop: Shop) -> None:
     done = run(str(path), "--json")
     assert done.returncode == 0
     document = json.loads(done.stdout)
@@ -98,7 +98,7 @@ def test_json_has_the_fields_of_the_dura_command(path: Path, shop: Shop) -> None
     ],
 )
 def test_each_view_is_printed_alone_with_its_filter(
-    path: Path, shop: Shop, view: str, line: str, words: tuple[str, ...], without: tuple[str, ...]
+    path: Address, shop: Shop, view: str, line: str, words: tuple[str, ...], without: tuple[str, ...]
 ) -> None:
     filtered = ("--filter", line) if line else ()
     done = run(str(path), "--once", "--view", view, *filtered, COLUMNS="160")
@@ -107,7 +107,7 @@ def test_each_view_is_printed_alone_with_its_filter(
     assert [word for word in without if word in done.stdout] == []
 
 
-def test_the_json_of_a_view_holds_what_the_view_shows(path: Path, shop: Shop) -> None:
+def test_the_json_of_a_view_holds_what_the_view_shows(path: Address, shop: Shop) -> None:
     document = json.loads(run(str(path), "--json", "--filter", "state:failed", "--sort", "name").stdout)
     assert [task["task_id"] for task in document["tasks"]] == [shop.failed]
     assert "leases" not in document
@@ -123,7 +123,7 @@ def test_the_json_of_a_view_holds_what_the_view_shows(path: Path, shop: Shop) ->
     ],
 )
 def test_what_a_printed_view_cannot_do_is_refused(
-    path: Path, shop: Shop, arguments: tuple[str, ...], words: str
+    path: Address, shop: Shop, arguments: tuple[str, ...], words: str
 ) -> None:
     done = run(str(path), "--once", *arguments)
     assert (done.returncode, done.stdout) == (2, "")
@@ -186,7 +186,7 @@ def test_the_demo_says_where_its_store_was_and_removes_it() -> None:
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="there is no device that is full")
 @pytest.mark.parametrize("form", ["--once", "--json", "--help", "--version", "--print-config"])
-def test_output_that_cannot_be_written_is_one_line_of_trouble(path: Path, shop: Shop, form: str) -> None:
+def test_output_that_cannot_be_written_is_one_line_of_trouble(path: Address, shop: Shop, form: str) -> None:
     with open("/dev/full", "w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "dura_tui", str(path), form],
@@ -203,7 +203,7 @@ def test_output_that_cannot_be_written_is_one_line_of_trouble(path: Path, shop: 
 
 
 @pytest.mark.parametrize("form", ["--once", "--help", "--version", "--print-config", "--watch=x"])
-def test_a_closed_output_is_one_line_of_trouble(path: Path, shop: Shop, form: str) -> None:
+def test_a_closed_output_is_one_line_of_trouble(path: Address, shop: Shop, form: str) -> None:
     done = subprocess.run(
         ["sh", "-c", '"$0" -m dura_tui "$1" "$2" >&-', sys.executable, str(path), form],
         capture_output=True,
@@ -217,7 +217,7 @@ def test_a_closed_output_is_one_line_of_trouble(path: Path, shop: Shop, form: st
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "<&- >&- 2>&-"])
 def test_streams_that_were_closed_before_it_began_are_no_traceback(
-    path: Path, shop: Shop, closed: str
+    path: Address, shop: Shop, closed: str
 ) -> None:
     done = subprocess.run(
         ["sh", "-c", f'"$0" -m dura_tui "$1" {closed}', sys.executable, str(path)],
@@ -230,7 +230,7 @@ def test_streams_that_were_closed_before_it_began_are_no_traceback(
     assert done.returncode == (0 if closed == "<&-" else 1)
 
 
-def test_an_encoding_without_the_signs_gets_escapes(path: Path, shop: Shop) -> None:
+def test_an_encoding_without_the_signs_gets_escapes(path: Address, shop: Shop) -> None:
     done = run(str(path), "--once", COLUMNS="160", PYTHONIOENCODING="ascii")
     assert (done.returncode, done.stderr) == (0, "")
     assert "charge_order" in done.stdout

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from textual.widgets import TextArea
 
-from conftest import ManualClock, rows
+from conftest import Address, ManualClock, rows
 from dura import DurableEngine
 from dura.records import PayloadTemplate
 from dura.redaction import MARK
@@ -103,7 +102,7 @@ def test_an_empty_text_is_not_a_value() -> None:
         parse_payload(" \n")
 
 
-def payloads(path: Path, name: str) -> list[str]:
+def payloads(path: Address, name: str) -> list[str]:
     return [payload for (payload,) in rows(path, "SELECT payload FROM events WHERE event_name LIKE ?", name)]
 
 
@@ -117,7 +116,7 @@ async def fill_in(pilot: Screen, *values: str) -> None:
 
 @pytest.mark.parametrize("source", ["the latest event", "a template", "nothing"])
 async def test_an_answer_is_sent_only_once_every_gap_is_filled(
-    source: str, path: Path, engine: DurableEngine, clock: ManualClock
+    source: str, path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     if source == "the latest event":
         engine.emit_event(event_name="approved:1", payload={"approved": True, "by": "ann"})
@@ -148,7 +147,7 @@ async def test_an_answer_is_sent_only_once_every_gap_is_filled(
 
 
 async def test_one_letter_fills_the_gap_for_true_or_false(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="approved:1", payload={"approved": True})
     run = wait(engine, "approved:2")
@@ -164,7 +163,7 @@ async def test_one_letter_fills_the_gap_for_true_or_false(
 
 
 async def test_many_are_answered_only_once_every_gap_is_filled(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="approved:1", payload={"approved": True})
     runs = [wait(engine, f"approved:{number}") for number in (2, 3)]

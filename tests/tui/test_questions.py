@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import asking
-from conftest import ManualClock, rows
+from conftest import Address, ManualClock, rows
 from dura import Handle
 from dura.cli import main
 from dura.monitor import Monitor
@@ -36,13 +36,13 @@ def asked(sandbox: Sandbox, task: asking.Asks, *arguments: object) -> tuple[Path
     return Path(asking.app.engine.db_path), handle
 
 
-def event_of(path: Path, step: str) -> str:
+def event_of(path: Address, step: str) -> str:
     """The key of a question's row."""
     [(event,)] = rows(path, "SELECT event_name FROM waits WHERE step_name = ?", step)
     return str(event)
 
 
-async def open_question(pilot: Screen, path: Path, step: str) -> None:
+async def open_question(pilot: Screen, path: Address, step: str) -> None:
     await go_to(pilot, "8", event_of(path, step))
     await pilot.press("enter")
 

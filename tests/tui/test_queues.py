@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import QueueRow, Want
@@ -17,7 +17,7 @@ from tui.harness import go_to, running, says, table, tick, until
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 
-def found(path: Path, clock: ManualClock) -> dict[str, QueueRow]:
+def found(path: Address, clock: ManualClock) -> dict[str, QueueRow]:
     with Monitor(path, clock=clock) as monitor:
         snapshot = monitor.snapshot(Want(queues=True))
     assert snapshot.truncated == ()
@@ -37,7 +37,7 @@ def work(engine: DurableEngine, queue: str, count: int) -> None:
 
 
 def test_a_queue_s_depth_and_oldest_due_are_its_own(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_task(name="a", params=None, queue="mail", priority=5)
     clock.advance(10)
@@ -58,7 +58,7 @@ def test_a_queue_s_depth_and_oldest_due_are_its_own(
 
 
 def test_the_time_to_drain_is_told_by_what_comes_and_what_goes(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for _ in range(30):
         engine.spawn_task(name="a", params=None, queue="full")
@@ -83,7 +83,7 @@ def test_a_file_of_1_3_0_is_one_queue(tmp_path: Path, clock: ManualClock) -> Non
 
 
 async def test_queues_say_what_grows_what_stands_and_since_when(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_task(name="a", params=None, queue="stuck")
     clock.advance(400)

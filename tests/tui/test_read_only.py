@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from textual.binding import Binding
 
-from conftest import ManualClock, dump
+from conftest import Address, ManualClock, dump
 from dura import DurableEngine
 from dura.address import is_server
 from dura_tui.actions.operators import Operator
@@ -25,13 +25,13 @@ def shop(engine: DurableEngine) -> Shop:
     return fill(engine)
 
 
-def files(path: Path) -> object:
+def files(path: Address) -> object:
     """The database and its log, byte by byte. The index beside them is where readers note that they read."""
     if is_server(str(path)):
         return dump(path)
     return {
         file.name: file.read_bytes()
-        for file in path.parent.glob(path.name + "*")
+        for file in Path(path).parent.glob(Path(path).name + "*")
         if not file.name.endswith("-shm")
     }
 
@@ -100,7 +100,7 @@ def test_the_keys_pressed_here_are_all_there_are() -> None:
     assert bound - set(KEYS_PRESSED) <= {view.key for view in VIEW_KEYS}
 
 
-async def test_no_key_changes_the_store(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_no_key_changes_the_store(path: Address, shop: Shop, clock: ManualClock) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
         await says(pilot, "READ-ONLY")
@@ -117,7 +117,7 @@ async def test_no_key_changes_the_store(path: Path, shop: Shop, clock: ManualClo
 
 
 async def test_no_command_of_the_palette_changes_the_store(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
@@ -139,7 +139,7 @@ async def test_no_command_of_the_palette_changes_the_store(
 
 
 async def test_a_click_where_an_action_would_be_does_nothing(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
@@ -155,7 +155,7 @@ async def test_a_click_where_an_action_would_be_does_nothing(
 
 @pytest.mark.parametrize("action", ACTIONS)
 def test_the_operator_itself_refuses_whoever_asks(
-    action: str, path: Path, shop: Shop, engine: DurableEngine
+    action: str, path: Address, shop: Shop, engine: DurableEngine
 ) -> None:
     before = dump(path)
     target = Target(task_id=shop.running, run_id="r", state="running", name="resize_image")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
-from conftest import ManualClock
+from conftest import Address, ManualClock
 from dura import DurableEngine, Monitor
 from dura.records import Want
 from dura_tui.views.tabs import tabs, used
@@ -12,7 +10,7 @@ from scheduling import scheduled
 from tui.harness import go_to, running, says, table, until
 
 
-def test_only_a_store_with_schedules_is_offered_their_view(path: Path, engine: DurableEngine) -> None:
+def test_only_a_store_with_schedules_is_offered_their_view(path: Address, engine: DurableEngine) -> None:
     def offered() -> list[str]:
         with Monitor(path) as monitor:
             snapshot = monitor.snapshot(Want(waiting=True))
@@ -24,7 +22,7 @@ def test_only_a_store_with_schedules_is_offered_their_view(path: Path, engine: D
 
 
 async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     scheduled(engine)
     engine.spawn_task(name="report", params=None)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 from textual.widgets import Input, TextArea
 
-from conftest import ManualClock, dump
+from conftest import Address, ManualClock, dump
 from dura import DurableEngine
 from dura.redaction import MARK, Redaction
 from dura_tui.actions.operators import Operator
@@ -52,7 +51,7 @@ async def all_views(pilot: Screen, task_id: str) -> str:
 
 
 async def test_no_view_shows_a_secret_and_the_title_says_how_to_see_it(
-    path: Path, engine: DurableEngine, clock: ManualClock, failed: str
+    path: Address, engine: DurableEngine, clock: ManualClock, failed: str
 ) -> None:
     async with running(path, clock, size=WIDE) as pilot:
         seen = await all_views(pilot, failed)
@@ -62,7 +61,7 @@ async def test_no_view_shows_a_secret_and_the_title_says_how_to_see_it(
 
 
 async def test_revealed_everything_is_shown_and_nothing_is_said_of_it(
-    path: Path, engine: DurableEngine, clock: ManualClock, failed: str
+    path: Address, engine: DurableEngine, clock: ManualClock, failed: str
 ) -> None:
     async with running(path, clock, size=WIDE, redaction=None) as pilot:
         seen = await all_views(pilot, failed)
@@ -72,7 +71,7 @@ async def test_revealed_everything_is_shown_and_nothing_is_said_of_it(
 
 
 async def test_where_nothing_is_hidden_nothing_is_said(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="poller", key="cursor", value={"page": 3, "tokens_used": 5})
     async with running(path, clock) as pilot:
@@ -82,7 +81,7 @@ async def test_where_nothing_is_hidden_nothing_is_said(
 
 
 async def test_a_value_read_in_full_says_how_to_see_it_and_is_copied_as_it_is_shown(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="stripe", key="account", value={"api_key": SECRET, "limit": 5})
     async with running(path, clock) as pilot:
@@ -99,7 +98,7 @@ async def test_a_value_read_in_full_says_how_to_see_it_and_is_copied_as_it_is_sh
 
 
 async def test_the_rules_of_the_command_line_are_those_of_the_screen(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="shop", key="settings", value={"iban": SECRET, "session": "shown"})
     async with running(
@@ -127,7 +126,7 @@ def test_a_mark_written_with_escapes_is_one_too() -> None:
 
 
 async def test_what_is_hidden_is_a_gap_in_a_payload_to_begin_with(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="login:1", payload={"by": "ann", "token": SECRET})
     async with running(path, clock, size=(120, 40)) as pilot:
@@ -151,7 +150,7 @@ async def test_what_is_hidden_is_a_gap_in_a_payload_to_begin_with(
 
 
 async def test_a_mark_that_was_copied_from_the_screen_cannot_be_emitted(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     before = dump(path)
     async with running(path, clock, size=(120, 40)) as pilot:
@@ -167,7 +166,7 @@ async def test_a_mark_that_was_copied_from_the_screen_cannot_be_emitted(
 
 @pytest.mark.parametrize("value", [MARK, {"token": MARK}, [f"db://ann:{MARK}@db"]])
 def test_no_order_writes_the_mark_whatever_dialog_it_comes_from(
-    path: Path, engine: DurableEngine, value: object
+    path: Address, engine: DurableEngine, value: object
 ) -> None:
     engine.set_state(namespace="stripe", key="account", value={"token": SECRET})
     before = dump(path)
@@ -183,7 +182,7 @@ def test_no_order_writes_the_mark_whatever_dialog_it_comes_from(
 
 
 async def test_a_hidden_value_is_edited_only_once_its_marks_are_replaced(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="stripe", key="account", value={"token": SECRET, "limit": 5})
     before = dump(path)
@@ -214,7 +213,7 @@ async def test_a_hidden_value_is_edited_only_once_its_marks_are_replaced(
 
 @pytest.mark.parametrize("form", ["--once", "--json"])
 def test_one_look_shows_no_secret_unless_it_is_told_to(
-    path: Path, engine: DurableEngine, failed: str, capsys: pytest.CaptureFixture[str], form: str
+    path: Address, engine: DurableEngine, failed: str, capsys: pytest.CaptureFixture[str], form: str
 ) -> None:
     assert main([str(path), form]) == 0
     hidden = capsys.readouterr()
@@ -228,7 +227,7 @@ def test_one_look_shows_no_secret_unless_it_is_told_to(
 
 
 def test_a_pattern_that_matches_nothing_ends_the_monitor_before_it_begins(
-    path: Path, engine: DurableEngine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DURA_HIDE", "--")
     assert main([str(path), "--once"]) == 2

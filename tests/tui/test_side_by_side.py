@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from conftest import ManualClock
+from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura.display import short_id
 from dura.records import Want
@@ -23,7 +21,7 @@ def beside(pilot: Screen) -> str:
 
 
 async def test_a_task_is_shown_beside_its_list_and_follows_the_cursor(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock, size=WIDE) as pilot:
@@ -35,7 +33,7 @@ async def test_a_task_is_shown_beside_its_list_and_follows_the_cursor(
 
 
 async def test_only_the_task_on_which_the_cursor_rests_is_read(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tasks = [engine.spawn_task(name="send", params=place).task_id for place in range(6)]
     async with running(path, clock, size=WIDE) as pilot:
@@ -58,7 +56,7 @@ async def test_only_the_task_on_which_the_cursor_rests_is_read(
 
 
 async def test_enter_goes_into_the_task_and_escape_back_to_the_list(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock, size=WIDE) as pilot:
@@ -74,7 +72,7 @@ async def test_enter_goes_into_the_task_and_escape_back_to_the_list(
 
 
 async def test_a_task_whose_dialog_was_opened_before_the_cursor_rested_is_shown_beside_the_list(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(panes, "_FOLLOW_SECONDS", 2.0)  # Longer than it takes to open a dialog.
     shop = fill(engine)
@@ -91,7 +89,7 @@ async def test_a_task_whose_dialog_was_opened_before_the_cursor_rested_is_shown_
 
 
 async def test_a_dialog_for_the_task_beside_the_list_knows_it_at_once(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock, size=WIDE) as pilot:
@@ -102,7 +100,7 @@ async def test_a_dialog_for_the_task_beside_the_list_knows_it_at_once(
 
 
 async def test_a_screen_that_becomes_narrow_shows_one_of_the_two(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock, size=WIDE) as pilot:
@@ -118,7 +116,7 @@ async def test_a_screen_that_becomes_narrow_shows_one_of_the_two(
 
 
 async def test_views_without_tasks_have_the_whole_screen(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
     async with running(path, clock, size=WIDE) as pilot:

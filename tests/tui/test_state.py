@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock
+from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura.records import NamespaceRow, StateRow
 from dura_tui.views.namespaces import branches
@@ -78,7 +77,7 @@ def test_matches_are_marked_across_pieces_and_whatever_their_case() -> None:
 
 
 async def test_branches_fold_and_the_cursor_that_moves_is_marked(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for name, value in (("feeds.rss", 12), ("feeds.api", 71)):
         engine.set_state(namespace=name, key="cursor", value=value)
@@ -100,7 +99,7 @@ async def test_branches_fold_and_the_cursor_that_moves_is_marked(
         await gone(pilot, "Δ")
 
 
-async def test_a_long_value_is_searched(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
+async def test_a_long_value_is_searched(path: Address, engine: DurableEngine, clock: ManualClock) -> None:
     engine.set_state(namespace="feeds", key="list", value=[f"item {number}" for number in range(200)])
     async with running(path, clock) as pilot:
         await pilot.press("6")
@@ -125,7 +124,7 @@ async def test_a_long_value_is_searched(path: Path, engine: DurableEngine, clock
 
 
 async def test_a_namespace_says_how_to_get_to_its_keys(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="feeds", key="cursor", value=1)
     async with running(path, clock) as pilot:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from textual.events import Key
 
-from conftest import ManualClock, plain, rows, wait_until
+from conftest import Address, ManualClock, plain, rows, wait_until
 from dura import DurableEngine
 from dura.address import short_name
 from dura_tui.alerts import parse_alert
@@ -37,7 +37,7 @@ def stores(pilot: Screen) -> str:
 
 
 async def test_one_store_has_no_line_of_stores_and_is_read_by_one_thread(
-    engine: DurableEngine, path: Path, clock: ManualClock
+    engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
@@ -48,7 +48,7 @@ async def test_one_store_has_no_line_of_stores_and_is_read_by_one_thread(
 
 
 async def test_a_key_a_click_and_the_palette_go_to_another_store(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
     mail.spawn_task(name="send_letter", params=None)
@@ -63,7 +63,7 @@ async def test_a_key_a_click_and_the_palette_go_to_another_store(
 
 
 async def test_each_store_keeps_its_view_filter_cursor_marks_and_dialog(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     letters = [mail.spawn_task(name="send_letter", params=None).task_id for _ in range(3)]
@@ -86,7 +86,7 @@ async def test_each_store_keeps_its_view_filter_cursor_marks_and_dialog(
 
 
 async def test_an_action_goes_to_the_store_whose_dialog_it_is_and_nowhere_else(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     for each in (engine, mail):
         each.set_state(namespace="feeds", key="cursor", value=1)
@@ -105,7 +105,7 @@ async def test_an_action_goes_to_the_store_whose_dialog_it_is_and_nowhere_else(
 
 
 async def test_an_action_that_ends_while_another_store_is_shown_closes_its_dialog_later(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
@@ -127,7 +127,7 @@ async def test_an_action_that_ends_while_another_store_is_shown_closes_its_dialo
 
 
 async def test_a_store_in_the_background_is_marked_when_it_needs_somebody(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     mail.spawn_task(name="send_letter", params=None)
     clock.advance(60)
@@ -138,7 +138,7 @@ async def test_a_store_in_the_background_is_marked_when_it_needs_somebody(
 
 
 async def test_a_store_that_disappears_is_marked_and_the_others_go_on(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     mail.close()
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
@@ -156,7 +156,7 @@ async def test_a_store_that_disappears_is_marked_and_the_others_go_on(
 
 async def test_an_alert_rings_for_a_store_in_the_background(
     engine: DurableEngine,
-    path: Path,
+    path: Address,
     mail: DurableEngine,
     clock: ManualClock,
     monkeypatch: pytest.MonkeyPatch,
@@ -172,7 +172,7 @@ async def test_an_alert_rings_for_a_store_in_the_background(
 
 @pytest.mark.parametrize("size", [(80, 24), (40, 10)])
 async def test_many_stores_fit_and_the_one_that_is_shown_is_named(
-    engine: DurableEngine, path: Path, clock: ManualClock, tmp_path: Path, size: tuple[int, int]
+    engine: DurableEngine, path: Address, clock: ManualClock, tmp_path: Path, size: tuple[int, int]
 ) -> None:
     others = []
     for number in range(12):
@@ -190,7 +190,9 @@ def test_stores_are_called_by_what_tells_them_apart() -> None:
     assert short_names(servers) == ["a/shop", "b/shop", "shop.mail"]
 
 
-def test_all_files_that_cannot_be_shown_are_named_before_the_screen_opens(path: Path, tmp_path: Path) -> None:
+def test_all_files_that_cannot_be_shown_are_named_before_the_screen_opens(
+    path: Address, tmp_path: Path
+) -> None:
     DurableEngine(path).close()
     (tmp_path / "text.db").write_text("no store " * 100)
     terminal = Terminal("-m", "dura_tui", path, tmp_path / "text.db", tmp_path / "missing.db", size=(200, 24))
@@ -205,7 +207,7 @@ def test_all_files_that_cannot_be_shown_are_named_before_the_screen_opens(path: 
 
 
 def test_several_stores_are_printed_one_after_the_other(
-    path: Path, mail: DurableEngine, capsys: pytest.CaptureFixture[str]
+    path: Address, mail: DurableEngine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     DurableEngine(path).close()
     assert main([str(path), mail.db_path, "--json"]) == 0
@@ -224,7 +226,7 @@ def test_a_task_is_followed_in_one_store(capsys: pytest.CaptureFixture[str]) -> 
 
 
 async def test_the_first_view_its_filter_and_read_only_are_for_all_stores(
-    engine: DurableEngine, path: Path, mail: DurableEngine, clock: ManualClock
+    engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     mail.spawn_task(name="send_letter", params=None)
     mail.spawn_task(name="print_letter", params=None)

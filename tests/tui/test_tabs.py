@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from rich.cells import cell_len
 
-from conftest import ManualClock, started
+from conftest import Address, ManualClock, started
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
@@ -55,7 +54,7 @@ def test_views_without_a_use_are_left_out_until_somebody_goes_there() -> None:
     assert " 6 State " in strip(200, "state", ALWAYS_USED)
 
 
-def test_a_store_has_a_use_for_the_views_of_what_it_holds(path: Path, engine: DurableEngine) -> None:
+def test_a_store_has_a_use_for_the_views_of_what_it_holds(path: Address, engine: DurableEngine) -> None:
     def views_used() -> set[str]:
         with Monitor(path) as monitor:
             return set(used(monitor.snapshot(Want(waiting=True))) - ALWAYS_USED)
@@ -69,7 +68,7 @@ def test_a_store_has_a_use_for_the_views_of_what_it_holds(path: Path, engine: Du
 
 
 async def test_the_tab_of_a_view_that_is_used_no_more_stays(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.set_state(namespace="feeds", key="cursor", value=1)
     async with running(path, clock, size=(140, 24)) as pilot:
@@ -82,7 +81,7 @@ async def test_the_tab_of_a_view_that_is_used_no_more_stays(
 
 
 async def test_the_leases_have_a_tab_on_a_small_screen_while_one_is_about_to_expire(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     started(engine, lease=60, name="load", params=None)
     ask(engine, started(engine, lease=300, name="ship", params=None), "Ship it?", {})

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import DurableEngine
 from dura_tui.terminal.hangup import HUNG_UP
 from tui.far_end import Terminal
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.crash
 
 
 @pytest.fixture
-def terminal(path: Path) -> Iterator[Terminal]:
+def terminal(path: Address) -> Iterator[Terminal]:
     DurableEngine(path).close()
     terminal = Terminal("-m", "dura_tui", path)
     try:
@@ -71,7 +71,7 @@ sys.exit(cli.main(sys.argv[1:]))
 """The monitor, which is slow to read the store for the first time."""
 
 
-def test_a_terminal_that_is_closed_before_the_monitor_shows_anything_ends_the_process(path: Path) -> None:
+def test_a_terminal_that_is_closed_before_the_monitor_shows_anything_ends_the_process(path: Address) -> None:
     DurableEngine(path).close()
     terminal = Terminal("-c", CLOSED_EARLY, path)
     try:
@@ -142,7 +142,7 @@ def test_a_monitor_that_nobody_could_warn_of_its_stop_draws_the_whole_screen_whe
     wait_until(lambda: b"10 minutes" in terminal.output[drawn:])
 
 
-def test_a_monitor_that_could_not_be_seen_does_not_start(path: Path, tmp_path: Path) -> None:
+def test_a_monitor_that_could_not_be_seen_does_not_start(path: Address, tmp_path: Path) -> None:
     DurableEngine(path).close()
     far, near = pty.openpty()
     try:

@@ -20,7 +20,7 @@ from textual.app import App
 from textual.geometry import Region
 
 import dura_tui
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import DurableEngine
 from dura_tui.terminal import drawing
 from tui.far_end import Terminal
@@ -122,7 +122,7 @@ sys.exit(main([path]))
         ("textual._compositor", "self.chops"),
     ],
 )
-def test_the_monitor_works_with_a_textual_that_has_renamed(path: Path, module: str, name: str) -> None:
+def test_the_monitor_works_with_a_textual_that_has_renamed(path: Address, module: str, name: str) -> None:
     engine = DurableEngine(path)
     engine.spawn_task(name="charge_order", params=None)
     engine.close()

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from itertools import product
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim
+from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.lists import cells
 from dura.records import AttemptRow, CheckpointRow, Loss, TaskDetail, TaskRow, Waiter
@@ -166,7 +165,7 @@ def test_no_combination_of_times_breaks_a_line(state: str) -> None:
 
 
 async def test_the_detail_draws_the_task_then_its_latest_attempt_then_the_facts(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop: Shop = fill(engine)
     clock.advance(40)
@@ -200,7 +199,7 @@ async def test_the_detail_draws_the_task_then_its_latest_attempt_then_the_facts(
 
 
 async def test_a_tall_screen_shows_facts_and_timeline_together(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     clock.advance(60)

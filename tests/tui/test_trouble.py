@@ -43,6 +43,7 @@ async def test_a_file_that_vanishes_and_comes_back(still: Path, clock: ManualClo
         await gone(pilot, "no such file")
 
 
+@pytest.mark.sqlite
 async def test_a_file_that_is_replaced_by_another_store(
     still: Path, tmp_path: Path, clock: ManualClock
 ) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,7 +10,7 @@ from textual.app import ComposeResult
 from textual.events import Key
 from textual.widgets import Input, Static
 
-from conftest import ManualClock, rows, wait_until
+from conftest import Address, ManualClock, rows, wait_until
 from dura import DurableEngine, Monitor
 from dura.records import Snapshot
 from dura_tui.app import DuraApp
@@ -23,7 +22,7 @@ from tui.harness import fill, monitor, running, says, until, view
 from tui.settling import LONGEST
 
 
-def test_a_filter_typed_at_once_is_a_filter_and_no_keys(path: Path) -> None:
+def test_a_filter_typed_at_once_is_a_filter_and_no_keys(path: Address) -> None:
     engine = DurableEngine(path)
     fill(engine)
     engine.close()
@@ -40,7 +39,7 @@ def test_a_filter_typed_at_once_is_a_filter_and_no_keys(path: Path) -> None:
 
 
 async def test_keys_for_a_dialog_wait_until_it_is_there(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
     async with running(path, clock) as pilot:
@@ -52,7 +51,7 @@ async def test_keys_for_a_dialog_wait_until_it_is_there(
 
 
 async def test_keys_for_a_row_wait_until_it_has_been_read(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read = Monitor.snapshot
 
@@ -71,7 +70,7 @@ async def test_keys_for_a_row_wait_until_it_has_been_read(
 
 
 async def test_keys_for_a_dialog_wait_for_it_however_long_it_takes_to_open(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     compose = EmitDialog.compose
 
@@ -88,7 +87,7 @@ async def test_keys_for_a_dialog_wait_for_it_however_long_it_takes_to_open(
 
 
 async def test_keys_typed_before_there_is_a_screen_wait_for_nothing_but_each_other(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(typeahead, "_PATIENCE_SECONDS", 3600.0)
     app = DuraApp(str(path), clock=clock)
@@ -107,7 +106,7 @@ class Leaving(Static, can_focus=True):
 
 
 async def test_a_key_whose_widget_has_gone_holds_up_no_other(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Typeahead, "on_typeahead_key_done", lambda self, message: None)
     monkeypatch.setattr(typeahead, "_LONGEST_SECONDS", 3600.0)
@@ -121,7 +120,7 @@ async def test_a_key_whose_widget_has_gone_holds_up_no_other(
 
 
 async def test_a_key_that_is_never_done_holds_up_no_other_forever(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Typeahead, "on_typeahead_key_done", lambda self, message: None)
     monkeypatch.setattr(typeahead, "_LONGEST_SECONDS", 0.1)
@@ -132,7 +131,7 @@ async def test_a_key_that_is_never_done_holds_up_no_other_forever(
 
 
 async def test_a_key_that_is_seen_to_after_the_end_does_nothing(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         app = monitor(pilot)

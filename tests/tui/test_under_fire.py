@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import rows, wait_until
+from conftest import Address, rows, wait_until
 from dura import DurableEngine
 from tui.tmux import FOUND, Tmux
 
@@ -58,14 +58,14 @@ StartPool = Callable[[str], "subprocess.Popen[bytes]"]
 
 
 @pytest.fixture
-def live(path: Path) -> Iterator[DurableEngine]:
+def live(path: Address) -> Iterator[DurableEngine]:
     engine = DurableEngine(path)
     yield engine
     engine.close()
 
 
 @pytest.fixture
-def start_pool(path: Path, tmp_path: Path) -> Iterator[StartPool]:
+def start_pool(path: Address, tmp_path: Path) -> Iterator[StartPool]:
     pools: list[subprocess.Popen[bytes]] = []
 
     def start(queue: str) -> subprocess.Popen[bytes]:
@@ -79,7 +79,7 @@ def start_pool(path: Path, tmp_path: Path) -> Iterator[StartPool]:
 
 
 @pytest.fixture
-def terminal(path: Path, live: DurableEngine) -> Iterator[Tmux]:
+def terminal(path: Address, live: DurableEngine) -> Iterator[Tmux]:
     words = (sys.executable, "-m", "dura_tui", path, "--refresh", "0.2", "--config", os.devnull)
     terminal = Tmux(words, size=(120, 30))
     yield terminal
@@ -87,7 +87,7 @@ def terminal(path: Path, live: DurableEngine) -> Iterator[Tmux]:
 
 
 def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_monitor_may_be_killed_too(
-    path: Path, tmp_path: Path, live: DurableEngine, start_pool: StartPool, terminal: Tmux
+    path: Address, tmp_path: Path, live: DurableEngine, start_pool: StartPool, terminal: Tmux
 ) -> None:
     held = live.spawn_task(name="hold", params=None, queue="slow").task_id
     order = live.spawn_task(name="order", params=None).task_id

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from textual.widgets import TextArea
 
-from conftest import ManualClock, dump, rows
+from conftest import Address, ManualClock, dump, rows
 from dura import DurableEngine
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
 from dura_tui.actions.operators import Operator
@@ -27,7 +27,7 @@ def feeds(engine: DurableEngine, clock: ManualClock) -> None:
     clock.advance(5)
 
 
-def value(path: Path, key: str) -> str | None:
+def value(path: Address, key: str) -> str | None:
     found = rows(path, "SELECT value FROM state WHERE namespace = 'feeds' AND key = ?", key)
     return found[0][0] if found else None
 
@@ -44,7 +44,7 @@ async def to_key(pilot: Screen, key: str) -> None:
 
 
 @pytest.mark.usefixtures("feeds")
-async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Path, clock: ManualClock) -> None:
+async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Address, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await to_key(pilot, "cursor")
         await says(pilot, "E edit value", "D delete key")
@@ -71,7 +71,7 @@ async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Path, cl
 
 
 @pytest.mark.usefixtures("feeds")
-async def test_keys_are_deleted_one_or_several(path: Path, clock: ManualClock) -> None:
+async def test_keys_are_deleted_one_or_several(path: Address, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await to_key(pilot, "cursor")
         await pilot.press("D")
@@ -89,7 +89,7 @@ async def test_keys_are_deleted_one_or_several(path: Path, clock: ManualClock) -
 
 
 async def test_the_engines_own_keys_are_only_read(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="x", actor="ann")
     async with running(path, clock) as pilot:
@@ -102,7 +102,7 @@ async def test_the_engines_own_keys_are_only_read(
 
 
 async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     clock.advance(3600)
@@ -157,7 +157,7 @@ async def test_on_a_store_of_1_3_0_every_action_is_refused_before_its_dialog_wit
     "name", ["emit", "extend", "requeue", "cancel", "wake", "set", "delete", "cleanup", "many"]
 )
 async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps_its_buttons(
-    name: str, path: Path, engine: DurableEngine, clock: ManualClock
+    name: str, path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
     tasks = {
@@ -184,7 +184,7 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
 
 
 def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura.store.retention.BATCH", 2)
     for _ in range(7):

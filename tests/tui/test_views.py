@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from rich.text import Text
 
-from conftest import ManualClock, claim, plain, started
+from conftest import Address, ManualClock, claim, plain, started
 from dura import DurableEngine
 from dura.address import is_server
 from dura.records import Snapshot
@@ -44,7 +44,7 @@ def shop(engine: DurableEngine) -> Shop:
 
 @pytest.mark.parametrize("size", [(80, 24), (200, 50)])
 async def test_the_chart_shows_failures_where_nothing_else_happens(
-    path: Path, engine: DurableEngine, clock: ManualClock, size: tuple[int, int]
+    path: Address, engine: DurableEngine, clock: ManualClock, size: tuple[int, int]
 ) -> None:
     for _ in range(3):
         engine.spawn_task(name="sync", params=None, max_attempts=1)
@@ -57,7 +57,7 @@ async def test_the_chart_shows_failures_where_nothing_else_happens(
 
 
 async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await says(
@@ -84,7 +84,7 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
 
 
 async def test_a_large_screen_shows_changes_workers_times_and_the_file(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.cancel_task(shop.delayed, actor="ann")
     async with running(path, clock, size=(200, 50)) as pilot:
@@ -97,7 +97,7 @@ async def test_a_large_screen_shows_changes_workers_times_and_the_file(
 
 
 async def test_escape_leads_back_to_where_a_list_was_opened(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for place in range(2):
         task = started(engine, name="import_catalog", params=place, max_attempts=1)
@@ -119,7 +119,7 @@ async def test_escape_leads_back_to_where_a_list_was_opened(
 
 
 async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     clock.advance(1800)
     async with running(path, clock, size=(200, 50)) as pilot:
@@ -133,7 +133,7 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
 
 
 async def test_the_counts_in_the_tabs_are_the_rows_in_the_lists(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(150, 24)) as pilot:
         counts = ("2 Leases 1", "3 Sleeping 3", "4 Tasks 8", "7 Failures 1", "8 Approvals 1")
@@ -144,7 +144,7 @@ async def test_the_counts_in_the_tabs_are_the_rows_in_the_lists(
 
 
 async def test_the_counts_and_the_lists_of_one_look_agree_under_a_writer(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4")
@@ -159,7 +159,7 @@ async def test_the_counts_and_the_lists_of_one_look_agree_under_a_writer(
 
 
 async def test_leases_count_down_and_say_what_happens_at_zero(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.cancel_task(shop.pending)
     engine.spawn_task(name="fragile", params=None, max_reclaims=0)
@@ -174,7 +174,9 @@ async def test_leases_count_down_and_say_what_happens_at_zero(
         await says(pilot, f"task {shop.running}")
 
 
-async def test_sleeping_says_why_until_when_and_for_what(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_sleeping_says_why_until_when_and_for_what(
+    path: Address, shop: Shop, clock: ManualClock
+) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("3")
         await says(
@@ -185,7 +187,7 @@ async def test_sleeping_says_why_until_when_and_for_what(path: Path, shop: Shop,
 
 
 async def test_tasks_filter_sort_and_page(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     for place in range(205):
         clock.advance(1)
@@ -207,7 +209,7 @@ async def test_tasks_filter_sort_and_page(
 
 
 async def test_task_detail_shows_steps_attempts_reasons_and_values(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", shop.failed)
@@ -234,7 +236,7 @@ async def test_task_detail_shows_steps_attempts_reasons_and_values(
 
 
 async def test_task_detail_shows_a_wait_and_outlives_its_task(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", shop.waiting)
@@ -252,7 +254,7 @@ async def test_task_detail_shows_a_wait_and_outlives_its_task(
 
 
 async def test_events_show_the_awaited_with_their_waiters_before_the_emitted(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("5")
@@ -279,12 +281,12 @@ async def test_events_show_the_awaited_with_their_waiters_before_the_emitted(
 
 
 async def test_state_shows_namespaces_keys_and_values(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
-    engine.set_state(namespace="polls", key="[b]last[/b]", value=["x"] * 40)
+    engine.set_state(namespace="polls", key="[b]last[/b]", value=["x"] * 40, actor="ann")
     async with running(path, clock) as pilot:
         await pilot.press("6")
-        await says(pilot, "feeds", "polls", "▾ dura.", "counts", "cursor", '{"page": 12}')
+        await says(pilot, "feeds", "polls", "▾ dura.", "audit", "cursor", '{"page": 12}')
         await pilot.press("j")
         await says(pilot, "[b]last[/b]")
         await pilot.press("enter", "enter")
@@ -294,7 +296,7 @@ async def test_state_shows_namespaces_keys_and_values(
 
 
 async def test_pause_freezes_the_tables_but_not_the_staleness(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("2")
@@ -310,7 +312,7 @@ async def test_pause_freezes_the_tables_but_not_the_staleness(
 
 
 async def test_a_row_that_has_left_the_list_says_so_in_words_for_terminals_that_strike_nothing_out(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("2")
@@ -322,7 +324,7 @@ async def test_a_row_that_has_left_the_list_says_so_in_words_for_terminals_that_
 
 
 async def test_a_row_that_left_while_its_list_was_out_of_sight_leaves_no_ghost(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("2")
@@ -336,7 +338,7 @@ async def test_a_row_that_left_while_its_list_was_out_of_sight_leaves_no_ghost(
 
 
 async def test_a_lease_that_ran_out_and_nobody_took_back_is_said_in_the_overview(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await says(pilot, "NEEDS ATTENTION")
@@ -346,7 +348,7 @@ async def test_a_lease_that_ran_out_and_nobody_took_back_is_said_in_the_overview
 
 
 async def test_refresh_reads_at_once_even_while_frozen(
-    path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4", "p")
@@ -358,7 +360,7 @@ async def test_refresh_reads_at_once_even_while_frozen(
 
 @pytest.mark.parametrize("size", [(40, 10), (20, 5)])
 async def test_every_view_and_dialog_works_on_a_small_screen(
-    size: tuple[int, int], path: Path, shop: Shop, engine: DurableEngine, clock: ManualClock
+    size: tuple[int, int], path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="noted", actor="ann@web1")
     scheduled(engine)
@@ -382,7 +384,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
 
 
 async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_one_is_a_key_away(
-    path: Path, shop: Shop, clock: ManualClock
+    path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("v")
@@ -402,7 +404,7 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
         await says(pilot, "◆ awaited")
 
 
-async def test_help_lists_every_key(path: Path, shop: Shop, clock: ManualClock) -> None:
+async def test_help_lists_every_key(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 100)) as pilot:
         await pilot.press("question_mark")
         await says(pilot, *(key.help for key in KEYS), "● ", "running", "sleeps: backoff")
@@ -430,7 +432,7 @@ async def test_a_file_of_1_3_0_is_shown_as_it_is_and_its_actions_are_refused(
 
 
 async def test_no_color_leaves_glyphs_and_words(
-    path: Path, shop: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, shop: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     async with running(path, clock) as pilot:
@@ -451,7 +453,7 @@ async def test_no_color_leaves_glyphs_and_words(
 
 
 async def test_the_overview_is_drawn_to_no_width_but_its_own(
-    path: Path, shop: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, shop: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     widths: list[int] = []
     totals = overview._totals

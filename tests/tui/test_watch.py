@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import claim, wait_until
+from conftest import Address, claim, wait_until
 from dura import DurableEngine, RetryStrategy
 from dura.states import State
 from dura_tui.watch import NOT_FOUND, OUTCOMES, TIMED_OUT
@@ -21,14 +21,14 @@ from tui.test_once import NO_TEXTUAL
 
 
 @pytest.fixture
-def live(path: Path) -> Iterator[DurableEngine]:
+def live(path: Address) -> Iterator[DurableEngine]:
     """An engine by the machine's clock, which the watching process goes by as well."""
     engine = DurableEngine(path)
     yield engine
     engine.close()
 
 
-def start(path: Path, *arguments: str) -> subprocess.Popen[str]:
+def start(path: Address, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [sys.executable, "-c", NO_TEXTUAL, str(path), "--refresh", "0.1", *arguments],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, "COLUMNS": "200"},
@@ -44,7 +44,7 @@ def end(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     return process.returncode, output, trouble
 
 
-def test_a_task_is_reported_in_plain_lines_until_it_completes(path: Path, live: DurableEngine) -> None:
+def test_a_task_is_reported_in_plain_lines_until_it_completes(path: Address, live: DurableEngine) -> None:
     task_id = live.spawn_task(
         name="charge_order", params=None, retry=RetryStrategy(kind="fixed", base_seconds=0, jitter_factor=0)
     ).task_id
@@ -84,7 +84,7 @@ def test_a_task_is_reported_in_plain_lines_until_it_completes(path: Path, live: 
     process.stderr.close()
 
 
-def test_each_outcome_has_its_code(path: Path, live: DurableEngine) -> None:
+def test_each_outcome_has_its_code(path: Address, live: DurableEngine) -> None:
     failed = live.spawn_task(name="a", params=None, max_attempts=1)
     task = claim(live)
     live.fail_run(run_id=task.run_id, reason={"type": "E", "message": "no"}, claim_token=task.claim_token)
@@ -94,7 +94,7 @@ def test_each_outcome_has_its_code(path: Path, live: DurableEngine) -> None:
     assert end(start(path, "--watch", cancelled.task_id))[0] == OUTCOMES[State.CANCELLED] == 4
 
 
-def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Path, live: DurableEngine) -> None:
+def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Address, live: DurableEngine) -> None:
     task = live.spawn_task(name="a", params=None)
     code, output, _ = end(start(path, "--watch", task.task_id, "--timeout", "200ms"))
     assert (code, output.splitlines()[-1]) == (TIMED_OUT, "not ended in time; it goes on, unwatched")
@@ -103,7 +103,7 @@ def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Path, live: Du
     assert re.fullmatch(r"[0-9:]{8}  \S pending, attempt 1 waits for a worker since [0-9:]{8}", line)
 
 
-def test_what_names_no_task_or_several_is_reported(path: Path, live: DurableEngine) -> None:
+def test_what_names_no_task_or_several_is_reported(path: Address, live: DurableEngine) -> None:
     tasks = [live.spawn_task(name="a", params=None).task_id for _ in range(2)]
     code, _, trouble = end(start(path, "--watch", "zzzz"))
     assert (code, trouble) == (NOT_FOUND, "dura-tui: no task's id holds 'zzzz'\n")
@@ -123,7 +123,7 @@ def test_what_names_no_task_or_several_is_reported(path: Path, live: DurableEngi
         (("--watch", "abcd", "--timeout", "soon"), "is not a duration"),
     ],
 )
-def test_what_does_not_go_together_is_refused(path: Path, arguments: tuple[str, ...], words: str) -> None:
+def test_what_does_not_go_together_is_refused(path: Address, arguments: tuple[str, ...], words: str) -> None:
     code, _, trouble = end(start(path, *arguments))
     assert code == 2
     assert words in trouble
@@ -137,7 +137,7 @@ def test_a_watch_without_a_store_is_not_offered_the_demo_that_it_refuses(tmp_pat
     assert "--demo" not in done.stderr
 
 
-def test_on_a_terminal_a_last_line_says_where_the_task_is(path: Path, live: DurableEngine) -> None:
+def test_on_a_terminal_a_last_line_says_where_the_task_is(path: Address, live: DurableEngine) -> None:
     task_id = live.spawn_task(name="charge_order", params=None, steps=["charge", "receipt"]).task_id
     terminal = Terminal("-m", "dura_tui", path, "--refresh", "0.1", "--watch", task_id[-8:])
     try:

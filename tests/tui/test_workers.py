@@ -5,11 +5,10 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim, rows
+from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura.cli import main as dura
 from dura.monitor import Monitor
@@ -39,13 +38,13 @@ def settle(engine: DurableEngine, worker: str, *, fails: bool = False) -> None:
         engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
 
 
-def found(path: Path, clock: ManualClock) -> dict[str, WorkerRow]:
+def found(path: Address, clock: ManualClock) -> dict[str, WorkerRow]:
     with Monitor(path, clock=clock) as monitor:
         return {row.worker_id: row for row in monitor.snapshot(Want(workers=True)).workers}
 
 
 def test_the_command_says_which_leases_are_of_workers_that_are_gone(
-    path: Path, engine: DurableEngine, capsys: pytest.CaptureFixture[str]
+    path: Address, engine: DurableEngine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     worker = dead_worker()
     hold(engine, worker)
@@ -54,7 +53,7 @@ def test_the_command_says_which_leases_are_of_workers_that_are_gone(
 
 
 def test_a_worker_s_rate_is_of_the_last_five_minutes_and_its_counts_of_the_hour(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     settle(engine, "a")
     settle(engine, "b")
@@ -69,7 +68,7 @@ def test_a_worker_s_rate_is_of_the_last_five_minutes_and_its_counts_of_the_hour(
 
 
 def test_a_sampled_rate_is_of_the_time_that_the_sample_reaches(
-    path: Path, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura.store.queries.workers._SAMPLE", 4)
     for _ in range(6):
@@ -81,7 +80,7 @@ def test_a_sampled_rate_is_of_the_time_that_the_sample_reaches(
 
 
 def test_what_a_worker_holds_is_named_up_to_five_with_the_soonest_expiry_first(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     runs = [hold(engine, "a", lease=60 - number) for number in range(7)]
     worker = found(path, clock)["a"]
@@ -90,7 +89,7 @@ def test_what_a_worker_holds_is_named_up_to_five_with_the_soonest_expiry_first(
 
 
 async def test_a_gone_worker_that_holds_something_comes_first_and_its_run_can_be_acted_on(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     here = f"{socket.gethostname()}:1:worker_1"
     hold(engine, here, name="fine")
@@ -113,7 +112,7 @@ async def test_a_gone_worker_that_holds_something_comes_first_and_its_run_can_be
 
 
 async def test_enter_goes_to_the_task_that_is_held(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     hold(engine, "a", name="charge_order")
     settle(engine, "idle")
@@ -129,7 +128,7 @@ async def test_enter_goes_to_the_task_that_is_held(
 
 
 async def test_a_lost_run_is_reported_below_the_worker_that_lost_it_and_in_its_task(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     run = hold(engine, "web1:90:1", lease=10, name="import_catalog")
     clock.advance(10)
@@ -145,7 +144,7 @@ async def test_a_lost_run_is_reported_below_the_worker_that_lost_it_and_in_its_t
 
 
 async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = engine.spawn_task(name="load", params=None).task_id
     run = claim(engine, worker_id=dead_worker(), timeout_secs=300)
@@ -169,7 +168,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
 
 
 async def test_a_task_names_the_declared_step_that_a_worker_is_at(
-    path: Path, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = engine.spawn_task(name="load", params=None, steps=["fetch", "parse"]).task_id
     claim(engine, worker_id="web1:90:1", timeout_secs=300)
