@@ -149,12 +149,6 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         found = super().get_driver_class()
         return Own if found is LinuxDriver else found
 
-    def _fatal_error(self) -> None:
-        """End with a traceback. Textual's would show local variables, which may hold the password of an address."""
-        from rich.traceback import Traceback
-
-        self.panic(Traceback(width=None))
-
     # --- the store that is shown -------------------------------------------------------------------------------------
 
     @property
