@@ -19,9 +19,9 @@ from benchmarks.report import publish, report
 from benchmarks.results import Results, load_results
 from benchmarks.row import Measure, Row, Target
 from benchmarks.runner import measure
-from benchmarks.systems import ABSURD, DBOS_ON_SERVER, ON_SERVER, OURS, System
+from benchmarks.systems import ABSURD, ABSURD_CLIENTS, DBOS_ON_SERVER, ON_SERVER, OURS, System
 
-_EVERYONE: Final = (ON_SERVER, OURS, DBOS_ON_SERVER, ABSURD)
+_EVERYONE: Final = (ON_SERVER, OURS, DBOS_ON_SERVER, ABSURD, ABSURD_CLIENTS)
 _RATE: Final = Measure("rate", "", "rate", more_is_better=True)
 _ROUNDS: Final = {"quick": 1, "full": 3, "large": 7}
 
@@ -61,7 +61,7 @@ ROWS: Final = (
         "drain",
         _EVERYONE,
         (_RATE,),
-        (_times(3, DBOS_ON_SERVER), _times(5, ABSURD), _times(0.35, OURS)),
+        (_times(3, DBOS_ON_SERVER), _times(5, ABSURD), _times(5, ABSURD_CLIENTS), _times(0.35, OURS)),
         options={"workers": 8},
         sized=_BRIEFLY,
         fill=1.0,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 
@@ -111,7 +111,10 @@ ABSURD: Final = System(
     promise="leases without fencing, retries, durable steps, full history",
     on_server=True,
 )
+ABSURD_CLIENTS: Final = replace(
+    ABSURD, id="absurd-clients", title="Absurd 0.5.1, 8 connections", adapter="absurd_clients"
+)
 
 EVERYONE: Final = (OURS, RELEASE, HUEY, PERSIST_QUEUE, LITEQUEUE, DBOS)
-ALL: Final = (*EVERYONE, FUNCTIONS, UPGRADED, BARE, ON_SERVER, DBOS_ON_SERVER, ABSURD)
+ALL: Final = (*EVERYONE, FUNCTIONS, UPGRADED, BARE, ON_SERVER, DBOS_ON_SERVER, ABSURD, ABSURD_CLIENTS)
 BY_ID: Final = {system.id: system for system in ALL}
