@@ -10,8 +10,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -23,6 +24,7 @@ from dura import ClaimedTask, DurableEngine
 from dura.address import is_server
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.sqlite.database import Database
+from dura.store.transaction import WriteQueue, WriteRequest
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -147,16 +149,34 @@ def empty_store(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+NewStore = Callable[[], AbstractContextManager[object]]
+
+
 @pytest.fixture
-def engine(
-    path: Address, clock: ManualClock, empty_store: Path, server: LocalServer | None
-) -> Iterator[DurableEngine]:
+def new_store(path: Address, empty_store: Path, server: LocalServer | None) -> NewStore:
+    """Puts an empty store at `path`, for a block."""
+    if server is None:
+        return lambda: nullcontext(shutil.copyfile(empty_store, path))
+    return lambda: server.empty_store(str(path))
+
+
+@pytest.fixture
+def engine(path: Address, clock: ManualClock, new_store: NewStore) -> Iterator[DurableEngine]:
     """An engine on a new store, which does not wait for the disk; the store is checked at the end."""
-    with nullcontext(shutil.copyfile(empty_store, path)) if server is None else server.empty_store(str(path)):
+    with new_store():
         engine = DurableEngine(path, clock=clock, synchronous="NORMAL")
         yield engine
         assert engine.check() == ()
         engine.close()
+
+
+@pytest.fixture
+def store(path: Address) -> Iterator[DurableEngine]:
+    """An engine on the machine's clock; the store is checked at the end."""
+    engine = DurableEngine(path)
+    yield engine
+    assert engine.check() == ()
+    engine.close()
 
 
 def wait_until(condition: Callable[[], object], *, within: float = 60.0) -> None:
@@ -219,11 +239,68 @@ def plain(path: Address) -> Iterator[sqlite3.Connection]:
         with plain_connection(str(path)) as opened:
             yield opened
         return
-    connection = sqlite3.connect(path, isolation_level=None, timeout=60)
+    connection = sqlite3.connect(path, isolation_level=None, timeout=60, check_same_thread=False)
     try:
         yield connection
     finally:
         connection.close()
+
+
+def driver_of(path: Address) -> Any:
+    """The module `sqlite3` or `psycopg`."""
+    return import_module("psycopg") if is_server(str(path)) else sqlite3
+
+
+def own_connection(path: Address, **options: Any) -> Any:
+    """A connection of the application to the database of a store."""
+    return driver_of(path).connect(str(path).partition("&schema=")[0], **options)
+
+
+def lock_out(path: Address) -> ExitStack:
+    """Keep everybody from writing until the result is closed, by any thread."""
+    lock = ExitStack()
+    lock.enter_context(plain(path)).execute("BEGIN IMMEDIATE")
+    return lock
+
+
+@contextmanager
+def refusing(path: Address, table: str, condition: str) -> Iterator[None]:
+    """Inside the block, the database refuses to write a row of a table if a condition about `NEW` holds."""
+    if is_server(str(path)):
+        rows(
+            path,
+            f"ALTER TABLE {table} ADD CONSTRAINT in_the_way CHECK (NOT ({condition.replace('NEW.', '')})) NOT VALID",
+        )
+        undo = [f"ALTER TABLE {table} DROP CONSTRAINT in_the_way"]
+    else:
+        undo = []
+        for change in ("INSERT", "UPDATE"):
+            rows(
+                path,
+                f"CREATE TRIGGER no_{change} BEFORE {change} ON {table} WHEN {condition} BEGIN SELECT RAISE(ABORT, 'in_the_way'); END",
+            )
+            undo.append(f"DROP TRIGGER no_{change}")
+    try:
+        yield
+    finally:
+        for statement in undo:
+            rows(path, statement)
+
+
+@contextmanager
+def queueing(engine: DurableEngine) -> Iterator[WriteQueue]:
+    """Writes of other threads gather in the engine's queue until the block ends."""
+    queue, leader = engine.database._queue, WriteRequest[object](id)
+    assert queue.join(leader)
+    try:
+        yield queue
+    finally:
+        queue.leave(leader)
+
+
+def files_beside(path: Address) -> list[str]:
+    """The other files in the folder of a store; none for a server."""
+    return [file.name for file in path.parent.iterdir() if file != path] if isinstance(path, Path) else []
 
 
 def rows(path: Address, sql: str, *values: object) -> list[tuple[Any, ...]]:

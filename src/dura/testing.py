@@ -81,15 +81,15 @@ class Sandbox:
 
     def _open_store(self, app: Dura) -> DurableEngine:
         others = self._apps.setdefault(app.path, [])
-        number = list(self._apps).index(app.path)
         app.use(None, endings=_Endings(self, app))
         others.append(app)
         if len(others) > 1:
             return others[0].engine
-        path = (
-            Path(self._folder.name) / f"{number}-{'store.db' if is_server(app.path) else Path(app.path).name}"
-        )
-        return DurableEngine(path, clock=lambda: self.now, synchronous="NORMAL")
+        return DurableEngine(self._new_address(app), clock=lambda: self.now, synchronous="NORMAL")
+
+    def _new_address(self, app: Dura) -> str:
+        name = "store.db" if is_server(app.path) else Path(app.path).name
+        return str(Path(self._folder.name, f"{list(self._apps).index(app.path)}-{name}"))
 
     def add(self, app: Dura) -> None:
         """Start the schedules of an application that the test has not used yet, for example by spawning a task."""

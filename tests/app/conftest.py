@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -12,11 +12,25 @@ from conftest import rows
 from dura import Dura
 from dura.testing import Sandbox
 
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+
+class _ServerSandbox(Sandbox):
+    def __init__(self, server: LocalServer, stores: ExitStack) -> None:
+        super().__init__()
+        self._server, self._stores = server, stores
+
+    def _new_address(self, app: Dura) -> str:
+        address = self._server.new_address()
+        self._stores.enter_context(self._server.empty_store(address))
+        return address
+
 
 @pytest.fixture
-def sandbox() -> Iterator[Sandbox]:
+def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:
     """Stores of the test's own, which must be sound at its end."""
-    with Sandbox() as sandbox:
+    with ExitStack() as stores, Sandbox() if server is None else _ServerSandbox(server, stores) as sandbox:
         yield sandbox
         for apps in sandbox._apps.values():
             assert apps[0].engine.check() == ()
@@ -33,6 +47,14 @@ def done() -> list[object]:
     return []
 
 
+@pytest.fixture
+def drops_orders(server: LocalServer | None) -> Iterator[None]:
+    """For tests that create the table `orders`, since all tests share the server's database."""
+    yield
+    if server is not None:
+        rows(server.url, "DROP TABLE IF EXISTS public.orders")
+
+
 def stored(app: Dura, sql: str) -> list[tuple[Any, ...]]:
     """What the store of an application holds."""
-    return rows(Path(app.engine.db_path), sql)
+    return rows(app.engine.db_path, sql)

@@ -1,6 +1,6 @@
 """A pool for a nightly import of many pages, of which one is broken. Its clock stands at the time that it is given.
 
-Usage: nightly.py TIME PROCESSES [PLACE], in the folder of the store. At PLACE the process is killed.
+Usage: nightly.py TIME PROCESSES STORE [PLACE]. At PLACE the process is killed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from datetime import datetime
 
 from dura import Context, Cron, Dura, DurableEngine, GiveUp
 
-app = Dura("import.db")
+app = Dura(sys.argv[3])
 
 
 def now() -> datetime:
@@ -20,7 +20,7 @@ def now() -> datetime:
 
 
 def reach(place: str) -> None:
-    if place in sys.argv[3:]:
+    if place in sys.argv[4:]:
         os.kill(os.getpid(), signal.SIGKILL)
 
 

@@ -1,6 +1,6 @@
 """The order of the README, which kills its own process after a chosen call of the context. Run as a program.
 
-    order.py FOLDER sync|async ANSWER
+    order.py FOLDER sync|async ANSWER STORE
 
 Each run of the program kills itself at the next place, which it finds in FOLDER, until none is left.
 """
@@ -18,7 +18,7 @@ from dura import AlreadyAnswered, AsyncContext, Context, Dura, GiveUp, TaskFaile
 
 folder, kind, answer = Path(sys.argv[1]), sys.argv[2], sys.argv[3]
 
-app = Dura(folder / "shop.db")
+app = Dura(sys.argv[4])
 
 
 def note(effect: str) -> None:

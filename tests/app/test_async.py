@@ -6,11 +6,10 @@ import asyncio
 import logging
 import threading
 import time
-from pathlib import Path
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed, TaskFailed
 from dura.app.run import TaskRun
 from dura.store.outcomes import Stored
@@ -18,9 +17,9 @@ from dura.testing import Sandbox
 
 
 @pytest.fixture
-def real(tmp_path: Path) -> Dura:
+def real(path: Address) -> Dura:
     """An application with a store of its own and real workers."""
-    return Dura(tmp_path / "real.db")
+    return Dura(path)
 
 
 def test_a_step_beside_a_question_is_kept_and_not_repeated(

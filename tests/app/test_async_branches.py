@@ -8,20 +8,19 @@ import sys
 import threading
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import AsyncContext, ClaimedTask, Context, Dura, EventTimeout, Step, TaskFailed
 from dura.testing import Sandbox
 from dura.workers.async_runs import AsyncRuns
 
 
 @pytest.fixture
-def real(tmp_path: Path) -> Dura:
+def real(path: Address) -> Dura:
     """An application with a store of its own and real workers."""
-    return Dura(tmp_path / "real.db")
+    return Dura(path)
 
 
 def test_steps_beside_a_wait_run_once_in_each_of_many_tasks(real: Dura, done: list[object]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -92,7 +91,7 @@ def test_a_sleeping_task_goes_on_with_changed_steps_and_repeats_none(
     sandbox.advance(minutes=2)
     assert app.tasks["job"].handle(handle.task_id).result() == result
     assert done == effects
-    assert rows(Path(app.engine.db_path), "SELECT unreached FROM runs") == [(unreached,)]
+    assert rows(app.engine.db_path, "SELECT unreached FROM runs") == [(unreached,)]
 
 
 def test_a_renamed_task_says_what_it_was_called(app: Dura, sandbox: Sandbox) -> None:
@@ -123,7 +122,7 @@ def test_a_task_whose_parameters_no_longer_fit_is_left_to_other_workers(app: Dur
     deploy(app, greet=greet_politely)
     sandbox.drain()
     assert handle.status() == "sleeping"
-    [(cause, why)] = rows(Path(app.engine.db_path), "SELECT sleep_cause, unfit FROM runs")
+    [(cause, why)] = rows(app.engine.db_path, "SELECT sleep_cause, unfit FROM runs")
     assert cause == "deferred"
     assert "title is not stored" in why
     deploy(app, greet=greet_if_asked)
@@ -140,7 +139,7 @@ def test_a_task_whose_parameters_can_no_longer_be_stored_is_left_to_other_worker
     handle = app.tasks["greet"].spawn("Ann")
     deploy(app, greet=greet_a_sandbox)
     sandbox.advance(minutes=1)
-    [(cause, attempt)] = rows(Path(app.engine.db_path), "SELECT sleep_cause, attempt FROM runs")
+    [(cause, attempt)] = rows(app.engine.db_path, "SELECT sleep_cause, attempt FROM runs")
     assert (cause, attempt) == ("deferred", 1)
     deploy(app, greet=greet)
     sandbox.advance(minutes=1)

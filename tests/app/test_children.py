@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from app.conftest import stored
-from conftest import plain
+from conftest import Address, plain
 from dura import ActionRefused, AsyncContext, Context, Dura, DurableEngine, GiveUp, Question, TaskFailed
 from dura.store.damaged_runs import fail_damaged_runs, find_damaged_runs
 from dura.testing import Sandbox
@@ -467,7 +466,9 @@ def test_a_branch_that_gathers_does_not_wait_for_what_another_one_gathers(
     assert done == [1]
 
 
-def test_a_child_whose_row_is_damaged_does_not_hold_up_its_parent(engine: DurableEngine, path: Path) -> None:
+def test_a_child_whose_row_is_damaged_does_not_hold_up_its_parent(
+    engine: DurableEngine, path: Address
+) -> None:
     program = Program(engine)
     handle = program.parent.spawn(False)
     program.work("parents")

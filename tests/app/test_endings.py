@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import threading
-from pathlib import Path
 
 import pytest
 
+from conftest import Address
 from dura import Dura
 from dura.app.endings import Endings
 from interrupting import Interrupted
@@ -15,8 +15,8 @@ from interrupting import Interrupted
 
 # Python only reports an interrupt in what it calls when a thread is freed.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_wait_that_is_interrupted_anywhere_prevents_no_later_one(tmp_path: Path) -> None:
-    app = Dura(tmp_path / "app.db")
+def test_a_wait_that_is_interrupted_anywhere_prevents_no_later_one(path: Address) -> None:
+    app = Dura(path)
     app.emit("unrelated")
     point, made = 1, Interrupted(int)
     while not made.points_left:
@@ -28,8 +28,8 @@ def test_a_wait_that_is_interrupted_anywhere_prevents_no_later_one(tmp_path: Pat
     assert point > 10
 
 
-def test_a_child_that_is_forked_while_the_store_is_watched_can_wait(tmp_path: Path) -> None:
-    app = Dura(tmp_path / "app.db")
+def test_a_child_that_is_forked_while_the_store_is_watched_can_wait(path: Address) -> None:
+    app = Dura(path)
     endings = Endings(app.engine)
     endings.future("first").result(60)
     with endings._lock:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import threading
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
+from conftest import Address
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, InvalidValue, TaskFailed
 from dura.testing import Sandbox
 
@@ -123,8 +123,8 @@ def test_an_async_parent_waits_for_several_children_at_once(app: Dura, sandbox: 
     assert handle.result() == [0, 1, 2]
 
 
-def test_a_result_wakes_those_who_wait_outside_of_tasks(tmp_path: Path) -> None:
-    app, release = Dura(tmp_path / "real.db"), threading.Event()
+def test_a_result_wakes_those_who_wait_outside_of_tasks(path: Address) -> None:
+    app, release = Dura(path), threading.Event()
 
     @app.task
     def job() -> str:

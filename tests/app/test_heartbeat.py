@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from pathlib import Path
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import Dura, Heartbeat
 
 
@@ -21,15 +20,15 @@ class Beats(Heartbeat):
         self.heard.set()
 
 
-def test_workers_in_the_background_give_signs_of_life(tmp_path: Path) -> None:
-    app, heartbeat = Dura(tmp_path / "app.db"), Beats()
+def test_workers_in_the_background_give_signs_of_life(path: Address) -> None:
+    app, heartbeat = Dura(path), Beats()
     app.task(name="job")(lambda: None)
     with app.workers(heartbeat=heartbeat):
         wait_until(heartbeat.heard.is_set)
 
 
-def test_workers_that_wait_for_room_for_an_async_task_give_signs_of_life(tmp_path: Path) -> None:
-    app, heartbeat, release = Dura(tmp_path / "app.db"), Beats(), threading.Event()
+def test_workers_that_wait_for_room_for_an_async_task_give_signs_of_life(path: Address) -> None:
+    app, heartbeat, release = Dura(path), Beats(), threading.Event()
 
     @app.task
     async def job() -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from conftest import Address
 from dura import DurableEngine
 
 PROGRAM = Path(__file__).with_name("order.py")
@@ -20,13 +21,13 @@ PROGRAM = Path(__file__).with_name("order.py")
     [("yes", ["charge", "receipt o1", "result ch_o1"]), ("no", ["charge", "refund ch_o1", "failed GiveUp"])],
 )
 def test_an_order_survives_every_kill_and_has_each_effect_once(
-    kind: str, answer: str, effects: list[str], tmp_path: Path
+    kind: str, answer: str, effects: list[str], tmp_path: Path, path: Address
 ) -> None:
-    command = [sys.executable, str(PROGRAM), str(tmp_path), kind, answer]
+    command = [sys.executable, str(PROGRAM), str(tmp_path), kind, answer, str(path)]
     killed = 0
     while (code := subprocess.run(command, check=False, timeout=60).returncode) == -9:
         killed += 1
     assert code == 0
     assert killed == (4 if answer == "yes" else 2)
     assert (tmp_path / "effects").read_text().splitlines() == effects
-    assert DurableEngine(tmp_path / "shop.db").check() == ()
+    assert DurableEngine(path).check() == ()

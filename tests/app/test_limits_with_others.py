@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sqlite3
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
+from conftest import plain
 from dura import AsyncContext, Context, Dura, EventTimeout, Limit, TaskFailed
 from dura.app.task import Task
 from dura.testing import Sandbox
@@ -26,7 +26,7 @@ def ship(app: Dura, done: list[object]) -> AnyTask:
 
 
 def set_due_time(app: Dura, task_id: str, value: object) -> None:
-    with closing(sqlite3.connect(app.engine.db_path)) as connection, connection:
+    with plain(app.engine.db_path) as connection:
         connection.execute("PRAGMA ignore_check_constraints = ON")
         connection.execute("UPDATE runs SET available_at = ? WHERE task_id = ?", (value, task_id))
 

@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from conftest import can_be_told_to_end, rows, wait_until
+from conftest import Address, can_be_told_to_end, rows, wait_until
 from dura import DurableEngine
 
 PROGRAM = Path(__file__).with_name("nightly.py")
 
 
-def command(time: str, processes: int = 1) -> list[str]:
-    return [sys.executable, str(PROGRAM), f"2026-03-{time}+00:00", str(processes)]
+def command(path: Address, time: str, processes: int = 1) -> list[str]:
+    return [sys.executable, str(PROGRAM), f"2026-03-{time}+00:00", str(processes), str(path)]
 
 
-def work(path: Path, time: str, *, nights: int, pools: tuple[int, ...] = (1,)) -> None:
+def work(path: Address, time: str, *, nights: int, pools: tuple[int, ...] = (1,)) -> None:
     """Run pools of so many processes until all tasks of so many nights have ended."""
-    running = [subprocess.Popen(command(time, processes), cwd=path.parent) for processes in pools]
+    running = [subprocess.Popen(command(path, time, processes)) for processes in pools]
     left = "SELECT COUNT(idempotency_key), COUNT(*) - COUNT(terminal_at) FROM tasks"
     try:
         wait_until(lambda: all(can_be_told_to_end(pool.pid) for pool in running))
@@ -33,13 +33,11 @@ def work(path: Path, time: str, *, nights: int, pools: tuple[int, ...] = (1,)) -
     assert not any(codes)
 
 
-def two_nights(folder: Path, kills: list[str], pools: tuple[int, ...]) -> list[tuple[Any, ...]]:
+def two_nights(path: Address, kills: list[str], pools: tuple[int, ...]) -> list[tuple[Any, ...]]:
     """The tasks of the night in which Berlin has no 02:30, and of the next one."""
-    folder.mkdir()
-    path = folder / "import.db"
     work(path, "28T12:00", nights=0)
     for number, place in enumerate(kills):
-        killed = subprocess.run([*command(f"29T01:{number}0"), place], cwd=folder, check=False, timeout=60)
+        killed = subprocess.run([*command(path, f"29T01:{number}0"), place], check=False, timeout=60)
         assert killed.returncode == -9
     work(path, f"29T01:{len(kills)}0", nights=1)
     work(path, "30T00:30", nights=2, pools=pools)
@@ -55,10 +53,10 @@ def two_nights(folder: Path, kills: list[str], pools: tuple[int, ...]) -> list[t
 
 @pytest.mark.crash
 def test_a_nightly_import_that_is_killed_when_summer_time_begins_ends_like_an_undisturbed_one(
-    tmp_path: Path,
+    tmp_path: Path, path: Address
 ) -> None:
-    undisturbed = two_nights(tmp_path / "undisturbed", [], pools=(1,))
-    assert two_nights(tmp_path / "killed", ["listed", "page 500", "told"], pools=(1, 2)) == undisturbed
+    undisturbed = two_nights(tmp_path / "undisturbed.db", [], pools=(1,))
+    assert two_nights(path, ["listed", "page 500", "told"], pools=(1, 2)) == undisturbed
     assert [task[:4] for task in undisturbed[1010:]] == [
         ("nightly", "schedule:nightly@2026-03-29T01:00:00+00:00", "completed", str(sum(range(1000)) - 7)),
         ("nightly", "schedule:nightly@2026-03-30T00:30:00+00:00", "completed", str(sum(range(10)) - 7)),

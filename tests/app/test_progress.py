@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import logging
 import threading
-from pathlib import Path
 
 import pytest
 
-from conftest import claim, plain, rows, wait_until
+from conftest import Address, claim, plain, rows, wait_until
 from dura import AsyncContext, Context, Dura, process_task, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Progress, Want
@@ -18,12 +17,12 @@ from dura.workers.journal import RunLog, write_journals
 
 
 @pytest.fixture
-def app(tmp_path: Path) -> Dura:
-    return Dura(tmp_path / "app.db")
+def app(path: Address) -> Dura:
+    return Dura(path)
 
 
 def said(app: Dura) -> tuple[dict[str, object], str]:
-    [(progress, log)] = rows(Path(app.path), "SELECT progress, log FROM runs")
+    [(progress, log)] = rows(app.path, "SELECT progress, log FROM runs")
     return json.loads(progress or "{}"), log or ""
 
 
@@ -64,7 +63,9 @@ def test_async_tasks_have_logs_of_their_own(app: Dura, caplog: pytest.LogCapture
     with caplog.at_level(logging.INFO), app.workers(1):
         for handle in [job.spawn(number) for number in range(3)]:
             handle.result(timeout=60)
-    found = rows(Path(app.path), "SELECT progress ->> '$.done', log FROM runs ORDER BY rowid")
+    found = rows(
+        app.path, "SELECT CAST(json_extract(progress, '$.done') AS INTEGER), log FROM runs ORDER BY rowid"
+    )
     assert [(done, log[9:]) for done, log in found] == [(n, f"INFO number {n}\n") for n in range(3)]
 
 
@@ -121,7 +122,7 @@ def test_workers_of_the_engine_keep_the_progress_of_functions_too(app: Dura) -> 
         stop.clear()
         load.spawn()
         work()
-    assert rows(Path(app.path), "SELECT progress ->> '$.done' FROM runs") == [(2,)] * 3
+    assert rows(app.path, "SELECT CAST(json_extract(progress, '$.done') AS INTEGER) FROM runs") == [(2,)] * 3
 
 
 def test_what_a_task_logs_while_the_store_is_locked_is_written_later(
@@ -129,7 +130,7 @@ def test_what_a_task_logs_while_the_store_is_locked_is_written_later(
 ) -> None:
     @app.task
     def load(ctx: Context) -> None:
-        with plain(Path(app.path)) as other:
+        with plain(app.path) as other:
             other.execute("BEGIN IMMEDIATE")
             for number in (1, 2):
                 logging.getLogger("shop").info("line %d", number)

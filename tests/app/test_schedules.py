@@ -5,12 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, plain, rows, trace, wait_until
+from conftest import Address, ManualClock, plain, rows, trace, wait_until
 from dura import (
     ActionRefused,
     Context,
@@ -96,7 +95,7 @@ def test_failing_cancelling_and_waking_a_task_do_not_end_the_series(sandbox: San
         raise GiveUp("no")
 
     app.schedule("a", HOUR, broken.options(delay=60, queue="night"))
-    path = Path(app.engine.db_path)
+    path = app.engine.db_path
     for act in (app.engine.cancel_task, app.engine.wake_task):
         sandbox.advance(HOUR)
         act(rows(path, "SELECT MAX(task_id) FROM tasks")[0][0])
@@ -171,7 +170,7 @@ def test_a_damaged_schedule_stops_no_other_and_the_next_pool_repairs_it(
     sandbox: Sandbox, done: list[object], value: str
 ) -> None:
     sandbox.add(app := program(done, a=HOUR, b=HOUR))
-    with plain(Path(app.engine.db_path)) as connection:
+    with plain(app.engine.db_path) as connection:
         connection.execute("PRAGMA ignore_check_constraints = ON")
         connection.execute("UPDATE state SET value = ? WHERE key = 'a'", (value,))
     assert (sandbox.advance(HOUR), names(app)) == (1, ["a", "b"])
@@ -181,7 +180,7 @@ def test_a_damaged_schedule_stops_no_other_and_the_next_pool_repairs_it(
     assert sandbox.advance(HOUR) == 2
 
 
-def test_workers_register_schedules_and_imports_do_not(path: Path, done: list[object]) -> None:
+def test_workers_register_schedules_and_imports_do_not(path: Address, done: list[object]) -> None:
     app = program(done, a=0.1)
     app.path = str(path)
     assert names(app) == []
@@ -196,7 +195,8 @@ def test_a_scheduler_only_reads_while_nothing_is_due(engine: DurableEngine, cloc
     trace(engine, statements.append)
     statements.clear()
     assert scheduler.spawn_due() == 3600
-    assert [statement.split()[0] for statement in statements] == ["SELECT"]
+    assert [statement.split()[0] for statement in statements if " state" in statement] == ["SELECT"]
+    assert not any("IMMEDIATE" in statement or "begin_writing" in statement for statement in statements)
 
 
 def test_other_tasks_have_no_due_time(app: Dura) -> None:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import logging
-import sqlite3
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from contextlib import ExitStack
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, lock_out, wait_until
 from dura import Context, Dura, DurableEngine, Step
 from dura.testing import Sandbox
 from dura.workers.pool import prepare_pool
@@ -19,9 +18,9 @@ from dura.workers.worker import WorkerOptions
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Dura]:
+def store(path: Address) -> Iterator[Dura]:
     """An application with a real clock."""
-    app = Dura(tmp_path / "app.db")
+    app = Dura(path)
     yield app
     assert app.engine.check() == ()
 
@@ -218,17 +217,17 @@ def test_a_step_that_fails_while_another_thread_begins_to_wait_is_tried_again(
 
 
 def test_a_function_does_not_see_that_the_store_is_locked(
-    tmp_path: Path, done: list[object], caplog: pytest.LogCaptureFixture
+    path: Address, done: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:
-    app = Dura(tmp_path / "app.db")
+    app = Dura(path)
     app.use(DurableEngine(app.path, busy_timeout_ms=20))
-    other = sqlite3.connect(app.path, isolation_level=None, check_same_thread=False)
+    lock = ExitStack()
 
     @app.task
     def job(ctx: Context) -> bool:
         done.append("runs")
         if len(done) == 1:
-            other.execute("BEGIN IMMEDIATE")
+            lock.push(lock_out(path))
         try:
             return bool(ctx.wait_for_event("go", bool))
         except Exception:
@@ -238,7 +237,7 @@ def test_a_function_does_not_see_that_the_store_is_locked(
     handle, patient = job.spawn(), DurableEngine(app.path)
     with caplog.at_level(logging.INFO, "dura.app"), app.workers(1):
         wait_until(lambda: f"{handle.task_id} stopped: " in caplog.text)
-        other.close()
+        lock.close()
         wait_until(lambda: handle.status() == "sleeping" and len(done) > 1)
         patient.emit_event(event_name="go", payload=True)
         assert handle.result(timeout=60)
@@ -248,9 +247,9 @@ def test_a_function_does_not_see_that_the_store_is_locked(
 
 
 def test_a_function_does_not_fail_because_the_store_is_locked_when_it_returns(
-    tmp_path: Path, done: list[object]
+    path: Address, done: list[object]
 ) -> None:
-    app = Dura(tmp_path / "app.db")
+    app = Dura(path)
     app.use(DurableEngine(app.path, busy_timeout_ms=20))
 
     @app.task(attempts=1)
@@ -260,9 +259,7 @@ def test_a_function_does_not_fail_because_the_store_is_locked_when_it_returns(
             ctx.step("dropped later", str)
             ctx.sleep("pause", 0.001)
         ctx.step("kept", str)
-        other = sqlite3.connect(app.path, isolation_level=None, check_same_thread=False)
-        other.execute("BEGIN IMMEDIATE")
-        threading.Timer(0.3, other.close).start()
+        threading.Timer(0.3, lock_out(path).close).start()
         return "ended"
 
     handle = job.spawn()
@@ -272,9 +269,9 @@ def test_a_function_does_not_fail_because_the_store_is_locked_when_it_returns(
 
 
 def test_a_result_is_kept_when_the_store_was_locked_for_longer_than_the_lease(
-    tmp_path: Path, done: list[object]
+    path: Address, done: list[object]
 ) -> None:
-    app, stop = Dura(tmp_path / "app.db"), threading.Event()
+    app, stop = Dura(path), threading.Event()
     app.use(DurableEngine(app.path, busy_timeout_ms=20))
 
     @app.task
@@ -286,9 +283,7 @@ def test_a_result_is_kept_when_the_store_was_locked_for_longer_than_the_lease(
         done.append("charge")
         if len(done) > 1:
             return
-        other = sqlite3.connect(app.path, isolation_level=None, check_same_thread=False)
-        other.execute("BEGIN IMMEDIATE")
-        threading.Timer(1.5, other.close).start()
+        threading.Timer(1.5, lock_out(path).close).start()
 
     handle = job.spawn()
     options = WorkerOptions(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import sqlite3
+import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 
 from app.conftest import stored
+from conftest import driver_of
 from dura import AsyncContext, Context, Dura, Step, TaskFailed, Transaction, TransactionError
+from dura.address import is_server
 from dura.app.task import Task
 from dura.testing import Sandbox
 from interrupting import Interrupted
@@ -23,10 +25,10 @@ MakeTask = Callable[..., AnyTask]
 
 
 @pytest.fixture(autouse=True)
-def ship(app: Dura) -> AnyTask:
+def ship(drops_orders: None, app: Dura) -> AnyTask:
     with app.transaction() as tx:
         tx.execute(
-            "CREATE TABLE orders (id TEXT UNIQUE, after REFERENCES orders (id) DEFERRABLE INITIALLY DEFERRED)"
+            "CREATE TABLE orders (id TEXT UNIQUE, after TEXT REFERENCES orders (id) DEFERRABLE INITIALLY DEFERRED)"
         )
     return app.task(name="ship")(lambda: "shipped")
 
@@ -73,7 +75,7 @@ def test_an_event_wakes_all_who_wait(app: Dura, sandbox: Sandbox, monkeypatch: p
 
 @pytest.mark.parametrize("rows", ["('a', 'missing')", "('a', NULL), ('a', NULL)"])
 def test_a_broken_constraint_is_the_driver_s_error(app: Dura, rows: str) -> None:
-    with pytest.raises(sqlite3.IntegrityError), app.transaction() as tx:
+    with pytest.raises(driver_of(app.engine.db_path).IntegrityError), app.transaction() as tx:
         tx.execute(f"INSERT INTO orders VALUES {rows}")
     assert orders(app) == 0
 
@@ -89,13 +91,14 @@ def test_a_statement_cannot_end_the_transaction(app: Dura, sql: str) -> None:
     assert orders(app) == 0
 
 
-def test_a_transaction_that_sqlite_has_rolled_back_does_not_seem_to_commit(app: Dura) -> None:
+def test_a_transaction_that_the_database_has_rolled_back_does_not_seem_to_commit(app: Dura) -> None:
+    verb = "INSERT" if is_server(app.engine.db_path) else "INSERT OR ROLLBACK"
     with (
         pytest.raises(TransactionError, match="rolled back"),
         app.transaction() as tx,
-        suppress(sqlite3.IntegrityError),
+        suppress(driver_of(app.engine.db_path).IntegrityError),
     ):
-        tx.execute("INSERT OR ROLLBACK INTO orders (id) VALUES ('a'), ('a')")
+        tx.execute(f"{verb} INTO orders (id) VALUES ('a'), ('a')")
 
 
 def test_a_transaction_belongs_to_its_block_and_its_thread(app: Dura, ship: AnyTask) -> None:
@@ -197,13 +200,11 @@ def test_ctrl_c_anywhere_leaves_neither_half_a_transaction_nor_the_lock(app: Dur
             tx.spawn(ship)
 
     place()
-    for point in count(1):
+    for point in count(1, 11 if is_server(app.engine.db_path) and "DURA_TEST_SOAK" not in os.environ else 1):
         call = Interrupted(place, point)
         if call.points_left:
             break
         assert isinstance(call.error, KeyboardInterrupt), call.where
         call.error = None  # Its traceback keeps a block open that was just being entered or left.
         with app.transaction() as tx:
-            assert tx.execute("SELECT count(*) FROM orders") == tx.execute("SELECT count(*) FROM tasks"), (
-                call.where
-            )
+            assert tx.execute("SELECT count(*) FROM orders") == [(app.engine.ready_run_count(),)], call.where

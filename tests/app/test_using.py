@@ -1,4 +1,4 @@
-"""Spawning on the application's own connection: of sqlite3, Django and SQLAlchemy."""
+"""Spawning on the application's own connection: of the driver, Django and SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from conftest import plain, rows, wait_until
+from conftest import Address, own_connection, plain, rows, wait_until
 from dura import (
     Dura,
     DurableEngine,
@@ -23,6 +23,7 @@ from dura import (
     TransactionError,
     run_workers,
 )
+from dura.address import is_server
 
 INSERT = "INSERT INTO orders VALUES ('o1')"
 
@@ -32,20 +33,31 @@ Atomic = Callable[[], AbstractContextManager[Opened]]
 
 
 @pytest.fixture
-def shop(path: Path) -> Iterator[Dura]:
-    with plain(path) as connection:
+def shop(path: Address, drops_orders: None) -> Iterator[Dura]:
+    with closing(own_connection(path)) as connection, connection:
         connection.execute("CREATE TABLE orders (id TEXT)")
     shop = Dura(path, adopt=True)
     shop.task(name="ship")(lambda: "shipped")
-    assert shop.engine.upgrade_report
+    assert shop.engine.upgrade_report or is_server(shop.path)
     yield shop
     assert shop.engine.check() == ()
     shop.engine.close()
 
 
-@pytest.fixture(params=["sqlite3", "django", "connection", "session", "scoped session"])
-def atomic(request: pytest.FixtureRequest, path: Path) -> Atomic:
+@pytest.fixture(params=["driver", "django", "connection", "session", "scoped session"])
+def atomic(request: pytest.FixtureRequest, path: Address) -> Atomic:
     """Opens a transaction as each library does."""
+    on_server, url = is_server(str(path)), str(path).partition("&schema=")[0]
+
+    def of_psycopg() -> Iterator[Opened]:
+        from psycopg.rows import dict_row
+
+        with own_connection(path, row_factory=dict_row) as connection:
+            settings = connection.execute("SHOW ALL").fetchall()
+            connection.rollback()
+            yield connection, connection.execute
+            after = connection.execute("SHOW ALL").fetchall()
+            assert [each for each in settings if each not in after] == []
 
     def of_sqlite3() -> Iterator[Opened]:
         with closing(sqlite3.connect(path)) as connection, connection:
@@ -60,10 +72,15 @@ def atomic(request: pytest.FixtureRequest, path: Path) -> Atomic:
 
         if not settings.configured:
             settings.configure(
-                DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}}, LOGGING_CONFIG=None
+                DATABASES={
+                    "default": {"ENGINE": f"django.db.backends.{'postgresql' if on_server else 'sqlite3'}"}
+                },
+                LOGGING_CONFIG=None,
             )
             django.setup()
-        connection.settings_dict["NAME"] = path
+        connection.settings_dict |= (
+            {"NAME": "postgres", "OPTIONS": {"conninfo": url}} if on_server else {"NAME": path}
+        )
         with closing(connection), transaction.atomic():
             yield connection, lambda sql: connection.cursor().execute(sql)
 
@@ -71,7 +88,8 @@ def atomic(request: pytest.FixtureRequest, path: Path) -> Atomic:
         from sqlalchemy import NullPool, create_engine, orm, text
 
         engine = create_engine(
-            f"sqlite:///{path}", poolclass=NullPool, connect_args={"check_same_thread": False}
+            url.replace("://", "+psycopg://") if on_server else f"sqlite:///{path}?check_same_thread=false",
+            poolclass=NullPool,
         )
         sessions = orm.sessionmaker(engine)
         makers: Any = {
@@ -83,16 +101,17 @@ def atomic(request: pytest.FixtureRequest, path: Path) -> Atomic:
             yield connection, lambda sql: connection.execute(text(sql))
             connection.commit()
 
-    return contextmanager({"sqlite3": of_sqlite3, "django": of_django}.get(request.param, of_sqlalchemy))
+    libraries = {"driver": of_psycopg if on_server else of_sqlite3, "django": of_django}
+    return contextmanager(libraries.get(request.param, of_sqlalchemy))
 
 
-def counts(path: Path) -> list[int]:
+def counts(path: Address) -> list[int]:
     return [len(rows(path, f"SELECT 1 FROM {table}")) for table in ("orders", "tasks", "events")]
 
 
 @pytest.mark.parametrize("commits", [True, False])
 def test_the_application_decides_whether_all_is_kept(
-    shop: Dura, path: Path, atomic: Atomic, commits: bool
+    shop: Dura, path: Address, atomic: Atomic, commits: bool
 ) -> None:
     with suppress(ZeroDivisionError), atomic() as (connection, execute):
         keyed = shop.tasks["ship"].options(key="o1")
@@ -127,6 +146,7 @@ def test_an_idle_worker_notices_the_commit_without_polling(shop: Dura, atomic: A
             stop.set()
 
 
+@pytest.mark.sqlite
 def test_a_write_that_would_wait_for_its_own_thread_names_the_remedy(
     shop: Dura, path: Path, atomic: Atomic
 ) -> None:
@@ -137,6 +157,7 @@ def test_a_write_that_would_wait_for_its_own_thread_names_the_remedy(
     assert counts(path) == [1, 0, 0]
 
 
+@pytest.mark.sqlite
 def test_only_the_thread_with_the_lock_is_refused_if_several_wait(shop: Dura, path: Path) -> None:
     with ThreadPoolExecutor() as pool, plain(path) as connection:
         connection.execute("BEGIN IMMEDIATE")
@@ -148,6 +169,7 @@ def test_only_the_thread_with_the_lock_is_refused_if_several_wait(shop: Dura, pa
     assert counts(path) == [0, 0, 1]
 
 
+@pytest.mark.sqlite
 def test_a_thread_that_only_reads_waits_for_the_lock_of_another(
     shop: Dura, path: Path, atomic: Atomic
 ) -> None:
@@ -163,16 +185,18 @@ def test_a_thread_that_only_reads_waits_for_the_lock_of_another(
             engine.emit_event(event_name="paid")
 
 
-def test_in_autocommit_mode_each_call_is_a_transaction(shop: Dura, path: Path) -> None:
+def test_in_autocommit_mode_each_call_is_a_transaction(shop: Dura, path: Address) -> None:
     other = shop.task(name="other")(lambda: None)
-    with plain(path) as connection:
+    autocommit = {"autocommit": True} if is_server(shop.path) else {"isolation_level": None}
+    with closing(own_connection(path, **autocommit)) as connection:
         shop.using(connection).spawn(shop.tasks["ship"].options(key="k"))
         with pytest.raises(KeyConflict):
             shop.using(connection).spawn(other.options(key="k"))
-        assert not connection.in_transaction
-    assert counts(path) == [0, 1, 0]
+        shop.using(connection).emit("paid")
+    assert counts(path) == [0, 1, 1]
 
 
+@pytest.mark.sqlite
 def test_a_transaction_that_has_read_an_old_state_is_told_how_to_begin(shop: Dura, path: Path) -> None:
     with plain(path) as connection:
         connection.executescript("BEGIN; SELECT * FROM orders")
@@ -182,12 +206,14 @@ def test_a_transaction_that_has_read_an_old_state_is_told_how_to_begin(shop: Dur
 
 
 def test_only_a_connection_to_the_store_is_accepted(shop: Dura) -> None:
-    with closing(sqlite3.connect(":memory:")) as other, pytest.raises(InvalidValue, match="another database"):
+    elsewhere = shop.path.replace("/postgres?", "/template1?") if is_server(shop.path) else ":memory:"
+    with closing(own_connection(elsewhere)) as other, pytest.raises(InvalidValue, match="another database"):
         shop.using(other).emit("paid")
     with pytest.raises(InvalidValue, match="takes a connection"):
         shop.using("shop.db").emit("paid")
 
 
+@pytest.mark.sqlite
 def test_a_database_is_adopted_only_on_request_and_outside_of_transactions(path: Path) -> None:
     with plain(path) as connection:
         connection.executescript(f"CREATE TABLE orders (id TEXT); BEGIN; {INSERT}")

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from conftest import plain, rows, wait_until
+from conftest import Address, plain, rows, wait_until
 from dura import Context, Dura, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
 from dura.workers.worker import WorkerOptions
 
 
 @pytest.fixture
-def app(tmp_path: Path) -> Dura:
-    return Dura(tmp_path / "app.db")
+def app(path: Address) -> Dura:
+    return Dura(path)
 
 
 def test_a_step_that_hangs_ends_at_its_timeout_and_another_thread_goes_on(
@@ -71,7 +71,7 @@ def test_a_worker_on_the_callers_thread_goes_on_after_a_timeout(app: Dura) -> No
     thread = threading.Thread(target=work)
     thread.start()
     handle = job.spawn()
-    wait_until(lambda: rows(Path(app.path), "SELECT 1 FROM checkpoints"))
+    wait_until(lambda: rows(app.path, "SELECT 1 FROM checkpoints"))
     release.set()
     assert handle.result(timeout=60) == "StepTimeout"
     stop.set()
@@ -97,7 +97,7 @@ def test_a_step_may_take_longer_than_the_lease(app: Dura, drains: bool) -> None:
         return "ended"
 
     def lease() -> str:
-        return str(rows(Path(app.path), "SELECT claim_expires_at FROM runs WHERE state = 'running'")[0][0])
+        return str(rows(app.path, "SELECT claim_expires_at FROM runs WHERE state = 'running'")[0][0])
 
     handle = job.spawn()
     options = WorkerOptions(
@@ -107,7 +107,7 @@ def test_a_step_may_take_longer_than_the_lease(app: Dura, drains: bool) -> None:
     run()
     assert renewed.is_set()
     assert handle.result(timeout=60) == "ended"
-    assert rows(Path(app.path), "SELECT reclaims, attempt FROM runs") == [(0, 1)]
+    assert rows(app.path, "SELECT reclaims, attempt FROM runs") == [(0, 1)]
 
 
 def test_a_function_that_swallows_everything_cannot_repeat_a_step(
@@ -144,8 +144,8 @@ def process(ctx: Context, number: int) -> int:
 
 @pytest.mark.crash
 @pytest.mark.parametrize("processes", [1, 2])
-def test_dura_worker_runs_the_tasks_of_a_module(processes: int, tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(PROGRAM)
+def test_dura_worker_runs_the_tasks_of_a_module(processes: int, tmp_path: Path, path: Address) -> None:
+    (tmp_path / "shop.py").write_text(PROGRAM.replace("shop.db", str(path)))
     command = [
         sys.executable,
         "-m",
@@ -157,7 +157,7 @@ def test_dura_worker_runs_the_tasks_of_a_module(processes: int, tmp_path: Path) 
         "--processes",
         str(processes),
     ]
-    app = Dura(tmp_path / "shop.db")
+    app = Dura(path)
 
     @app.task(name="process")
     def _process(number: int) -> int:
@@ -179,9 +179,9 @@ from dura import AsyncContext, Context, Dura, DurableEngine
 from dura.workers.pool import prepare_pool
 from dura.workers.worker import WorkerOptions
 
-app = Dura("shop.db")
+app = Dura(sys.argv[2])
 # The longest that SQLite knows: 24 days.
-app.use(DurableEngine("shop.db", busy_timeout_ms=2**31 - 1))
+app.use(DurableEngine(app.path, busy_timeout_ms=2**31 - 1))
 
 @app.task
 def thread(ctx: Context) -> None:
@@ -210,12 +210,12 @@ prepare_pool(options, 2, shutdown_grace_secs=0.5)()
 
 
 @pytest.mark.parametrize("task", ["thread", "loop"])
-def test_the_workers_of_an_application_end_though_the_store_stays_locked(task: str, tmp_path: Path) -> None:
-    command = [sys.executable, "-c", LOCKED_OUT, task]
-    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as worker:
+def test_the_workers_of_an_application_end_though_the_store_stays_locked(task: str, path: Address) -> None:
+    command = [sys.executable, "-c", LOCKED_OUT, task, str(path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as worker:
         assert worker.stdout is not None
         assert worker.stdout.readline() == b"begun\n"
-        with plain(tmp_path / "shop.db") as other:
+        with plain(path) as other:
             other.execute("BEGIN IMMEDIATE")
             worker.send_signal(signal.SIGTERM)
             try:
@@ -276,7 +276,7 @@ def test_workers_of_the_engine_leave_async_tasks_to_those_of_the_application(app
     thread.join()
     with app.workers(1):
         assert handle.result(timeout=60) == "ended"
-    assert rows(Path(app.path), "SELECT attempt FROM runs") == [(1,)]
+    assert rows(app.path, "SELECT attempt FROM runs") == [(1,)]
 
 
 def test_wrong_arguments_are_refused_before_the_block_runs(app: Dura, done: list[object]) -> None:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import plain, rows, started
+from conftest import Address, refusing, rows, started
 from dura import DurableEngine, EngineError, InvalidValue
 
 
@@ -66,7 +65,7 @@ def test_an_extension_that_changes_nothing_leaves_no_entry(engine: DurableEngine
     assert entries(engine) == []
 
 
-def test_programs_leave_no_entry(engine: DurableEngine, path: Path) -> None:
+def test_programs_leave_no_entry(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     engine.extend_claim(run_id=task.run_id, by_secs=600)
     engine.emit_event(event_name="e")
@@ -76,7 +75,7 @@ def test_programs_leave_no_entry(engine: DurableEngine, path: Path) -> None:
     assert rows(path, "SELECT emitted_by FROM events") == [(None,)]
 
 
-def test_an_event_names_the_operator_who_emitted_it(engine: DurableEngine, path: Path) -> None:
+def test_an_event_names_the_operator_who_emitted_it(engine: DurableEngine, path: Address) -> None:
     engine.emit_event(event_name="e", actor="ana")
     assert rows(path, "SELECT emitted_by FROM events") == [("ana",)]
 
@@ -108,17 +107,13 @@ def test_what_changed_nothing_leaves_no_entry(engine: DurableEngine) -> None:
     assert entries(engine) == []
 
 
-def test_an_entry_that_cannot_be_written_undoes_its_action(engine: DurableEngine, path: Path) -> None:
+def test_an_entry_that_cannot_be_written_undoes_its_action(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
-    with plain(path) as other:
-        other.execute(
-            "CREATE TRIGGER no_audit BEFORE INSERT ON state WHEN NEW.namespace = 'dura.audit' "
-            "BEGIN SELECT RAISE(ABORT, 'the audit is closed'); END"
-        )
-    with pytest.raises(EngineError):
-        engine.cancel_task(task.task_id, actor="ana")
-    with pytest.raises(EngineError):
-        engine.emit_event(event_name="e", actor="ana")
+    with refusing(path, "state", "NEW.namespace = 'dura.audit'"):
+        with pytest.raises(EngineError):
+            engine.cancel_task(task.task_id, actor="ana")
+        with pytest.raises(EngineError):
+            engine.emit_event(event_name="e", actor="ana")
     assert engine.get_task(task.task_id).state == "running"
     assert rows(path, "SELECT * FROM events") == []
 

@@ -7,12 +7,11 @@ import signal
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, rows, wait_until
+from conftest import Address, ManualClock, rows, wait_until
 from dura import DurableEngine, InvalidValue, StoreError
 from dura.filters import parse
 from dura.monitor import Monitor
@@ -42,7 +41,7 @@ def only_entry(engine: DurableEngine) -> dict[str, Any]:
     return entry
 
 
-def changed_by(path: Path, entry: str) -> set[str]:
+def changed_by(path: Address, entry: str) -> set[str]:
     with Monitor(path) as monitor:
         page = monitor.snapshot(Want(tasks=TaskQuery(where=parse(f"audit:{entry}"), limit=1000))).tasks
     assert page is not None
@@ -50,7 +49,7 @@ def changed_by(path: Path, entry: str) -> set[str]:
 
 
 def test_many_actions_are_one_entry_and_each_target_is_found_from_it_and_it_from_each(
-    engine: DurableEngine, path: Path, clock: ManualClock
+    engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="before", actor="bob")
     tasks, others = spawned(engine, 450), spawned(engine, 3)
@@ -96,7 +95,7 @@ def test_the_reason_is_that_of_the_whole(engine: DurableEngine) -> None:
 
 @pytest.mark.crash
 @pytest.mark.parametrize("after", [1, 37, 220])
-def test_killed_at_any_moment_the_entry_counts_exactly_what_was_done(path: Path, after: int) -> None:
+def test_killed_at_any_moment_the_entry_counts_exactly_what_was_done(path: Address, after: int) -> None:
     engine = DurableEngine(path)
     tasks = spawned(engine, 2_000)
     with subprocess.Popen(
@@ -122,7 +121,7 @@ def test_killed_at_any_moment_the_entry_counts_exactly_what_was_done(path: Path,
 
 
 def test_a_cleanup_that_is_cut_off_says_how_much_it_removed(
-    engine: DurableEngine, path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura.store.retention.BATCH", 2)
     for task in spawned(engine, 7):

@@ -6,12 +6,11 @@ import threading
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import (
     ClaimedTask,
     DurableEngine,
@@ -32,11 +31,11 @@ def by(task: ClaimedTask) -> dict[str, Any]:
     return {"task_id": task.task_id, "owner_run_id": task.run_id, "claim_token": task.claim_token}
 
 
-def stored(path: Path) -> list[tuple[Any, ...]]:
+def stored(path: Address) -> list[tuple[Any, ...]]:
     return rows(path, "SELECT checkpoint_name, state, owner_run_id FROM checkpoints ORDER BY rowid")
 
 
-def test_a_finished_step_is_not_computed_again(engine: DurableEngine, path: Path) -> None:
+def test_a_finished_step_is_not_computed_again(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     assert engine.checkpoint(**by(task), step_name="s", fn=lambda: {"n": 1}) == {"n": 1}
     assert engine.checkpoint(**by(task), step_name="s", fn=unreachable) == {"n": 1}
@@ -92,7 +91,7 @@ def test_the_first_call_returns_a_value_of_its_own(engine: DurableEngine) -> Non
 
 @pytest.mark.parametrize("value", [object(), float("nan"), {1}], ids=["object", "nan", "set"])
 def test_a_result_that_cannot_be_stored_is_named_and_the_step_stays_open(
-    engine: DurableEngine, path: Path, value: Any
+    engine: DurableEngine, path: Address, value: Any
 ) -> None:
     task = started(engine)
     with pytest.raises(NotStorable, match="step 'pay'"):
@@ -101,7 +100,7 @@ def test_a_result_that_cannot_be_stored_is_named_and_the_step_stays_open(
     assert engine.checkpoint(**by(task), step_name="pay", fn=lambda: 1) == 1
 
 
-def test_a_function_that_raises_leaves_the_step_open(engine: DurableEngine, path: Path) -> None:
+def test_a_function_that_raises_leaves_the_step_open(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     for error in (RuntimeError("flaky"), KeyboardInterrupt()):
 
@@ -113,7 +112,7 @@ def test_a_function_that_raises_leaves_the_step_open(engine: DurableEngine, path
     assert stored(path) == []
 
 
-def test_the_function_runs_outside_any_transaction(engine: DurableEngine, path: Path) -> None:
+def test_the_function_runs_outside_any_transaction(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
 
     def slow() -> int:
@@ -127,7 +126,7 @@ def test_the_function_runs_outside_any_transaction(engine: DurableEngine, path: 
     assert [row[0] for row in stored(path)] == ["inner", "outer"]
 
 
-def test_of_two_that_compute_a_step_the_first_to_finish_wins(engine: DurableEngine, path: Path) -> None:
+def test_of_two_that_compute_a_step_the_first_to_finish_wins(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
 
     def slow() -> str:
@@ -162,7 +161,7 @@ def test_threads_that_race_for_a_step_all_get_the_one_result(engine: DurableEngi
 # --- calls by nobody, and for nobody ---------------------------------------------------------------------------------
 
 
-def test_nobody_may_compute_a_step_of_a_live_task(engine: DurableEngine, path: Path) -> None:
+def test_nobody_may_compute_a_step_of_a_live_task(engine: DurableEngine, path: Address) -> None:
     ref = engine.spawn_task(name="job", params=None)
     assert engine.checkpoint(task_id=ref.task_id, step_name="s", fn=lambda: 1) == 1
     assert stored(path) == [("s", "1", None)]
@@ -178,7 +177,7 @@ def test_nobody_reads_a_finished_step_of_a_cancelled_task_but_computes_none(engi
 
 
 def test_nobody_who_computed_a_step_of_a_task_that_was_cancelled_meanwhile_keeps_nothing(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     task = started(engine)
     with pytest.raises(TaskCancelledError):
@@ -190,7 +189,7 @@ def test_nobody_who_computed_a_step_of_a_task_that_was_cancelled_meanwhile_keeps
     "holder", [{}, {"owner_run_id": "ghost"}, {"owner_run_id": "ghost", "claim_token": 1}]
 )
 def test_no_step_is_ever_written_for_a_task_that_is_not_there(
-    engine: DurableEngine, path: Path, holder: dict[str, Any]
+    engine: DurableEngine, path: Address, holder: dict[str, Any]
 ) -> None:
     with pytest.raises(TaskNotFound, match="ghost"):
         engine.checkpoint(task_id="ghost", step_name="s", fn=unreachable, **holder)
@@ -198,7 +197,7 @@ def test_no_step_is_ever_written_for_a_task_that_is_not_there(
 
 
 def test_no_step_is_written_for_a_task_that_was_removed_meanwhile(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine)
 
@@ -212,7 +211,7 @@ def test_no_step_is_written_for_a_task_that_was_removed_meanwhile(
     assert stored(path) == []
 
 
-def test_a_run_of_another_task_is_not_a_holder(engine: DurableEngine, path: Path) -> None:
+def test_a_run_of_another_task_is_not_a_holder(engine: DurableEngine, path: Address) -> None:
     one, two = started(engine), started(engine)
     with pytest.raises(TaskNotFound):
         engine.checkpoint(
@@ -230,7 +229,7 @@ def test_a_token_needs_its_run(engine: DurableEngine) -> None:
 # --- one step, one use -----------------------------------------------------------------------------------------------
 
 
-def test_a_step_that_waits_is_not_computed(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_step_that_waits_is_not_computed(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     task = started(engine)
     engine.await_event(
         run_id=task.run_id, task_id=task.task_id, step_name="s", event_name="e", timeout_secs=5
@@ -245,7 +244,7 @@ def test_a_step_that_waits_is_not_computed(engine: DurableEngine, clock: ManualC
     assert dump(path) == before
 
 
-def test_an_async_function_as_a_step_is_refused_by_name(engine: DurableEngine, path: Path) -> None:
+def test_an_async_function_as_a_step_is_refused_by_name(engine: DurableEngine, path: Address) -> None:
     async def charge() -> str:
         return "ch_1"
 
@@ -258,7 +257,7 @@ def test_an_async_function_as_a_step_is_refused_by_name(engine: DurableEngine, p
 
 
 @pytest.mark.parametrize("step", ["", None, 3, "\ud800", b"s"], ids=repr)
-def test_a_step_has_a_name(engine: DurableEngine, path: Path, step: Any) -> None:
+def test_a_step_has_a_name(engine: DurableEngine, path: Address, step: Any) -> None:
     task = started(engine)
     with pytest.raises(InvalidValue):
         engine.checkpoint(task_id=task.task_id, step_name=step, fn=unreachable)

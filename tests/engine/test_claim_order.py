@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, plain, rows, started, wait_until
+from conftest import Address, ManualClock, claim, commits, plain, queueing, rows, started, wait_until
 from dura import DurableEngine, InvalidValue
+from dura.errors import DamagedValue
 
 
 def order(engine: DurableEngine, **wanted: Any) -> list[Any]:
@@ -93,7 +94,7 @@ def test_a_lane_takes_only_up_to_its_priority(engine: DurableEngine) -> None:
     assert order(engine, max_priority=2**63 - 1) == [9]
 
 
-def test_a_retry_keeps_queue_and_priority(engine: DurableEngine, path: Path) -> None:
+def test_a_retry_keeps_queue_and_priority(engine: DurableEngine, path: Address) -> None:
     task = started(engine, queue="bank", priority=4)
     engine.fail_run(run_id=task.run_id, reason={})
     assert rows(path, "SELECT queue, priority FROM runs WHERE attempt = 2") == [("bank", 4)]
@@ -134,7 +135,7 @@ def test_a_claim_hands_out_token_queue_and_history(engine: DurableEngine, clock:
 
 
 def test_started_and_first_started_are_set_once(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, lease=10)
     begun = rows(path, "SELECT started_at, claim_expires_at FROM runs")
@@ -190,7 +191,7 @@ def test_any_positive_lease_holds(engine: DurableEngine, lease: float) -> None:
     assert engine.claim_task(worker_id="w2") is None
 
 
-def test_an_empty_store_is_found_empty_while_another_writer_holds_the_lock(path: Path) -> None:
+def test_an_empty_store_is_found_empty_while_another_writer_holds_the_lock(path: Address) -> None:
     engine = DurableEngine(path, busy_timeout_ms=0)
     with plain(path) as other:
         other.execute("BEGIN IMMEDIATE")
@@ -199,7 +200,7 @@ def test_an_empty_store_is_found_empty_while_another_writer_holds_the_lock(path:
     engine.close()
 
 
-def test_a_drained_store_is_found_empty_while_another_writer_holds_the_lock(path: Path) -> None:
+def test_a_drained_store_is_found_empty_while_another_writer_holds_the_lock(path: Address) -> None:
     engine = DurableEngine(path, busy_timeout_ms=0)
     task = started(engine)
     with plain(path) as other:
@@ -210,31 +211,26 @@ def test_a_drained_store_is_found_empty_while_another_writer_holds_the_lock(path
     engine.close()
 
 
-def test_workers_that_name_a_queue_twice_and_ask_at_once_get_different_runs(
-    engine: DurableEngine, path: Path
-) -> None:
+def test_workers_that_name_a_queue_twice_and_ask_at_once_get_different_runs(engine: DurableEngine) -> None:
     for number in range(3):
         spawn(engine, number, queue="bank")
-    with plain(path) as other, ThreadPoolExecutor(3) as threads:
-        other.execute("BEGIN IMMEDIATE")
+    with ThreadPoolExecutor(3) as threads, queueing(engine) as queue:
         asked = [threads.submit(claim, engine, queue=["bank", "bank"]) for _ in range(3)]
-        wait_until(lambda: len(engine.database._queue) == 3)
-        other.execute("ROLLBACK")
-        assert sorted(task.result().params for task in asked) == [0, 1, 2]
+        wait_until(lambda: len(queue) == 1 + 3)
+    assert sorted(task.result().params for task in asked) == [0, 1, 2]
 
 
-def test_idle_claims_write_nothing(engine: DurableEngine, path: Path) -> None:
+def test_idle_claims_write_nothing(engine: DurableEngine) -> None:
     engine.spawn_task(name="job", params=None, available_after=timedelta(hours=1))
     started(engine)
-    with plain(path) as watcher:
-        seen = watcher.execute("PRAGMA data_version").fetchone()
-        for _ in range(20):
-            assert engine.claim_task(worker_id="w1") is None
-        assert watcher.execute("PRAGMA data_version").fetchone() == seen
+    seen = commits(engine)
+    for _ in range(20):
+        assert engine.claim_task(worker_id="w1") is None
+    assert commits(engine) == seen
 
 
 def test_params_that_cannot_be_read_fail_their_task_and_block_nobody(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     broken = engine.spawn_task(name="job", params=1, priority=9)
     spawn(engine, "sound")
@@ -250,14 +246,15 @@ def test_params_that_cannot_be_read_fail_their_task_and_block_nobody(
     assert claim(engine).params == 1
 
 
-def test_a_claim_is_not_made_of_a_terminal_run(engine: DurableEngine, path: Path) -> None:
+def test_a_claim_is_not_made_of_a_terminal_run(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     engine.complete_run(run_id=task.run_id)
     assert engine.claim_task(worker_id="w1") is None
-    with plain(path) as other, pytest.raises(sqlite3.IntegrityError):
+    with plain(path) as other, pytest.raises((sqlite3.IntegrityError, DamagedValue)):
         other.execute("UPDATE runs SET state = 'running'")
 
 
+@pytest.mark.sqlite
 def test_a_lane_that_looks_while_queues_are_emptied_ends_its_look(engine: DurableEngine, path: Path) -> None:
     """The look is no transaction: the queue that was last may be empty when the ones before it have been seen."""
     for queue in ("a", "b"):

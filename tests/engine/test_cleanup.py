@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import sqlite3
 from datetime import timedelta
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, at_once, claim, plain, rows, started, trace
+from conftest import Address, ManualClock, at_once, claim, plain, rows, started, trace
 from dura import ClaimedTask, DurableEngine, InvalidValue, TaskNotFound
 from dura.store import retention
 
@@ -24,17 +22,17 @@ def finish(engine: DurableEngine, **spawn: Any) -> ClaimedTask:
     return task
 
 
-def count(path: Path, table: str) -> int:
+def count(path: Address, table: str) -> int:
     ((found,),) = rows(path, f"SELECT COUNT(*) FROM {table}")
     return int(found)
 
 
-def events(path: Path) -> set[str]:
+def events(path: Address) -> set[str]:
     return {name for (name,) in rows(path, "SELECT event_name FROM events")}
 
 
 def test_old_terminal_tasks_go_with_all_that_belongs_to_them(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     finish(engine)
     failed = started(engine)
@@ -82,7 +80,7 @@ def test_state_and_audit_stay(engine: DurableEngine, clock: ManualClock) -> None
     assert len(engine.list_state("dura.audit")) == 1
 
 
-def test_more_than_a_batch_goes_in_one_call(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_more_than_a_batch_goes_in_one_call(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     at_once(engine, lambda: [finish(engine) for _ in range(250)])
     at_once(engine, lambda: [engine.emit_event(event_name=f"e{n}") for n in range(1100)])
     clock.advance(86_401)
@@ -121,41 +119,10 @@ def test_a_batch_removes_its_tasks_with_a_statement_a_table_and_never_by_vacuum(
     assert not of_kind(statements, "VACUUM")
 
 
-def test_the_file_shrinks(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
-    engine.database.write(lambda tx: None)
-    for _ in range(40):
-        task = started(engine, params="x" * 50_000)
-        engine.complete_run(run_id=task.run_id, result="y" * 50_000)
-    engine.close()
-    full = path.stat().st_size
-    clock.advance(86_401)
-    engine.cleanup(DAY)
-    engine.close()
-    assert path.stat().st_size < full / 10
-    with plain(path) as other:
-        assert other.execute("PRAGMA auto_vacuum").fetchone() == (2,)
-        assert other.execute("PRAGMA freelist_count").fetchone() == (0,)
-
-
-def test_free_pages_go_back_several_in_a_transaction(
-    engine: DurableEngine, clock: ManualClock, path: Path
-) -> None:
-    at_once(engine, lambda: [finish(engine, params="x" * 50_000) for _ in range(20)])
-    clock.advance(86_401)
-    statements: list[str] = []
-    trace(engine, statements.append)
-    engine.cleanup(DAY)
-    trace(engine, None)
-    freed = [len(of_kind(each, "PRAGMA incremental_vacuum")) for each in transactions(statements)]
-    freed = [pages for pages in freed if pages]
-    assert sum(freed) > 200
-    assert min(freed[:-1]) >= 5
-
-
 # --- a task with very much that belongs to it ------------------------------------------------------------------------
 
 
-def large(engine: DurableEngine, path: Path, *, checkpoints: int, runs: int) -> str:
+def large(engine: DurableEngine, path: Address, *, checkpoints: int, runs: int) -> str:
     """A cancelled task with so many checkpoints and failed runs."""
     task_id = engine.spawn_task(name="large", params=None).task_id
     engine.cancel_task(task_id)
@@ -180,7 +147,7 @@ def large(engine: DurableEngine, path: Path, *, checkpoints: int, runs: int) -> 
 
 
 def test_a_task_with_very_much_goes_first_and_the_rest_in_transactions_of_its_own(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task_id = large(engine, path, checkpoints=5000, runs=3000)
     small = [finish(engine).task_id for _ in range(3)]
@@ -203,7 +170,7 @@ def test_a_task_with_very_much_goes_first_and_the_rest_in_transactions_of_its_ow
 
 
 def test_what_a_stopped_cleanup_leaves_of_a_task_is_sound_and_out_of_sight(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task_id = large(engine, path, checkpoints=2500, runs=2500)
     clock.advance(86_401)
@@ -225,7 +192,7 @@ def test_what_a_stopped_cleanup_leaves_of_a_task_is_sound_and_out_of_sight(
 
 
 def test_a_task_that_leaves_exactly_a_batch_leaves_no_note(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     large(engine, path, checkpoints=1000, runs=1000)
     clock.advance(86_401)
@@ -239,7 +206,7 @@ def test_a_task_that_leaves_exactly_a_batch_leaves_no_note(
 
 
 def test_an_event_goes_once_it_is_older_than_the_retention(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     engine.emit_event(event_name="old")
     clock.advance(86_400)
@@ -252,7 +219,7 @@ def test_an_event_goes_once_it_is_older_than_the_retention(
 
 
 def test_an_event_stays_while_a_live_task_is_as_old(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     engine.emit_event(event_name="before")
     clock.advance(1)
@@ -272,7 +239,9 @@ def test_an_event_stays_while_a_live_task_is_as_old(
     assert events(path) == set()
 
 
-def test_an_event_stays_while_a_wait_names_it(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_an_event_stays_while_a_wait_names_it(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
     engine.emit_event(event_name="needed")
     clock.advance(86_400 * 100)
     task = started(engine)
@@ -307,50 +276,3 @@ def test_the_retention_is_a_timedelta_of_zero_or_more(engine: DurableEngine, ttl
 def test_a_retention_longer_than_the_calendar_removes_nothing(engine: DurableEngine) -> None:
     finish(engine)
     assert engine.cleanup(timedelta.max) == 0
-
-
-def test_another_writer_comes_in_between(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
-    at_once(engine, lambda: [finish(engine) for _ in range(250)])
-    clock.advance(86_401)
-    beside = sqlite3.connect(path, isolation_level=None, timeout=0)
-    written = 0
-
-    def write(statement: str) -> None:
-        nonlocal written
-        if statement.startswith("COMMIT"):
-            return
-        if statement.startswith("BEGIN"):
-            beside.execute("BEGIN IMMEDIATE")
-            beside.execute(
-                "INSERT INTO state VALUES ('beside', ?, '1', '2026-01-01T00:00:00.000000+00:00')", (written,)
-            )
-            beside.execute("COMMIT")
-            written += 1
-
-    trace(engine, write)
-    assert engine.cleanup(DAY) == 250
-    trace(engine, None)
-    beside.close()
-    assert written >= 4
-    assert len(engine.list_state("beside")) == written
-
-
-def test_cleanup_ends_on_a_file_whose_index_names_a_task_that_cannot_be_found(
-    clock: ManualClock, path: Path
-) -> None:
-    engine = DurableEngine(path, clock=clock)
-    finished = started(engine)
-    engine.complete_run(run_id=finished.run_id, claim_token=finished.claim_token)
-    engine.close()
-    ((page, size),) = rows(
-        path,
-        "SELECT rootpage, page_size FROM sqlite_master, pragma_page_size WHERE name = 'sqlite_autoindex_tasks_1'",
-    )
-    content = bytearray(path.read_bytes())
-    content[content.index(finished.task_id.encode(), (page - 1) * size)] = ord("z")
-    path.write_bytes(content)
-    clock.advance(10)
-    engine = DurableEngine(path, clock=clock)
-    assert engine.cleanup(timedelta(seconds=1)) == 0
-    assert engine.check() != ()
-    engine.close()

@@ -13,31 +13,32 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, plain, rows, started
+from conftest import Address, ManualClock, claim, plain, rows, started
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
+from dura.address import is_server
 from dura.monitor import Monitor
-from dura.store import transaction
+from dura.store import counts, transaction
 from dura.store.sqlite.versions import statements
 
 
-def counted(path: Path) -> dict[tuple[str, str, str], int]:
+def counted(path: Address) -> dict[tuple[str, str, str], int]:
     found = rows(path, "SELECT queue, task_name, state, COUNT(*) FROM tasks GROUP BY 1, 2, 3")
     return {(queue, name, state): count for queue, name, state, count in found}
 
 
-def kept(path: Path) -> dict[tuple[str, str, str], int]:
-    found = rows(path, "SELECT key, value FROM state WHERE namespace = 'dura.counts' AND value != '0'")
+def kept(path: Address) -> dict[tuple[str, str, str], int]:
+    found = rows(path, counts.STORED)
     return {tuple(json.loads(key)): int(value) for key, value in found}
 
 
-def seen(path: Path) -> dict[tuple[str, str, str], int]:
+def seen(path: Address) -> dict[tuple[str, str, str], int]:
     """What the monitor shows."""
     with Monitor(path) as monitor:
         return {(row.queue, row.name, row.state): row.count for row in monitor.snapshot().counts}
 
 
-@pytest.fixture(params=["the engine counts", "triggers count"])
-def either(request: pytest.FixtureRequest, engine: DurableEngine, path: Path) -> DurableEngine:
+@pytest.fixture(params=["the engine counts", pytest.param("triggers count", marks=pytest.mark.sqlite)])
+def either(request: pytest.FixtureRequest, engine: DurableEngine, path: Address) -> DurableEngine:
     """An engine on a new store, or on one whose triggers keep the counters, as an upgraded one's do."""
     if request.param == "triggers count":
         engine.close()
@@ -49,7 +50,7 @@ def either(request: pytest.FixtureRequest, engine: DurableEngine, path: Path) ->
 
 @pytest.mark.parametrize("seed", range(6))
 def test_counters_equal_counting_after_every_operation(
-    either: DurableEngine, clock: ManualClock, path: Path, seed: int
+    either: DurableEngine, clock: ManualClock, path: Address, seed: int
 ) -> None:
     engine = either
     chance = random.Random(seed)
@@ -87,7 +88,7 @@ def test_counters_equal_counting_after_every_operation(
 
 @pytest.mark.parametrize("altered", [{"name": "b"}, {"queue": "y"}, {"task_id": "another"}])
 def test_a_claimed_task_that_its_caller_has_altered_is_counted_as_what_it_is(
-    either: DurableEngine, path: Path, altered: dict[str, Any]
+    either: DurableEngine, path: Address, altered: dict[str, Any]
 ) -> None:
     task = replace(started(either, name="a", queue="x"), **altered)
     process_task(either, handlers={"a": lambda *_: 1, "b": lambda *_: 1}, task=task)
@@ -96,10 +97,12 @@ def test_a_claimed_task_that_its_caller_has_altered_is_counted_as_what_it_is(
 
 @pytest.mark.parametrize("most", [1, 4096])
 def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
-    either: DurableEngine, path: Path, monkeypatch: pytest.MonkeyPatch, most: int
+    either: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
     monkeypatch.setattr(transaction, "_MOST_COUNTER_KEYS", most)
-    names = ['"', "\\", "\x01\n\t\x7f", "\u2028", "/", "é", "😀", "[1, 2]", "null", "'", "\x00a", "a\x00b"]
+    names = ['"', "\\", "\x01\n\t\x7f", "\u2028", "/", "é", "😀", "[1, 2]", "null", "'"]
+    if not is_server(str(path)):
+        names += ["\x00a", "a\x00b"]
     for _ in range(2):
         for name in names:
             either.spawn_task(name=name, params=None, queue=name)
@@ -111,6 +114,7 @@ def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
     assert either.check() == ()
 
 
+@pytest.mark.sqlite
 def test_a_task_whose_name_is_not_utf_8_is_counted_by_what_can_be_read_of_it(
     either: DurableEngine, path: Path
 ) -> None:
@@ -154,29 +158,40 @@ def test_ready_are_the_pending_and_the_sleepers_that_are_due(
 def test_a_counter_that_is_zero_goes_with_cleanup(engine: DurableEngine, clock: ManualClock) -> None:
     task = started(engine)
     engine.complete_run(run_id=task.run_id)
-    counters = engine.list_state("dura.counts")
-    assert counters == {
-        '["default","job","completed"]': 1, '["default","job","pending"]': 0, '["default","job","running"]': 0,
+    assert {counts.parse_key(key): tasks for key, tasks in rows(engine.db_path, counts.COUNTERS)} == {
+        ("default", "job", "completed"): 1, ("default", "job", "pending"): 0, ("default", "job", "running"): 0,
     }  # fmt: skip
     clock.advance(10)
     assert engine.cleanup(timedelta(seconds=5)) == 1
-    assert engine.list_state("dura.counts") == {}
+    assert rows(engine.db_path, counts.COUNTERS) == []
     assert engine.task_counts_by_state() == {}
 
 
 @pytest.mark.parametrize(
     "damage",
     [
-        "DELETE FROM state WHERE namespace = 'dura.counts'",
-        "UPDATE state SET value = '7' WHERE namespace = 'dura.counts'",
-        "UPDATE state SET value = '-1' WHERE namespace = 'dura.counts'",
-        "UPDATE state SET value = 'many' WHERE namespace = 'dura.counts'",
-        "INSERT INTO state VALUES ('dura.counts', '[\"q\",\"ghost\",\"pending\"]', '3', '2026-01-01T00:00:00.000000+00:00')",
-        "INSERT INTO state VALUES ('dura.counts', 'no key of ours', '3', '2026-01-01T00:00:00.000000+00:00')",
+        counts.FORGET_TASKS,
+        pytest.param(
+            "UPDATE state SET value = '7' WHERE namespace = 'dura.counts'", marks=pytest.mark.sqlite
+        ),
+        pytest.param(
+            "UPDATE state SET value = '-1' WHERE namespace = 'dura.counts'", marks=pytest.mark.sqlite
+        ),
+        pytest.param(
+            "UPDATE state SET value = 'many' WHERE namespace = 'dura.counts'", marks=pytest.mark.sqlite
+        ),
+        pytest.param(
+            "INSERT INTO state VALUES ('dura.counts', '[\"q\",\"ghost\",\"pending\"]', '3', '2026-01-01T00:00:00.000000+00:00')",
+            marks=pytest.mark.sqlite,
+        ),
+        pytest.param(
+            "INSERT INTO state VALUES ('dura.counts', 'no key of ours', '3', '2026-01-01T00:00:00.000000+00:00')",
+            marks=pytest.mark.sqlite,
+        ),
     ],
 )
 def test_wrong_counters_are_found_and_repaired_and_nothing_else_is(
-    engine: DurableEngine, path: Path, damage: str
+    engine: DurableEngine, path: Address, damage: str
 ) -> None:
     started(engine)
     engine.spawn_task(name="other", params=None)
@@ -191,7 +206,7 @@ def test_wrong_counters_are_found_and_repaired_and_nothing_else_is(
     assert kept(path) == right == counted(path)
 
 
-def test_repair_leaves_other_damage_as_it_is(engine: DurableEngine, path: Path) -> None:
+def test_repair_leaves_other_damage_as_it_is(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     with plain(path) as other:
         other.execute("UPDATE tasks SET state = 'pending'")

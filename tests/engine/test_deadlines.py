@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, rows, started
+from conftest import Address, ManualClock, claim, rows, started
 from dura import ClaimedTask, DurableEngine, RetryStrategy
 
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=30, jitter_factor=0)
@@ -90,7 +89,7 @@ def test_what_was_emitted_in_time_is_had_long_after_the_deadline(
 
 @pytest.mark.parametrize("interruption", [fail, lose, give_back])
 def test_an_interruption_does_not_restart_the_time(
-    engine: DurableEngine, clock: ManualClock, path: Path, interruption: Any
+    engine: DurableEngine, clock: ManualClock, path: Address, interruption: Any
 ) -> None:
     parked(engine)
     deadline = rows(path, "SELECT timeout_at FROM waits")
@@ -139,7 +138,7 @@ def test_a_wait_without_end_does_not_get_one_later(engine: DurableEngine, clock:
     assert wait(engine, again, 1) == (False, "event")
 
 
-def test_a_requeue_gives_a_fresh_deadline(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_requeue_gives_a_fresh_deadline(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     task = parked(engine)
     clock.advance(50)
     engine.cancel_task(task.task_id)
@@ -166,7 +165,7 @@ def test_a_requeue_keeps_an_outcome_that_is_known(engine: DurableEngine, clock: 
     assert wait(engine, claim(engine)) == (True, None)
 
 
-def test_the_deadline_survives_a_restart(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_the_deadline_survives_a_restart(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     parked(engine)
     engine.close()
     clock.advance(100)

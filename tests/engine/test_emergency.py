@@ -65,6 +65,7 @@ def test_priorities_and_lanes_apply_to_the_queues_that_are_not_paused(engine: Du
 
 
 @pytest.mark.parametrize("queue", [None, "mail", ["a", "mail"]])
+@pytest.mark.sqlite
 def test_a_claim_reads_no_run_of_a_paused_queue(engine: DurableEngine, queue: str | list[str] | None) -> None:
     engine.pause_queue("mail")
     costs = []
@@ -96,6 +97,7 @@ def test_a_released_task_comes_before_those_that_wait(engine: DurableEngine, clo
     assert claim(engine).task_id == task.task_id
 
 
+@pytest.mark.sqlite
 def test_a_store_of_1_3_0_that_was_upgraded_can_be_paused(path: Path, clock: ManualClock) -> None:
     shutil.copy(RELEASE_1_3_0, path)
     with closing(DurableEngine(path, clock=clock)) as engine:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-from datetime import timedelta
-from pathlib import Path
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, plain, rows, started
+from conftest import Address, ManualClock, claim, dump, plain, rows, started
 from dura import ClaimedTask, DurableEngine, InvalidRunState, NotStorable, RetryStrategy
 
 
@@ -17,17 +16,17 @@ def fail(engine: DurableEngine, task: ClaimedTask, **options: Any) -> None:
     engine.fail_run(run_id=task.run_id, reason={"message": "no"}, claim_token=task.claim_token, **options)
 
 
-def seconds_slept(path: Path) -> float:
+def seconds_slept(path: Address) -> float:
     """How long the latest run sleeps from its predecessor's failure on."""
-    ((slept,),) = rows(
+    ((due, failed),) = rows(
         path,
-        "SELECT (julianday(r.available_at) - julianday(p.failed_at)) * 86400 FROM runs r JOIN runs p "
+        "SELECT r.available_at, p.failed_at FROM runs r JOIN runs p "
         "ON p.task_id = r.task_id AND p.attempt = r.attempt - 1 ORDER BY r.attempt DESC LIMIT 1",
     )
-    return round(float(slept), 2)
+    return round((datetime.fromisoformat(due) - datetime.fromisoformat(failed)).total_seconds(), 2)
 
 
-def test_a_failed_attempt_stays_failed_and_a_new_one_follows(engine: DurableEngine, path: Path) -> None:
+def test_a_failed_attempt_stays_failed_and_a_new_one_follows(engine: DurableEngine, path: Address) -> None:
     task = started(engine, priority=3, queue="bank")
     fail(engine, task)
     assert rows(path, "SELECT attempt, state, priority, queue, claim_token FROM runs ORDER BY attempt") == [
@@ -43,7 +42,7 @@ def test_a_failed_attempt_stays_failed_and_a_new_one_follows(engine: DurableEngi
 def test_attempts_end_at_max_attempts(engine: DurableEngine) -> None:
     started(engine, max_attempts=3)
     for attempt in (1, 2, 3):
-        ((run_id,),) = rows(Path(engine.db_path), "SELECT run_id FROM runs WHERE state = 'running'")
+        ((run_id,),) = rows(engine.db_path, "SELECT run_id FROM runs WHERE state = 'running'")
         engine.fail_run(run_id=run_id, reason={"attempt": attempt})
         if attempt < 3:
             claim(engine)
@@ -84,7 +83,7 @@ def test_a_retry_may_succeed(engine: DurableEngine) -> None:
     ids=["default", "none", "fixed", "exponential", "capped"],
 )
 def test_the_strategy_gives_the_delay(
-    engine: DurableEngine, clock: ManualClock, path: Path, retry: RetryStrategy | None, delays: list[float]
+    engine: DurableEngine, clock: ManualClock, path: Address, retry: RetryStrategy | None, delays: list[float]
 ) -> None:
     task = started(engine, retry=retry)
     for delay in delays:
@@ -98,7 +97,7 @@ def test_the_strategy_gives_the_delay(
         task = claim(engine)
 
 
-def test_jitter_stays_within_the_cap(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_jitter_stays_within_the_cap(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     retry = RetryStrategy(kind="exponential", base_seconds=40, max_seconds=60, jitter_factor=1.0)
     task = started(engine, retry=retry)
     for _ in range(30):
@@ -126,7 +125,7 @@ def test_a_limit_takes_the_place_of_the_pause(engine: DurableEngine) -> None:
     ids=lambda stored: stored[:40] or "empty",
 )  # fmt: skip
 def test_an_unreadable_strategy_delays_the_next_attempt_and_loses_nothing(
-    engine: DurableEngine, clock: ManualClock, path: Path, stored: str
+    engine: DurableEngine, clock: ManualClock, path: Address, stored: str
 ) -> None:
     task = started(engine)
     with plain(path) as other:
@@ -153,7 +152,7 @@ def test_a_delay_beyond_the_calendar_still_has_a_due_time(engine: DurableEngine,
 REASON = {"type": "Ünïcode☃", "nested": {"list": [1, None, {"a": True}]}, "traceback": "line 1\nline 2" * 500}
 
 
-def test_the_reason_is_kept_verbatim(engine: DurableEngine, path: Path) -> None:
+def test_the_reason_is_kept_verbatim(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     engine.fail_run(run_id=task.run_id, reason=REASON, retryable=False)
     assert engine.get_task(task.task_id).failure_reason == REASON
@@ -164,7 +163,7 @@ def test_the_reason_is_kept_verbatim(engine: DurableEngine, path: Path) -> None:
 
 @pytest.mark.parametrize("value", [object(), float("nan"), {1}, b"x"], ids=["object", "nan", "set", "bytes"])
 def test_what_cannot_be_stored_is_refused_and_the_run_goes_on(
-    engine: DurableEngine, path: Path, value: Any
+    engine: DurableEngine, path: Address, value: Any
 ) -> None:
     task = started(engine)
     before = dump(path)
@@ -201,7 +200,7 @@ def test_settling_twice_is_refused_and_the_first_outcome_stands(engine: DurableE
 
 
 def test_the_end_of_a_task_is_stamped_once_it_ends(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, max_attempts=2)
     clock.advance(5)

@@ -5,12 +5,11 @@ from __future__ import annotations
 import contextvars
 import threading
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, started
+from conftest import Address, ManualClock, claim, dump, started
 from dura import (
     ClaimedTask,
     DurableEngine,
@@ -168,7 +167,7 @@ def refusal(call: str, engine: DurableEngine, task: ClaimedTask, by: dict[str, A
 
 @pytest.mark.parametrize("fate", FATES)
 def test_a_stale_token_changes_nothing(
-    engine: DurableEngine, clock: ManualClock, path: Path, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, fate: str
 ) -> None:
     task = lost(engine, clock, fate)
     before = dump(path)
@@ -181,7 +180,7 @@ def test_a_stale_token_changes_nothing(
 
 @pytest.mark.parametrize("fate", FATES)
 def test_a_stale_context_changes_nothing(
-    engine: DurableEngine, clock: ManualClock, path: Path, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, fate: str
 ) -> None:
     task = lost(engine, clock, fate)
     before = dump(path)
@@ -195,7 +194,7 @@ def test_a_stale_context_changes_nothing(
 
 @pytest.mark.parametrize("token", [0, -1, 2, 10**6])
 def test_a_token_that_was_never_handed_out_changes_nothing(
-    engine: DurableEngine, path: Path, token: int
+    engine: DurableEngine, path: Address, token: int
 ) -> None:
     task = started(engine)
     before = dump(path)
@@ -205,7 +204,7 @@ def test_a_token_that_was_never_handed_out_changes_nothing(
 
 
 @pytest.mark.parametrize("token", [True, 1.0, "1"], ids=["bool", "float", "text"])
-def test_a_token_of_another_type_is_refused(engine: DurableEngine, path: Path, token: Any) -> None:
+def test_a_token_of_another_type_is_refused(engine: DurableEngine, path: Address, token: Any) -> None:
     task = started(engine)
     before = dump(path)
     for call in CALLS:
@@ -217,7 +216,7 @@ def test_a_token_of_another_type_is_refused(engine: DurableEngine, path: Path, t
     "fate", ["reclaimed", "completed_elsewhere", "failed_for_good", "parked", "given_back"]
 )
 def test_a_call_without_a_token_needs_a_running_run(
-    engine: DurableEngine, clock: ManualClock, path: Path, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, fate: str
 ) -> None:
     task = lost(engine, clock, fate)
     before = dump(path)
@@ -235,7 +234,7 @@ def test_a_call_without_a_token_on_a_running_run_is_unfenced(
     assert engine.get_task(task.task_id).result == "nobody's"
 
 
-def test_a_run_or_task_that_is_not_there_is_named(engine: DurableEngine, path: Path) -> None:
+def test_a_run_or_task_that_is_not_there_is_named(engine: DurableEngine, path: Address) -> None:
     ghost = ClaimedTask(run_id="no-run", task_id="no-task", attempt=1, name="job", params=None)
     before = dump(path)
     for call in CALLS:
@@ -247,7 +246,7 @@ def test_a_run_or_task_that_is_not_there_is_named(engine: DurableEngine, path: P
 
 
 def test_a_claim_is_current_for_its_own_engine_and_run_only(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     stale = lost(engine, clock, "claimed_again")
     other = started(engine)

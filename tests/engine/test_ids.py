@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import dump, started
+from conftest import Address, dump, started
 from dura import ActionRefused, DurableEngine, InvalidValue, TaskNotFound
 
 CALLS: dict[str, Callable[[DurableEngine, Any], object]] = {
@@ -45,7 +44,7 @@ SEEN: dict[str, Callable[[DurableEngine, str, Any], object]] = {
 @pytest.mark.parametrize(
     "wrong", [object(), 5, b"id", ["id"], "\ud800"], ids=["object", "int", "bytes", "list", "surrogate"]
 )
-def test_what_is_not_an_id_is_refused_as_such(engine: DurableEngine, path: Path, wrong: Any) -> None:
+def test_what_is_not_an_id_is_refused_as_such(engine: DurableEngine, path: Address, wrong: Any) -> None:
     task = started(engine)
     before = dump(path)
     for call in CALLS.values():
@@ -59,8 +58,12 @@ def test_what_is_not_an_id_is_refused_as_such(engine: DurableEngine, path: Path,
     assert dump(path) == before
 
 
-@pytest.mark.parametrize("unknown", ["", "x" * 10_000, "' OR 1=1 --", "\x00", "ü"], ids=repr)
-def test_an_id_that_names_nothing_is_not_found(engine: DurableEngine, path: Path, unknown: str) -> None:
+@pytest.mark.parametrize(
+    "unknown",
+    ["", "x" * 10_000, "' OR 1=1 --", pytest.param("\x00", marks=pytest.mark.sqlite), "ü"],
+    ids=repr,
+)
+def test_an_id_that_names_nothing_is_not_found(engine: DurableEngine, path: Address, unknown: str) -> None:
     started(engine)
     before = dump(path)
     for name, call in CALLS.items():

@@ -20,7 +20,7 @@ from typing import Any, Final
 import pytest
 
 import dura
-from conftest import rows, wait_until
+from conftest import Address, rows, wait_until
 from dura import DurableEngine
 from dura.workers import run_worker
 from interrupting import Interrupted
@@ -92,7 +92,7 @@ class Others:
 
 
 @pytest.fixture
-def engine(path: Path) -> Iterator[DurableEngine]:
+def engine(path: Address) -> Iterator[DurableEngine]:
     engine = DurableEngine(path, synchronous="NORMAL", busy_timeout_ms=20_000)
     yield engine
     assert engine.check() == ()
@@ -187,7 +187,7 @@ def close_and_spawn(engine: DurableEngine, number: int) -> object:
 def test_an_interrupted_write_is_done_once_or_not_at_all(
     engine: DurableEngine,
     others: Others,
-    path: Path,
+    path: Address,
     call: Callable[[DurableEngine, int], object],
     error: type[BaseException],
 ) -> None:
@@ -200,7 +200,7 @@ def test_an_interrupted_write_is_done_once_or_not_at_all(
     judge(others, path, returned)
 
 
-def judge(others: Others, path: Path, returned: set[int]) -> None:
+def judge(others: Others, path: Address, returned: set[int]) -> None:
     """What the interrupted thread spawned was spawned and carried out once, and there if it was told so."""
     others.go_on()
     wait_until(lambda: rows(path, "SELECT 1 FROM tasks WHERE queue = 'work' AND terminal_at IS NULL") == [])
@@ -214,7 +214,7 @@ def judge(others: Others, path: Path, returned: set[int]) -> None:
 
 @pytest.mark.parametrize("error", ERRORS)
 def test_a_run_whose_claim_is_interrupted_is_given_back(
-    engine: DurableEngine, others: Others, path: Path, error: type[BaseException]
+    engine: DurableEngine, others: Others, path: Address, error: type[BaseException]
 ) -> None:
     def claim(number: int) -> dura.ClaimedTask | None:
         return engine.claim_task(worker_id="main", queue="main", timeout_secs=3600)
@@ -275,7 +275,7 @@ def test_what_a_signals_handler_raises_reaches_the_caller_as_it_is(
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_worker_that_is_interrupted_leaves_no_run_behind(
-    engine: DurableEngine, others: Others, path: Path
+    engine: DurableEngine, others: Others, path: Address
 ) -> None:
     """On the main thread, where it waits for its first run, has two, and waits again."""
 
@@ -314,7 +314,7 @@ def spawn_for_main(engine: DurableEngine) -> None:
     "ignore:Exception ignored in. <function gc_cumulative_time:pytest.PytestUnraisableExceptionWarning"
 )
 def test_calls_survive_signals_that_come_at_any_time(
-    engine: DurableEngine, others: Others, path: Path
+    engine: DurableEngine, others: Others, path: Address
 ) -> None:
     """As they come in life: also while the thread waits for a lock, or for the disk."""
     over, returned = threading.Event(), set()

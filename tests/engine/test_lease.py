@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import DurableEngine, InvalidValue, LeaseLost
 from dura.clock import to_text
 
@@ -33,7 +32,7 @@ def test_an_expired_lease_is_taken_back_with_the_same_attempt(
 
 
 def test_a_run_that_was_taken_back_says_from_whom_and_when(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     def lost() -> Any:
         [(text,)] = rows(path, "SELECT lost FROM runs")
@@ -68,7 +67,7 @@ def test_a_taken_back_run_keeps_its_place_in_the_order(engine: DurableEngine, cl
 
 
 def test_one_claim_takes_back_and_promotes_at_most_200_of_each(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     for _ in range(250):
         engine.spawn_task(name="leased", params=None)
@@ -84,7 +83,7 @@ def test_one_claim_takes_back_and_promotes_at_most_200_of_each(
 
 
 def test_the_earliest_expired_and_the_earliest_due_come_first(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     late = [started(engine, lease=100 - number).task_id for number in range(3)]
     for number in range(240):
@@ -98,7 +97,7 @@ def test_the_earliest_expired_and_the_earliest_due_come_first(
 
 
 def test_far_future_sleepers_and_long_leases_are_left_alone(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     started(engine, lease=10**9)
     engine.spawn_task(name="job", params=None, available_after=timedelta(days=3650))
@@ -145,7 +144,7 @@ def test_reclaims_are_counted_by_attempt(engine: DurableEngine, clock: ManualClo
 
 
 def test_a_poison_run_leaves_no_wait_and_can_be_requeued(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, lease=10, max_reclaims=0)
     engine.await_event(
@@ -194,7 +193,7 @@ def test_an_expired_lease_may_be_extended_until_the_run_is_taken_back(
     "by", [0, -1, float("nan"), float("inf"), 10**400, True, "5", None], ids=lambda by: repr(by)[:9]
 )
 def test_a_lease_is_extended_by_a_positive_number_of_seconds(
-    engine: DurableEngine, path: Path, by: Any
+    engine: DurableEngine, path: Address, by: Any
 ) -> None:
     task = started(engine)
     before = dump(path)
@@ -212,7 +211,9 @@ def test_a_lease_may_be_extended_beyond_the_calendar(engine: DurableEngine) -> N
 # --- giving back and deferring ---------------------------------------------------------------------------------------
 
 
-def test_a_given_back_run_is_due_at_once_and_no_attempt_is_charged(engine: DurableEngine, path: Path) -> None:
+def test_a_given_back_run_is_due_at_once_and_no_attempt_is_charged(
+    engine: DurableEngine, path: Address
+) -> None:
     task = started(engine, max_attempts=1)
     engine.give_back_run(run_id=task.run_id, claim_token=task.claim_token)
     assert rows(path, "SELECT state, claimed_by, claim_expires_at FROM runs") == [("pending", None, None)]
@@ -221,7 +222,7 @@ def test_a_given_back_run_is_due_at_once_and_no_attempt_is_charged(engine: Durab
 
 
 def test_a_deferred_run_sleeps_longer_each_time_with_attempt_and_reclaims_as_they_were(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     started(engine, lease=10, max_attempts=1)
     clock.advance(11)

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import (
     ActionRefused,
     ClaimedTask,
@@ -44,7 +43,7 @@ def refused(call: Callable[[], object], present: str | None) -> ActionRefused:
 
 
 def test_cancel_ends_a_task_in_every_live_state(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     pending = engine.spawn_task(name="job", params=None, priority=-1).task_id
     delayed = engine.spawn_task(name="job", params=None, available_after=timedelta(hours=1)).task_id
@@ -61,7 +60,7 @@ def test_cancel_ends_a_task_in_every_live_state(
     assert engine.claim_task(worker_id="w1") is None
 
 
-def test_cancelling_again_or_too_late_changes_nothing(engine: DurableEngine, path: Path) -> None:
+def test_cancelling_again_or_too_late_changes_nothing(engine: DurableEngine, path: Address) -> None:
     task, done = started(engine), started(engine)
     engine.cancel_task(task.task_id)
     engine.complete_run(run_id=done.run_id, result=1)
@@ -85,7 +84,7 @@ def test_a_cancelled_handler_learns_of_it_at_its_next_call(engine: DurableEngine
                 call()
 
 
-def test_cancel_compares_run_and_token(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_cancel_compares_run_and_token(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     task = started(engine, lease=10)
     clock.advance(11)
     claim(engine)
@@ -148,7 +147,7 @@ def test_a_claim_that_differs_is_told_apart_from_a_later_one(
 
 
 def test_extend_compares_the_token_that_was_seen(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, lease=10)
     clock.advance(11)
@@ -162,7 +161,7 @@ def test_extend_compares_the_token_that_was_seen(
 
 @pytest.mark.parametrize("fate", ["pending", "sleeping", "completed", "failed", "cancelled"])
 def test_extend_of_a_lease_that_was_seen_but_is_no_more_is_refused_with_the_present_state(
-    engine: DurableEngine, path: Path, fate: str
+    engine: DurableEngine, path: Address, fate: str
 ) -> None:
     task = started(engine)
     if fate == "pending":
@@ -193,7 +192,7 @@ def test_emit_to_a_run_that_was_seen_waiting_wakes_it(engine: DurableEngine) -> 
 
 @pytest.mark.parametrize("fate", ["pending", "sleeping", "running", "cancelled", "gone", "other event"])
 def test_emit_to_a_run_that_waits_no_more_is_refused_and_emits_nothing(
-    engine: DurableEngine, clock: ManualClock, path: Path, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, fate: str
 ) -> None:
     task = started(engine)
     run_id, event = task.run_id, "e"
@@ -222,7 +221,7 @@ def test_emit_to_a_run_that_waits_no_more_is_refused_and_emits_nothing(
 # --- wake ------------------------------------------------------------------------------------------------------------
 
 
-def test_wake_ends_a_delay_a_backoff_and_a_deferral(engine: DurableEngine, path: Path) -> None:
+def test_wake_ends_a_delay_a_backoff_and_a_deferral(engine: DurableEngine, path: Address) -> None:
     delayed = engine.spawn_task(name="job", params=None, available_after=timedelta(hours=1))
     woken = engine.wake_task(delayed.task_id, seen_run_id=delayed.run_id)
     assert (woken.task_id, woken.run_id, woken.attempt, woken.created) == (
@@ -239,7 +238,7 @@ def test_wake_ends_a_delay_a_backoff_and_a_deferral(engine: DurableEngine, path:
     assert claim(engine).attempt == 2
 
 
-def test_wake_leaves_waits_and_sleeps_alone(engine: DurableEngine, path: Path) -> None:
+def test_wake_leaves_waits_and_sleeps_alone(engine: DurableEngine, path: Address) -> None:
     waiting, sleeping = started(engine), started(engine)
     park(engine, waiting, timeout_secs=60)
     with pytest.raises(BaseException, match=sleeping.task_id):
@@ -251,7 +250,7 @@ def test_wake_leaves_waits_and_sleeps_alone(engine: DurableEngine, path: Path) -
 
 
 def test_wake_of_what_does_not_sleep_or_has_moved_on_is_refused(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, retry=BACKOFF)
     refused(lambda: engine.wake_task(task.task_id), "running")
@@ -268,7 +267,7 @@ def test_wake_of_what_does_not_sleep_or_has_moved_on_is_refused(
 # --- all of them -----------------------------------------------------------------------------------------------------
 
 
-def test_a_task_or_run_that_is_not_there_is_named(engine: DurableEngine, path: Path) -> None:
+def test_a_task_or_run_that_is_not_there_is_named(engine: DurableEngine, path: Address) -> None:
     before = dump(path)
     for call in (engine.cancel_task, engine.requeue_task, engine.wake_task, engine.get_task):
         with pytest.raises(TaskNotFound, match="ghost"):
@@ -290,7 +289,7 @@ WRONG_ACTORS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("by", WRONG_ACTORS.values(), ids=WRONG_ACTORS.keys())
 def test_an_action_with_a_wrong_actor_is_refused(
-    engine: DurableEngine, path: Path, by: dict[str, Any]
+    engine: DurableEngine, path: Address, by: dict[str, Any]
 ) -> None:
     task = started(engine)
     failed = started(engine)

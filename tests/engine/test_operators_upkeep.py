@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, dump, rows, started
+from conftest import Address, ManualClock, dump, rows, started
 from dura import ActionRefused, DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import Removable, StepCount, Want
@@ -19,12 +18,12 @@ from dura.store import retention
 WHO: dict[str, Any] = {"actor": "ann@web1", "reason": "stuck"}
 
 
-def audit(path: Path) -> list[dict[str, Any]]:
+def audit(path: Address) -> list[dict[str, Any]]:
     found = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key")
     return [json.loads(value) for (value,) in found]
 
 
-def seen_at(path: Path, key: str = "cursor") -> datetime:
+def seen_at(path: Address, key: str = "cursor") -> datetime:
     with Monitor(path) as monitor:
         [row] = monitor.snapshot(Want(namespace="feeds", state_key=key)).state
     assert row.updated_at is not None
@@ -38,7 +37,7 @@ def cursor(engine: DurableEngine, clock: ManualClock) -> None:
 
 
 @pytest.mark.usefixtures("cursor")
-def test_a_value_set_by_hand_is_audited_with_what_was_there(engine: DurableEngine, path: Path) -> None:
+def test_a_value_set_by_hand_is_audited_with_what_was_there(engine: DurableEngine, path: Address) -> None:
     engine.set_state(namespace="feeds", key="cursor", value={"page": 9}, seen_at=seen_at(path), **WHO)
     assert engine.get_state(namespace="feeds", key="cursor") == {"page": 9}
     [entry] = audit(path)
@@ -49,7 +48,7 @@ def test_a_value_set_by_hand_is_audited_with_what_was_there(engine: DurableEngin
 
 @pytest.mark.usefixtures("cursor")
 def test_a_key_that_was_written_since_is_neither_set_nor_deleted(
-    engine: DurableEngine, path: Path, clock: ManualClock
+    engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     seen = seen_at(path)
     engine.set_state(namespace="feeds", key="cursor", value={"page": 2})
@@ -64,7 +63,7 @@ def test_a_key_that_was_written_since_is_neither_set_nor_deleted(
 
 
 @pytest.mark.usefixtures("cursor")
-def test_a_key_that_was_deleted_since_does_not_come_back(engine: DurableEngine, path: Path) -> None:
+def test_a_key_that_was_deleted_since_does_not_come_back(engine: DurableEngine, path: Address) -> None:
     seen = seen_at(path)
     assert engine.delete_state(namespace="feeds", key="cursor", seen_at=seen, **WHO)
     for call in (
@@ -80,7 +79,7 @@ def test_a_key_that_was_deleted_since_does_not_come_back(engine: DurableEngine, 
 
 
 @pytest.mark.usefixtures("cursor")
-def test_programs_that_set_state_leave_no_audit_entry(engine: DurableEngine, path: Path) -> None:
+def test_programs_that_set_state_leave_no_audit_entry(engine: DurableEngine, path: Address) -> None:
     engine.set_state(namespace="feeds", key="cursor", value="x" * 10_000)
     assert engine.delete_state(namespace="feeds", key="other") is False
     assert audit(path) == []
@@ -107,7 +106,7 @@ def end(engine: DurableEngine, state: str, *steps: str) -> str:
 
 
 def test_what_a_cleanup_would_remove_is_what_it_removes(
-    engine: DurableEngine, path: Path, clock: ManualClock
+    engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     for state in ("completed", "completed", "failed", "cancelled"):
         end(engine, state)
@@ -130,7 +129,7 @@ def test_what_a_cleanup_would_remove_is_what_it_removes(
 
 
 def test_an_event_that_a_live_task_may_ask_for_is_not_counted(
-    engine: DurableEngine, path: Path, clock: ManualClock
+    engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     engine.emit_event(event_name="before")
     clock.advance(1)
@@ -145,7 +144,7 @@ def test_an_event_that_a_live_task_may_ask_for_is_not_counted(
 
 
 def test_cleanup_tells_how_far_it_is_and_stops_when_asked(
-    engine: DurableEngine, path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "BATCH", 2)
     for _ in range(7):
@@ -159,7 +158,7 @@ def test_cleanup_tells_how_far_it_is_and_stops_when_asked(
 
 
 def test_a_cleanup_that_breaks_off_has_left_its_entry(
-    engine: DurableEngine, path: Path, clock: ManualClock
+    engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     end(engine, "completed")
     clock.advance(1)
@@ -182,7 +181,7 @@ def test_a_cleanup_that_breaks_off_has_left_its_entry(
     ],
 )
 def test_a_moment_to_come_or_none_at_all_removes_nothing(
-    engine: DurableEngine, before: Any, path: Path
+    engine: DurableEngine, before: Any, path: Address
 ) -> None:
     end(engine, "completed")
     with pytest.raises(InvalidValue, match=r"before (must|is outside the calendar)"):
@@ -194,7 +193,7 @@ def test_a_moment_to_come_or_none_at_all_removes_nothing(
 
 
 @pytest.fixture
-def monitor(path: Path, clock: ManualClock) -> Iterator[Monitor]:
+def monitor(path: Address, clock: ManualClock) -> Iterator[Monitor]:
     with Monitor(path, clock=clock) as monitor:
         yield monitor
 

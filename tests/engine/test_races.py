@@ -8,11 +8,10 @@ from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 import pytest
 
-from conftest import rows
+from conftest import Address, rows
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.store import transaction
 from engine.claimers import drain, spawn_once
@@ -26,7 +25,7 @@ def batches(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.usefixtures("batches")
-def test_threads_never_claim_a_run_twice(path: Path) -> None:
+def test_threads_never_claim_a_run_twice(path: Address) -> None:
     engine = DurableEngine(path)
     for number in range(400):
         engine.spawn_task(name="job", params=number, priority=number % 3)
@@ -44,8 +43,8 @@ def test_threads_never_claim_a_run_twice(path: Path) -> None:
     engine.close()
 
 
-def test_engines_of_one_process_never_claim_a_run_twice(path: Path) -> None:
-    """Each engine has its own write queue, so that only SQLite's lock separates them."""
+def test_engines_of_one_process_never_claim_a_run_twice(path: Address) -> None:
+    """Each engine has its own write queue, so that only the database's locks separate them."""
     engine = DurableEngine(path)
     refs = [engine.spawn_task(name="job", params=None) for _ in range(200)]
     claims: list[tuple[str, int]] = []
@@ -55,7 +54,7 @@ def test_engines_of_one_process_never_claim_a_run_twice(path: Path) -> None:
     engine.close()
 
 
-def test_processes_never_claim_a_run_twice_nor_spawn_a_key_twice(path: Path) -> None:
+def test_processes_never_claim_a_run_twice_nor_spawn_a_key_twice(path: Address) -> None:
     spawn = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(max_workers=3, mp_context=spawn) as pool:
         created = list(pool.map(spawn_once, [str(path)] * 3, [120] * 3))
@@ -71,7 +70,7 @@ def test_processes_never_claim_a_run_twice_nor_spawn_a_key_twice(path: Path) -> 
 
 @pytest.mark.usefixtures("batches")
 @pytest.mark.parametrize("engines", [1, 2], ids=["one engine", "an engine each"])
-def test_no_wake_is_lost_when_emit_and_wait_race(path: Path, engines: int) -> None:
+def test_no_wake_is_lost_when_emit_and_wait_race(path: Address, engines: int) -> None:
     engine = DurableEngine(path, synchronous="NORMAL")
     other = engine if engines == 1 else DurableEngine(path, synchronous="NORMAL")
     at_once = 0
@@ -88,11 +87,9 @@ def test_no_wake_is_lost_when_emit_and_wait_race(path: Path, engines: int) -> No
             waited.append(
                 engine.await_event(run_id=task.run_id, task_id=task.task_id, step_name="s", event_name=event)
             )
-            engine.close()
 
         def emit(event: str = event, number: int = number) -> None:
             other.emit_event(event_name=event, payload=number)
-            other.close()
 
         together(wait, emit)
         if waited == [(False, number)]:
@@ -111,7 +108,7 @@ def test_no_wake_is_lost_when_emit_and_wait_race(path: Path, engines: int) -> No
 
 
 @pytest.mark.usefixtures("batches")
-def test_of_threads_that_emit_one_event_exactly_one_is_first(path: Path) -> None:
+def test_of_threads_that_emit_one_event_exactly_one_is_first(path: Address) -> None:
     engine = DurableEngine(path)
     for number in range(30):
         engine.spawn_task(name="job", params=None)
@@ -124,7 +121,6 @@ def test_of_threads_that_emit_one_event_exactly_one_is_first(path: Path) -> None
         def emit(event: str = event, outcomes: list[tuple[bool, int]] = outcomes) -> None:
             emitted = engine.emit_event(event_name=event)
             outcomes.append((emitted.first, len(emitted.woken)))
-            engine.close()
 
         together(*[emit] * 4)
         assert sorted(outcomes) == [(False, 0)] * 3 + [(True, 1)]
@@ -136,7 +132,7 @@ def test_of_threads_that_emit_one_event_exactly_one_is_first(path: Path) -> None
 
 
 @pytest.mark.usefixtures("batches")
-def test_settle_cancel_and_requeue_that_race_leave_a_sound_store(path: Path) -> None:
+def test_settle_cancel_and_requeue_that_race_leave_a_sound_store(path: Address) -> None:
     engine = DurableEngine(path, synchronous="NORMAL")
 
     def quietly(call: Callable[[], object]) -> None:

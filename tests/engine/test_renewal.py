@@ -7,12 +7,11 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, rows, started, trace
+from conftest import Address, ManualClock, claim, rows, started, trace
 from dura import ClaimedTask, DurableEngine, LeaseLost, process_task, run_workers
 from dura.store.checkpoints import Result, keep_all
 from dura.store.claim import claim_notes
@@ -71,7 +70,7 @@ STEPS = [
 ]
 
 
-def lease_end(path: Path) -> str:
+def lease_end(path: Address) -> str:
     """When the lease of the only run ends: minutes and seconds."""
     ((end,),) = rows(path, "SELECT claim_expires_at FROM runs")
     return str(end)[14:26]
@@ -118,7 +117,7 @@ def test_a_handler_that_hangs_still_loses_its_run(engine: DurableEngine, clock: 
     assert (again.run_id, again.reclaims) == (task.run_id, 1)
 
 
-def test_a_kept_step_never_shortens_a_lease(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_kept_step_never_shortens_a_lease(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     task = started(engine, lease=LEASE)
     engine.extend_claim(run_id=task.run_id, by_secs=60)
     for number in range(7):
@@ -136,7 +135,9 @@ def test_a_step_kept_after_expiry_renews_the_lease_if_nobody_took_the_run(
     assert engine.claim_task(worker_id="other") is None
 
 
-def test_a_stale_holder_renews_nobodys_lease(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_stale_holder_renews_nobodys_lease(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
     stale = started(engine, lease=LEASE)
     clock.advance(LEASE)
     claim(engine, worker_id="other", timeout_secs=LEASE)
@@ -149,7 +150,7 @@ def test_a_stale_holder_renews_nobodys_lease(engine: DurableEngine, clock: Manua
 
 
 def test_steps_that_are_kept_together_renew_the_lease_of_each_claim(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     lengths = (10, 20, 60)
     tasks = [started(engine, lease=seconds) for seconds in lengths]
@@ -183,7 +184,9 @@ def test_quick_steps_do_not_look_after_the_lease(engine: DurableEngine, clock: M
     assert sum("claim_expires_at" in statement for statement in statements) == 3  # a look, this, and the end
 
 
-def test_a_step_without_a_token_renews_nothing(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_step_without_a_token_renews_nothing(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
     task = started(engine, lease=LEASE)
     clock.advance(5)
     by_context(engine, task, "a")

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import ActionRefused, ClaimedTask, DurableEngine, RetryStrategy
 
 STEPS = ("look", "pay", "ship", "tell")
@@ -23,12 +22,12 @@ def failed(engine: DurableEngine, **spawn: Any) -> ClaimedTask:
     return task
 
 
-def steps(path: Path) -> list[str]:
+def steps(path: Address) -> list[str]:
     return [name for (name,) in rows(path, "SELECT checkpoint_name FROM checkpoints ORDER BY rowid")]
 
 
 def test_a_requeued_task_has_a_new_run_with_the_next_attempt_and_its_steps(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     task = failed(engine, priority=4, queue="bank")
     ref = engine.requeue_task(task.task_id)
@@ -53,7 +52,7 @@ def test_a_requeued_task_has_a_new_run_with_the_next_attempt_and_its_steps(
     ],
 )
 def test_steps_are_kept_up_to_the_one_to_begin_from(
-    engine: DurableEngine, path: Path, how: dict[str, Any], kept: tuple[str, ...]
+    engine: DurableEngine, path: Address, how: dict[str, Any], kept: tuple[str, ...]
 ) -> None:
     other = failed(engine)
     task = failed(engine)
@@ -64,7 +63,7 @@ def test_steps_are_kept_up_to_the_one_to_begin_from(
 
 
 def test_the_order_of_steps_is_that_of_finishing_also_after_steps_were_dropped(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     task = failed(engine)
     engine.requeue_task(task.task_id, from_step="pay")
@@ -76,7 +75,7 @@ def test_the_order_of_steps_is_that_of_finishing_also_after_steps_were_dropped(
     assert steps(path) == ["look", "ship"]
 
 
-def test_a_step_that_was_not_finished_is_nowhere_to_begin(engine: DurableEngine, path: Path) -> None:
+def test_a_step_that_was_not_finished_is_nowhere_to_begin(engine: DurableEngine, path: Address) -> None:
     task = failed(engine)
     before = dump(path)
     with pytest.raises(ActionRefused, match="'look', 'pay', 'ship', 'tell'"):
@@ -86,7 +85,7 @@ def test_a_step_that_was_not_finished_is_nowhere_to_begin(engine: DurableEngine,
 
 @pytest.mark.parametrize(("max_attempts", "granted"), [(1, 2), (2, 2), (7, 7), (None, None)])
 def test_at_least_one_attempt_is_granted(
-    engine: DurableEngine, path: Path, max_attempts: int | None, granted: int | None
+    engine: DurableEngine, path: Address, max_attempts: int | None, granted: int | None
 ) -> None:
     task = failed(engine, max_attempts=max_attempts)
     engine.requeue_task(task.task_id)
@@ -104,7 +103,7 @@ def test_a_task_can_be_requeued_again_and_again(engine: DurableEngine) -> None:
 
 
 def test_a_cancelled_task_is_requeued_and_its_old_run_stays_cancelled(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     task = started(engine)
     engine.cancel_task(task.task_id)
@@ -126,7 +125,9 @@ def test_a_task_that_was_cancelled_while_it_slept_is_due_at_once(
 
 
 @pytest.mark.parametrize("state", ["pending", "running", "sleeping", "completed"])
-def test_only_failed_and_cancelled_tasks_are_requeued(engine: DurableEngine, path: Path, state: str) -> None:
+def test_only_failed_and_cancelled_tasks_are_requeued(
+    engine: DurableEngine, path: Address, state: str
+) -> None:
     task = started(engine)
     moves: dict[str, Callable[[], object]] = {
         "pending": lambda: engine.give_back_run(run_id=task.run_id),
@@ -142,7 +143,7 @@ def test_only_failed_and_cancelled_tasks_are_requeued(engine: DurableEngine, pat
     assert dump(path) == before
 
 
-def test_requeue_compares_the_run_that_was_seen(engine: DurableEngine, path: Path) -> None:
+def test_requeue_compares_the_run_that_was_seen(engine: DurableEngine, path: Address) -> None:
     task = failed(engine)
     engine.requeue_task(task.task_id, seen_run_id=task.run_id)
     engine.fail_run(run_id=claim(engine).run_id, reason={}, retryable=False)
@@ -153,7 +154,7 @@ def test_requeue_compares_the_run_that_was_seen(engine: DurableEngine, path: Pat
     assert dump(path) == before
 
 
-def test_two_operators_who_requeue_at_once_make_one_attempt(engine: DurableEngine, path: Path) -> None:
+def test_two_operators_who_requeue_at_once_make_one_attempt(engine: DurableEngine, path: Address) -> None:
     task = failed(engine)
     engine.requeue_task(task.task_id, seen_run_id=task.run_id)
     with pytest.raises(ActionRefused):

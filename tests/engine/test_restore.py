@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from conftest import ManualClock, claim, plain, rows, started
+from conftest import Address, ManualClock, claim, plain, rows, started
 from counts import Count
 from dura import ClaimedTask, DurableEngine, EngineError
 
@@ -19,6 +19,7 @@ def copy(source: Path, target: Path) -> None:
         one.backup(other)
 
 
+@pytest.mark.sqlite
 def test_a_holder_from_before_a_restore_cannot_settle_the_claim_of_another(
     engine: DurableEngine, path: Path, tmp_path: Path
 ) -> None:
@@ -101,7 +102,7 @@ def test_in_any_order_of_backups_restores_claims_and_endings_only_the_holder_is_
 
 @pytest.mark.parametrize("year", [1, 1969, 1970, 2026, 2255, 9999])
 def test_tokens_rise_and_stay_exact_in_json_whatever_the_clock_says(
-    engine: DurableEngine, clock: ManualClock, path: Path, year: int
+    engine: DurableEngine, clock: ManualClock, path: Address, year: int
 ) -> None:
     clock.moment = clock.moment.replace(year=year)
     tokens = [started(engine).claim_token or 0]

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, plain, rows, started
+from conftest import Address, ManualClock, claim, dump, plain, refusing, rows, started
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, TaskNotFound
 from dura.store.claim import ClaimRequest
 from dura.store.transitions import Settlement
@@ -52,7 +51,7 @@ def test_with_nothing_left_there_is_no_next(engine: DurableEngine) -> None:
 )
 @pytest.mark.parametrize("settle", [completed, failed])
 def test_a_lost_claim_settles_nothing_and_the_next_is_claimed_anyway(
-    engine: DurableEngine, clock: ManualClock, path: Path, settle: Any, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, settle: Any, fate: str
 ) -> None:
     task = started(engine, lease=10)
     if fate == "claimed again":
@@ -79,28 +78,23 @@ def test_a_lost_claim_settles_nothing_and_the_next_is_claimed_anyway(
     assert rows(path, "SELECT * FROM runs WHERE run_id = ?", task.run_id) == before
 
 
-def test_when_neither_can_be_written_nothing_is(engine: DurableEngine, path: Path) -> None:
+def test_when_neither_can_be_written_nothing_is(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     engine.spawn_task(name="next", params=None)
-    with plain(path) as other:
-        other.execute(
-            "CREATE TRIGGER in_the_way BEFORE UPDATE ON tasks WHEN NEW.task_name = 'next' "
-            "BEGIN SELECT RAISE(ABORT, 'no'); END"
-        )
     before = dump(path)
-    with pytest.raises(Exception, match="no"):
+    with refusing(path, "tasks", "NEW.task_name = 'next'"), pytest.raises(Exception, match="in_the_way"):
         engine.settle_and_claim(completed(task), NEXT)
     assert dump(path) == before
 
 
-def put_right(path: Path) -> None:
+def put_right(path: Address) -> None:
     """Let the store pass its check after the test."""
     with plain(path) as other:
         other.execute("UPDATE tasks SET params = 'null'")
 
 
 def test_params_that_cannot_be_read_fail_their_task_and_the_one_after_it_is_had(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     task = started(engine)
     broken = engine.spawn_task(name="broken", params=None, priority=2)
@@ -134,12 +128,12 @@ def test_a_due_sleeper_is_found_while_there_is_always_pending_work(
 
 
 def test_a_run_stays_settled_if_the_claim_after_it_fails(
-    engine: DurableEngine, path: Path, monkeypatch: pytest.MonkeyPatch
+    engine: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is due may be more than one turn makes pending: then a second transaction claims."""
     task = started(engine)
     engine.spawn_task(name="next", params=None)
-    with plain(path) as connection, connection:
+    with plain(path) as connection:
         connection.execute("UPDATE tasks SET params = 'no JSON' WHERE task_name = 'next'")
 
     def busy(_: ClaimRequest) -> None:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import ClaimedTask, DurableEngine, InvalidValue, StepConflict, WorkflowSuspended
 from dura.current import holding
 
@@ -25,7 +24,7 @@ def slept(engine: DurableEngine, task: ClaimedTask, seconds: float = 60, step: s
 
 
 def test_a_sleeper_holds_no_worker_and_is_due_at_its_time(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine)
     assert not slept(engine, task)
@@ -54,7 +53,7 @@ def test_the_time_is_set_once_whatever_happens_to_the_run(engine: DurableEngine,
     assert slept(engine, retried, seconds=10**6)
 
 
-def test_a_sleep_goes_on_through_a_restart(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_sleep_goes_on_through_a_restart(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     assert not slept(engine, started(engine))
     engine.close()
     reopened = DurableEngine(path, clock=clock)
@@ -80,7 +79,7 @@ def test_a_requeue_sleeps_afresh_unless_the_step_has_slept(engine: DurableEngine
 
 
 @pytest.mark.parametrize("seconds", [0, -5, -0.0, -1e300])
-def test_no_time_to_sleep_goes_on_at_once(engine: DurableEngine, path: Path, seconds: float) -> None:
+def test_no_time_to_sleep_goes_on_at_once(engine: DurableEngine, path: Address, seconds: float) -> None:
     task = started(engine)
     assert slept(engine, task, seconds)
     assert rows(path, "SELECT state FROM runs") == [("running",)]
@@ -96,7 +95,7 @@ def test_several_steps_sleep_one_after_the_other(engine: DurableEngine, clock: M
         assert slept(engine, task, 10, step)
 
 
-def test_nothing_wakes_a_sleeper_early(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_nothing_wakes_a_sleeper_early(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     task = started(engine)
     assert not slept(engine, task)
     before = dump(path)
@@ -128,7 +127,7 @@ def test_a_cancelled_sleeper_stays_cancelled(engine: DurableEngine, clock: Manua
 @pytest.mark.parametrize(
     "seconds", [float("nan"), float("inf"), "5", None, True, 10**400], ids=lambda v: repr(v)[:9]
 )
-def test_a_sleep_takes_a_finite_number_of_seconds(engine: DurableEngine, path: Path, seconds: Any) -> None:
+def test_a_sleep_takes_a_finite_number_of_seconds(engine: DurableEngine, path: Address, seconds: Any) -> None:
     task = started(engine)
     before = dump(path)
     with pytest.raises(InvalidValue):

@@ -5,16 +5,15 @@ from __future__ import annotations
 import json
 import threading
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import DurableEngine, InvalidValue, KeyConflict, NotStorable, RetryStrategy, TaskRef
 
 
-def test_a_spawned_task_is_pending_with_one_pending_run(engine: DurableEngine, path: Path) -> None:
+def test_a_spawned_task_is_pending_with_one_pending_run(engine: DurableEngine, path: Address) -> None:
     ref = engine.spawn_task(name="charge", params={"order": 1})
     assert (ref.attempt, ref.created) == (1, True)
     assert rows(path, "SELECT task_id, state, attempts, last_attempt_run FROM tasks") == [
@@ -25,7 +24,7 @@ def test_a_spawned_task_is_pending_with_one_pending_run(engine: DurableEngine, p
     ]
 
 
-def test_what_was_given_is_what_is_claimed(engine: DurableEngine, path: Path) -> None:
+def test_what_was_given_is_what_is_claimed(engine: DurableEngine, path: Address) -> None:
     task = started(
         engine, name="charge", params={"items": [1, None]}, queue="bank", priority=-7, steps=["look", "pay"],
         max_reclaims=3, max_attempts=4, retry=RetryStrategy(kind="fixed", base_seconds=2),
@@ -39,7 +38,7 @@ def test_what_was_given_is_what_is_claimed(engine: DurableEngine, path: Path) ->
     assert json.loads(retry)["kind"] == "fixed"
 
 
-def test_an_idempotency_key_names_one_task_forever(engine: DurableEngine, path: Path) -> None:
+def test_an_idempotency_key_names_one_task_forever(engine: DurableEngine, path: Address) -> None:
     first = engine.spawn_task(name="charge", params=1, idempotency_key="k")
     before = dump(path)
     again = engine.spawn_task(name="charge", params=2, idempotency_key="k", priority=9)
@@ -49,7 +48,9 @@ def test_an_idempotency_key_names_one_task_forever(engine: DurableEngine, path: 
     assert not engine.spawn_task(name="charge", params=1, idempotency_key="k").created
 
 
-def test_a_key_that_belongs_to_a_task_of_another_name_is_refused(engine: DurableEngine, path: Path) -> None:
+def test_a_key_that_belongs_to_a_task_of_another_name_is_refused(
+    engine: DurableEngine, path: Address
+) -> None:
     first = engine.spawn_task(name="charge", params=1, idempotency_key="ord_1")
     before = dump(path)
     with pytest.raises(
@@ -79,7 +80,7 @@ def test_cleanup_frees_the_key(engine: DurableEngine, clock: ManualClock) -> Non
     assert engine.spawn_task(name="job", params=None, idempotency_key="k").created
 
 
-def test_threads_that_race_for_a_key_make_one_task(engine: DurableEngine, path: Path) -> None:
+def test_threads_that_race_for_a_key_make_one_task(engine: DurableEngine, path: Address) -> None:
     refs: list[TaskRef] = []
     together = threading.Barrier(8)
 
@@ -100,7 +101,9 @@ def test_threads_that_race_for_a_key_make_one_task(engine: DurableEngine, path: 
     assert rows(path, "SELECT COUNT(*) FROM runs") == [(10,)]
 
 
-def test_a_delayed_task_sleeps_until_its_time(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_a_delayed_task_sleeps_until_its_time(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
     ref = engine.spawn_task(name="job", params=None, available_after=timedelta(seconds=10))
     assert rows(path, "SELECT state, sleep_cause FROM runs") == [("sleeping", "delay")]
     clock.advance(9.999999)
@@ -115,7 +118,7 @@ def test_no_delay_or_a_negative_one_is_due_at_once(engine: DurableEngine, delay:
     assert claim(engine).attempt == 1
 
 
-def test_a_delay_beyond_the_calendar_still_has_a_due_time(engine: DurableEngine, path: Path) -> None:
+def test_a_delay_beyond_the_calendar_still_has_a_due_time(engine: DurableEngine, path: Address) -> None:
     engine.spawn_task(name="job", params=None, available_after=timedelta.max)
     assert engine.claim_task(worker_id="w1") is None
     assert engine.check() == ()
@@ -168,7 +171,7 @@ WRONG: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("wrong", WRONG.values(), ids=WRONG.keys())
 def test_a_wrong_argument_is_refused_and_leaves_nothing_behind(
-    engine: DurableEngine, path: Path, wrong: dict[str, Any]
+    engine: DurableEngine, path: Address, wrong: dict[str, Any]
 ) -> None:
     before = dump(path)
     with pytest.raises(InvalidValue):
@@ -205,7 +208,18 @@ def test_the_whole_range_of_priorities_can_be_claimed(engine: DurableEngine, pri
     assert started(engine, priority=priority).attempt == 1
 
 
-@pytest.mark.parametrize("name", ["a\x00b", 'quo"te', "[bold]", "ü☃😀", "new\nline", " ", "x" * 10_000])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("a\x00b", marks=pytest.mark.sqlite),
+        'quo"te',
+        "[bold]",
+        "ü☃😀",
+        "new\nline",
+        " ",
+        "x" * 10_000,
+    ],
+)
 def test_any_text_is_a_name(engine: DurableEngine, name: str) -> None:
     task = started(engine, name=name, queue=name, idempotency_key=name, steps=[name])
     assert (task.name, task.queue) == (name, name)

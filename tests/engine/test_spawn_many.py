@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, plain
+from conftest import Address, ManualClock, plain
 from dura import DurableEngine, InvalidValue
 
 
@@ -21,7 +20,7 @@ def test_tasks_are_spawned_in_the_order_given(engine: DurableEngine) -> None:
 
 @pytest.mark.parametrize("number", [1, 16, 17, 63, 64, 65, 80, 129, 1000])
 def test_rows_are_inserted_in_the_order_given_however_many_they_are(
-    engine: DurableEngine, path: Path, number: int
+    engine: DurableEngine, path: Address, number: int
 ) -> None:
     refs = engine.spawn_many({"name": "job", "params": place} for place in range(number))
     with plain(path) as connection:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import ClaimedTask, DurableEngine, EngineError, LeaseLost, TaskCancelledError, TaskNotFound
 from dura.current import holding
 
@@ -22,12 +21,12 @@ def by(task: ClaimedTask) -> dict[str, Any]:
     return {"task_id": task.task_id, "owner_run_id": task.run_id, "claim_token": task.claim_token}
 
 
-def stored(path: Path) -> list[tuple[Any, ...]]:
+def stored(path: Address) -> list[tuple[Any, ...]]:
     return rows(path, "SELECT checkpoint_name, state, owner_run_id FROM checkpoints ORDER BY rowid")
 
 
 def test_a_stale_result_is_kept_while_the_run_may_still_go_on_and_the_holder_is_told(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, lease=10)
 
@@ -44,7 +43,7 @@ def test_a_stale_result_is_kept_while_the_run_may_still_go_on_and_the_holder_is_
 
 @pytest.mark.parametrize("fate", ["reclaimed", "parked", "given back", "deferred"])
 def test_a_stale_result_is_kept_for_a_live_run_in_any_state(
-    engine: DurableEngine, clock: ManualClock, path: Path, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, fate: str
 ) -> None:
     task = started(engine, lease=10)
 
@@ -68,7 +67,7 @@ def test_a_stale_result_is_kept_for_a_live_run_in_any_state(
 
 @pytest.mark.parametrize("fate", ["completed", "failed", "retried", "cancelled", "requeued", "removed"])
 def test_a_stale_result_is_not_kept_for_a_run_that_has_ended(
-    engine: DurableEngine, clock: ManualClock, path: Path, fate: str
+    engine: DurableEngine, clock: ManualClock, path: Address, fate: str
 ) -> None:
     task = started(engine)
     after: dict[str, list[tuple[Any, ...]]] = {}
@@ -97,7 +96,7 @@ def test_a_stale_result_is_not_kept_for_a_run_that_has_ended(
 
 
 def test_a_stale_holder_does_not_replace_what_the_new_one_finished(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, lease=10)
 
@@ -111,7 +110,7 @@ def test_a_stale_holder_does_not_replace_what_the_new_one_finished(
     assert [row[:2] for row in stored(path)] == [("s", '"new"')]
 
 
-def test_the_current_claim_is_the_holder(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_the_current_claim_is_the_holder(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     task = started(engine, lease=10)
     with holding(engine, task):
         assert engine.checkpoint(task_id=task.task_id, step_name="a", fn=lambda: 1) == 1
@@ -125,7 +124,7 @@ def test_the_current_claim_is_the_holder(engine: DurableEngine, clock: ManualClo
 
 
 def test_a_step_that_began_to_wait_meanwhile_keeps_no_result(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine, lease=10)
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import threading
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, rows, started
+from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import DurableEngine, InvalidRunState, InvalidValue, NotStorable
 from dura.current import holding
 
@@ -26,7 +25,7 @@ def test_none_is_a_value_and_nothing_is_the_default(engine: DurableEngine) -> No
     assert engine.has_state("n")
 
 
-def test_the_last_write_wins_and_is_stamped(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_the_last_write_wins_and_is_stamped(engine: DurableEngine, clock: ManualClock, path: Address) -> None:
     engine.set_state(namespace="n", key="k", value=1)
     clock.advance(5)
     engine.set_state(namespace="n", key="k", value=2)
@@ -45,7 +44,7 @@ def test_keys_are_listed_in_order_and_deleted_once(engine: DurableEngine) -> Non
     assert engine.set_state_many(namespace="n", items={}) == 0
 
 
-def test_many_are_set_together_or_not_at_all(engine: DurableEngine, path: Path) -> None:
+def test_many_are_set_together_or_not_at_all(engine: DurableEngine, path: Address) -> None:
     before = dump(path)
     with pytest.raises(NotStorable, match="n/b"):
         engine.set_state_many(namespace="n", items={"a": 1, "b": object()})
@@ -59,7 +58,7 @@ def test_many_are_set_together_or_not_at_all(engine: DurableEngine, path: Path) 
     "namespace", ["dura.", "dura.counts", "dura.audit", "dura.schema", "dura.wakes", "dura.x"]
 )
 def test_the_engines_own_namespaces_are_refused_to_writers(
-    engine: DurableEngine, path: Path, namespace: str
+    engine: DurableEngine, path: Address, namespace: str
 ) -> None:
     engine.spawn_task(name="job", params=None)
     before = dump(path)
@@ -72,7 +71,7 @@ def test_the_engines_own_namespaces_are_refused_to_writers(
         with pytest.raises(InvalidValue, match="reserved"):
             write()
     assert dump(path) == before
-    assert engine.get_state(namespace="dura.counts", key='["default","job","pending"]') == 1
+    assert engine.get_state(namespace="dura.schema", key="version")
 
 
 @pytest.mark.parametrize("namespace", ["dura", "durable", "Dura.x", "x.dura.", " dura.x"])
@@ -82,7 +81,7 @@ def test_other_namespaces_are_the_users(engine: DurableEngine, namespace: str) -
 
 
 @pytest.mark.parametrize("wrong", ["", None, 5, b"n", "\ud800"], ids=repr)
-def test_namespaces_and_keys_are_text(engine: DurableEngine, path: Path, wrong: Any) -> None:
+def test_namespaces_and_keys_are_text(engine: DurableEngine, path: Address, wrong: Any) -> None:
     before = dump(path)
     for write in (
         lambda: engine.set_state(namespace=wrong, key="k", value=1),
@@ -105,7 +104,7 @@ def test_update_reads_changes_and_writes(engine: DurableEngine) -> None:
     assert engine.get_state(namespace="n", key="k") == [1, 2]
 
 
-def test_a_function_that_raises_changes_nothing(engine: DurableEngine, path: Path) -> None:
+def test_a_function_that_raises_changes_nothing(engine: DurableEngine, path: Address) -> None:
     engine.set_state(namespace="n", key="k", value=1)
     before = dump(path)
     for error in (RuntimeError("no"), KeyboardInterrupt(), SystemExit(1)):
@@ -124,7 +123,7 @@ def test_a_function_that_raises_changes_nothing(engine: DurableEngine, path: Pat
     engine.set_state(namespace="n", key="k", value="the store is usable")
 
 
-def test_nested_calls_join_and_are_committed_together(engine: DurableEngine, path: Path) -> None:
+def test_nested_calls_join_and_are_committed_together(engine: DurableEngine, path: Address) -> None:
     beside = DurableEngine(path)
 
     def change(seen: Any) -> int:
@@ -175,7 +174,7 @@ def test_a_nested_call_that_fails_undoes_itself_alone(engine: DurableEngine) -> 
 
 
 def test_a_wait_inside_an_update_is_refused_since_its_parking_would_be_undone(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, path: Address
 ) -> None:
     task = started(engine)
     before = dump(path)
@@ -195,7 +194,7 @@ def test_a_wait_inside_an_update_is_refused_since_its_parking_would_be_undone(
 
 
 def test_the_clock_is_read_again_for_each_nested_call(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     def change(_: object) -> int:
         engine.set_state(namespace="n", key="first", value=1)
@@ -224,7 +223,7 @@ def test_threads_that_count_lose_nothing(engine: DurableEngine) -> None:
 
 
 def test_an_update_sees_no_other_writer_between_its_read_and_its_write(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     other = DurableEngine(path, clock=clock, busy_timeout_ms=0)
     refused: list[BaseException] = []

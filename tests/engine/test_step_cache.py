@@ -5,13 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
+from itertools import takewhile
 from types import FrameType
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, plain, rows, started
+from conftest import Address, ManualClock, claim, plain, rows, started, trace
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
 from dura.current import holding
 from dura.store import claim as claim_module
@@ -41,12 +41,16 @@ def step_by_token(engine: DurableEngine, task: ClaimedTask, name: str) -> None:
 
 
 def looks(engine: DurableEngine, call: Callable[[], object]) -> int:
-    """How many statements of the call read tables outside a transaction."""
+    """How many statements of the call read tables before it begins to write."""
     statements: list[str] = []
-    engine.database.read(lambda connection: connection.set_trace_callback(statements.append))
+    trace(engine, statements.append)
+    statements.clear()
     call()
-    engine.database.read(lambda connection: connection.set_trace_callback(None))
-    return len(statements)
+    trace(engine, None)
+    before_writing = takewhile(
+        lambda each: "BEGIN IMMEDIATE" not in each and "begin_writing" not in each, statements
+    )
+    return sum("FROM" in each for each in before_writing)
 
 
 def test_a_step_that_follows_another_at_once_does_not_look_again(
@@ -76,7 +80,7 @@ def test_the_first_step_of_a_task_without_steps_does_not_look(
 
 
 def test_a_claim_that_is_worked_on_again_finds_the_steps_of_the_first_time(
-    path: Path, clock: ManualClock, seconds: list[float]
+    path: Address, clock: ManualClock, seconds: list[float]
 ) -> None:
     """The outcome could not be written, and the caller tries the whole run once more, at once."""
     engine = DurableEngine(path, clock=clock, busy_timeout_ms=0)
@@ -112,7 +116,7 @@ def test_the_first_step_of_an_attempt_finds_what_an_earlier_one_finished(
 
 
 def test_a_step_kept_between_claim_and_first_step_is_found(
-    engine: DurableEngine, path: Path, seconds: list[float]
+    engine: DurableEngine, path: Address, seconds: list[float]
 ) -> None:
     task = started(engine)
     DurableEngine(path).checkpoint(task_id=task.task_id, step_name="a", fn=lambda: "theirs")
@@ -121,7 +125,7 @@ def test_a_step_kept_between_claim_and_first_step_is_found(
 
 
 def test_the_first_step_under_an_engine_that_did_not_make_the_claim_looks(
-    engine: DurableEngine, path: Path, seconds: list[float]
+    engine: DurableEngine, path: Address, seconds: list[float]
 ) -> None:
     task = started(engine)
     other = DurableEngine(path)
@@ -139,7 +143,7 @@ def test_a_finished_step_is_not_run_again_whatever_was_seen(
 
 
 def test_a_step_kept_by_somebody_of_this_process_is_not_run_again(
-    engine: DurableEngine, path: Path, seconds: list[float]
+    engine: DurableEngine, path: Address, seconds: list[float]
 ) -> None:
     task = started(engine)
     beside = DurableEngine(path)
@@ -203,7 +207,7 @@ def test_a_step_whose_keeping_raised_is_looked_for(
 
 @pytest.mark.parametrize("by", ["the same engine", "another engine of the process"])
 def test_a_cancel_from_this_process_stops_the_very_next_step(
-    engine: DurableEngine, path: Path, seconds: list[float], by: str
+    engine: DurableEngine, path: Address, seconds: list[float], by: str
 ) -> None:
     task = started(engine)
     other = engine if by == "the same engine" else DurableEngine(path)
@@ -233,7 +237,7 @@ def test_a_claim_that_was_taken_over_in_this_process_runs_no_further_step(
 
 @pytest.mark.parametrize(("later", "runs"), [(0.04, 1), (0.06, 0)])
 def test_what_another_process_ended_is_noticed_within_50_ms_and_keeps_nothing_before(
-    engine: DurableEngine, path: Path, seconds: list[float], later: float, runs: int
+    engine: DurableEngine, path: Address, seconds: list[float], later: float, runs: int
 ) -> None:
     task = started(engine)
     ran: list[str] = []
@@ -257,7 +261,8 @@ def test_a_cancel_that_ctrl_c_met_right_after_its_commit_stops_the_very_next_ste
     ran: list[str] = []
 
     def interrupt_after_the_commit(frame: FrameType, event: str, called: object) -> None:
-        if event == "c_return" and frame.f_code.co_name == "_commit" and "execute" in repr(called):
+        on_file = event == "c_return" and frame.f_code.co_name == "_commit" and "execute" in repr(called)
+        if on_file or (event, frame.f_code.co_qualname) == ("return", "Connection.commit"):
             raise KeyboardInterrupt
 
     with holding(engine, task):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, dump, plain, rows, started
+from conftest import Address, ManualClock, claim, dump, plain, rows, started
 from dura import (
     ClaimedTask,
     DurableEngine,
@@ -33,7 +32,7 @@ def wait(
 PARKED = (True, None)
 
 
-def test_an_event_that_has_happened_is_had_at_once(engine: DurableEngine, path: Path) -> None:
+def test_an_event_that_has_happened_is_had_at_once(engine: DurableEngine, path: Address) -> None:
     engine.emit_event(event_name="e", payload={"by": "ana"})
     task = started(engine)
     assert wait(engine, task) == (False, {"by": "ana"})
@@ -43,7 +42,7 @@ def test_an_event_that_has_happened_is_had_at_once(engine: DurableEngine, path: 
 
 
 def test_a_waiting_run_is_parked_without_lease_or_due_time_until_the_event(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine)
     assert wait(engine, task) == PARKED
@@ -62,7 +61,9 @@ def test_a_waiting_run_is_parked_without_lease_or_due_time_until_the_event(
     assert wait(engine, again) == (False, 7)
 
 
-def test_the_first_emit_counts_and_later_ones_say_that_they_do_not(engine: DurableEngine, path: Path) -> None:
+def test_the_first_emit_counts_and_later_ones_say_that_they_do_not(
+    engine: DurableEngine, path: Address
+) -> None:
     engine.emit_event(event_name="e", payload="first")
     before = dump(path)
     emitted = engine.emit_event(event_name="e", payload="second")
@@ -85,7 +86,7 @@ def test_every_payload_is_told_apart_from_a_timeout(
 
 
 def test_a_timeout_gives_what_the_caller_asked_for_then(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine)
     assert wait(engine, task, timeout_secs=60) == PARKED
@@ -110,7 +111,7 @@ def test_a_resolved_step_stays_resolved_whatever_is_emitted_later(
 
 
 @pytest.mark.parametrize("timeout", [0, -1, -0.0, -1e300])
-def test_no_time_to_wait_resolves_at_once(engine: DurableEngine, path: Path, timeout: float) -> None:
+def test_no_time_to_wait_resolves_at_once(engine: DurableEngine, path: Address, timeout: float) -> None:
     task = started(engine)
     assert wait(engine, task, timeout_secs=timeout, on_timeout="late") == (False, "late")
     assert rows(path, "SELECT state FROM runs") == [("running",)]
@@ -141,7 +142,7 @@ def test_one_event_wakes_every_task_that_waits_for_it(engine: DurableEngine) -> 
 
 
 def test_a_step_that_waits_for_one_event_cannot_wait_for_another(
-    engine: DurableEngine, clock: ManualClock, path: Path
+    engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     task = started(engine)
     wait(engine, task, timeout_secs=60)
@@ -157,7 +158,7 @@ def test_a_step_that_waits_for_one_event_cannot_wait_for_another(
     assert wait(engine, again, timeout_secs=60, on_timeout="late") == (False, "late")
 
 
-def test_a_wait_of_one_task_is_not_made_on_a_run_of_another(engine: DurableEngine, path: Path) -> None:
+def test_a_wait_of_one_task_is_not_made_on_a_run_of_another(engine: DurableEngine, path: Address) -> None:
     one, two = started(engine), started(engine)
     before = dump(path)
     with pytest.raises(InvalidValue, match="belongs to task"):
@@ -165,7 +166,9 @@ def test_a_wait_of_one_task_is_not_made_on_a_run_of_another(engine: DurableEngin
     assert dump(path) == before
 
 
-def test_emit_wakes_only_runs_that_sleep_on_it(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
+def test_emit_wakes_only_runs_that_sleep_on_it(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
     """The row of a wait stays until the step has its outcome; meanwhile its run may run or back off."""
     running, backing_off, pending = (started(engine, params=n, retry=FIXED) for n in range(3))
     for task in (running, backing_off, pending):
@@ -200,7 +203,7 @@ def test_an_event_emitted_while_its_waiter_backs_off_is_had_when_it_runs_again(
 
 @pytest.mark.parametrize("end", ["complete", "fail", "cancel"])
 def test_the_end_of_a_task_ends_its_waits(
-    engine: DurableEngine, clock: ManualClock, path: Path, end: str
+    engine: DurableEngine, clock: ManualClock, path: Address, end: str
 ) -> None:
     task = started(engine)
     wait(engine, task, timeout_secs=5)
@@ -265,7 +268,7 @@ WRONG: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("wrong", WRONG.values(), ids=WRONG.keys())
-def test_a_wrong_argument_parks_nothing(engine: DurableEngine, path: Path, wrong: dict[str, Any]) -> None:
+def test_a_wrong_argument_parks_nothing(engine: DurableEngine, path: Address, wrong: dict[str, Any]) -> None:
     task = started(engine)
     before = dump(path)
     right: dict[str, Any] = {
@@ -281,14 +284,14 @@ def test_a_wrong_argument_parks_nothing(engine: DurableEngine, path: Path, wrong
 
 
 @pytest.mark.parametrize("name", ["", None, 5, "\ud800", "dura.sleep", "dura.x"], ids=repr)
-def test_an_event_needs_a_name_of_its_own(engine: DurableEngine, path: Path, name: Any) -> None:
+def test_an_event_needs_a_name_of_its_own(engine: DurableEngine, path: Address, name: Any) -> None:
     before = dump(path)
     with pytest.raises(InvalidValue):
         engine.emit_event(event_name=name)
     assert dump(path) == before
 
 
-def test_a_payload_that_cannot_be_stored_emits_nothing(engine: DurableEngine, path: Path) -> None:
+def test_a_payload_that_cannot_be_stored_emits_nothing(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
     wait(engine, task)
     before = dump(path)
@@ -319,7 +322,7 @@ def test_a_task_that_waits_for_one_event_in_two_steps_is_woken_once(
     assert wait(engine, third, step="two") == (False, 1)
 
 
-def test_an_event_without_a_payload_is_an_event_with_none(engine: DurableEngine, path: Path) -> None:
+def test_an_event_without_a_payload_is_an_event_with_none(engine: DurableEngine, path: Address) -> None:
     """Other software may store SQL NULL where we store JSON null."""
     with plain(path) as other:
         other.execute(

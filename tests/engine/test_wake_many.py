@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from conftest import ManualClock, at_once, claim, plain, rows, started
+from conftest import Address, ManualClock, at_once, claim, plain, rows, started
 from dura import ClaimedTask, DurableEngine
+from dura.address import is_server
 from dura.store import events
 from dura.store.work_signal import WorkSignal
+
+
+@pytest.fixture
+def batch(path: Address, monkeypatch: pytest.MonkeyPatch) -> int:
+    """How many waiters one transaction wakes: few on a server, where it takes longer to park them."""
+    if is_server(str(path)):
+        monkeypatch.setattr(events, "_WAKE_BATCH", 21)
+    return events._WAKE_BATCH
 
 
 def park(
@@ -25,7 +32,7 @@ def park(
     return at_once(engine, lambda: [park_one(number) for number in range(count)])
 
 
-def sleeping(path: Path) -> int:
+def sleeping(path: Address) -> int:
     ((count,),) = rows(path, "SELECT COUNT(*) FROM runs WHERE state = 'sleeping'")
     return int(count)
 
@@ -52,116 +59,129 @@ def drained(engine: DurableEngine) -> list[object]:
     return outcomes
 
 
-def test_an_emit_wakes_all_of_1200_waiters_in_batches(engine: DurableEngine, path: Path) -> None:
-    tasks = park(engine, 1200)
+def test_an_emit_wakes_all_waiters_in_batches(engine: DurableEngine, batch: int, path: Address) -> None:
+    tasks = park(engine, 2 * batch + 20)
     signal = WorkSignal()
     engine.database.work_signals.append(signal)
     emitted = engine.emit_event(event_name="e", payload="payload")
     assert emitted.first
     assert emitted.woken == tuple(task.task_id for task in tasks)
     assert signal.version == 3
-    assert (sleeping(path), engine.ready_run_count()) == (0, 1200)
+    assert (sleeping(path), engine.ready_run_count()) == (0, 2 * batch + 20)
     assert engine.list_state("dura.wakes") == {}
     assert [claim(engine).params for _ in range(20)] == list(range(20))
 
 
-@pytest.mark.parametrize("count", [499, 500, 501, 1000])
-def test_no_waiter_is_left_out_at_the_edge_of_a_batch(engine: DurableEngine, path: Path, count: int) -> None:
+@pytest.mark.parametrize(("batches", "more"), [(1, -1), (1, 0), (1, 1), (2, 0)])
+def test_no_waiter_is_left_out_at_the_edge_of_a_batch(
+    engine: DurableEngine, batch: int, path: Address, batches: int, more: int
+) -> None:
+    count = batches * batch + more
     park(engine, count)
     assert len(engine.emit_event(event_name="e").woken) == count
     assert sleeping(path) == 0
     assert not engine.has_state("dura.wakes")
 
 
-def test_claims_finish_the_wake_of_an_emitter_that_died(engine: DurableEngine, path: Path) -> None:
-    park(engine, 1200)
+def test_claims_finish_the_wake_of_an_emitter_that_died(
+    engine: DurableEngine, batch: int, path: Address
+) -> None:
+    park(engine, 2 * batch + 20)
     emission = emit_and_die(engine)
-    assert (len(emission.woken), emission.more, sleeping(path)) == (500, True, 700)
+    assert (len(emission.woken), emission.more, sleeping(path)) == (batch, True, batch + 20)
     assert engine.check() == ()
-    assert drained(engine) == ["payload"] * 1200
+    assert drained(engine) == ["payload"] * (2 * batch + 20)
     assert (sleeping(path), engine.has_state("dura.wakes")) == (0, False)
 
 
-def test_a_claim_of_any_queue_finishes_the_wake(engine: DurableEngine, path: Path) -> None:
-    park(engine, 501)
+def test_a_claim_of_any_queue_finishes_the_wake(engine: DurableEngine, batch: int, path: Address) -> None:
+    park(engine, batch + 1)
     emit_and_die(engine)
     assert sleeping(path) == 1
     assert engine.claim_task(worker_id="w1", queue="elsewhere") is None
     assert sleeping(path) == 0
 
 
-def test_a_reopened_store_finishes_the_wake(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
-    park(engine, 520)
+def test_a_reopened_store_finishes_the_wake(
+    engine: DurableEngine, batch: int, clock: ManualClock, path: Address
+) -> None:
+    park(engine, batch + 2)
     emit_and_die(engine)
     engine.close()
     reopened = DurableEngine(path, clock=clock)
-    assert drained(reopened) == ["payload"] * 520
+    assert drained(reopened) == ["payload"] * (batch + 2)
     reopened.close()
 
 
-def test_a_second_emit_does_not_disturb_an_unfinished_wake(engine: DurableEngine) -> None:
-    park(engine, 520)
+def test_a_second_emit_does_not_disturb_an_unfinished_wake(engine: DurableEngine, batch: int) -> None:
+    park(engine, batch + 2)
     emit_and_die(engine)
     again = engine.emit_event(event_name="e", payload="other")
     assert (again.first, again.woken) == (False, ())
-    assert drained(engine) == ["payload"] * 520
+    assert drained(engine) == ["payload"] * (batch + 2)
 
 
-def test_unfinished_wakes_of_several_events_are_all_finished(engine: DurableEngine, path: Path) -> None:
-    park(engine, 510)
-    park(engine, 510, event="f")
+def test_unfinished_wakes_of_several_events_are_all_finished(
+    engine: DurableEngine, batch: int, path: Address
+) -> None:
+    park(engine, batch + 10)
+    park(engine, batch + 10, event="f")
     engine.database.write(lambda tx: events.emit(tx, "f", "1", None))
     emit_and_die(engine)
     assert sleeping(path) == 20
-    at_once(engine, lambda: [claim(engine) for _ in range(1020)])
+    at_once(engine, lambda: [claim(engine) for _ in range(2 * batch + 20)])
     assert sleeping(path) == 0
     assert not engine.has_state("dura.wakes")
 
 
 def test_a_waiter_whose_deadline_passes_before_its_wake_still_has_the_event(
-    engine: DurableEngine, clock: ManualClock
+    engine: DurableEngine, batch: int, clock: ManualClock
 ) -> None:
-    park(engine, 520, timeout=60)
+    park(engine, batch + 2, timeout=60)
     clock.advance(59)
     emit_and_die(engine)
     clock.advance(3600)
-    assert drained(engine) == ["payload"] * 520
+    assert drained(engine) == ["payload"] * (batch + 2)
 
 
-def test_waiters_that_came_too_late_run_into_their_timeout(engine: DurableEngine, clock: ManualClock) -> None:
-    park(engine, 300, timeout=10)
-    park(engine, 300, timeout=100)
+def test_waiters_that_came_too_late_run_into_their_timeout(
+    engine: DurableEngine, batch: int, clock: ManualClock
+) -> None:
+    park(engine, batch - 2, timeout=10)
+    park(engine, batch - 2, timeout=100)
     clock.advance(50)
-    assert len(engine.emit_event(event_name="e", payload="payload").woken) == 300
-    assert sorted(map(str, drained(engine))) == ["late"] * 300 + ["payload"] * 300
+    assert len(engine.emit_event(event_name="e", payload="payload").woken) == batch - 2
+    assert sorted(map(str, drained(engine))) == ["late"] * (batch - 2) + ["payload"] * (batch - 2)
 
 
-def test_cleanup_keeps_an_event_whose_wake_is_unfinished(engine: DurableEngine, clock: ManualClock) -> None:
-    park(engine, 520)
+def test_cleanup_keeps_an_event_whose_wake_is_unfinished(
+    engine: DurableEngine, batch: int, clock: ManualClock
+) -> None:
+    park(engine, batch + 2)
     emit_and_die(engine)
     clock.advance(10**8)
     engine.cleanup()
-    assert drained(engine) == ["payload"] * 520
+    assert drained(engine) == ["payload"] * (batch + 2)
 
 
-def test_rewriting_the_file_does_not_lose_the_place_of_an_unfinished_wake(
-    engine: DurableEngine, path: Path
+def test_rewriting_the_store_does_not_lose_the_place_of_an_unfinished_wake(
+    engine: DurableEngine, batch: int, path: Address
 ) -> None:
-    for task in park(engine, 300, event="gone"):
+    for task in park(engine, batch - 2, event="gone"):
         engine.cancel_task(task.task_id)
-    park(engine, 520)
+    park(engine, batch + 2)
     emit_and_die(engine)
     engine.compact()
-    assert drained(engine) == ["payload"] * 520
+    assert drained(engine) == ["payload"] * (batch + 2)
 
 
 def test_a_wake_does_not_touch_runs_that_were_cancelled_between_its_transactions(
-    engine: DurableEngine, path: Path
+    engine: DurableEngine, batch: int, path: Address
 ) -> None:
-    tasks = park(engine, 510)
+    tasks = park(engine, batch + 10)
     emit_and_die(engine)
-    for task in tasks[500:]:
+    for task in tasks[batch:]:
         engine.cancel_task(task.task_id)
-    assert len(drained(engine)) == 500
+    assert len(drained(engine)) == batch
     with plain(path) as other:
         assert other.execute("SELECT COUNT(*) FROM tasks WHERE state = 'cancelled'").fetchone() == (10,)

@@ -7,7 +7,6 @@ may settle before the first of them claims.
 from __future__ import annotations
 
 import json
-import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from copy import deepcopy
@@ -18,7 +17,7 @@ from unittest.mock import patch
 
 from hypothesis import strategies as st
 
-from conftest import wait_until
+from conftest import queueing, wait_until
 from dura import ClaimedTask, EngineError
 from dura.store import claim as claim_module
 from dura.store import events as event_store
@@ -102,15 +101,11 @@ class CrowdMoves(TaskMoves):
             except EngineError as error:
                 got[place] = type(error)
 
-        line = self.engine.database._queue
-        other = sqlite3.connect(self.path, isolation_level=None)
-        other.execute("BEGIN IMMEDIATE")
         threads = [threading.Thread(target=call, args=(place,)) for place in range(len(calls))]
-        for place, thread in enumerate(threads):
-            thread.start()
-            wait_until(lambda place=place: len(line) == place + 1)  # type: ignore[misc]
-        other.execute("ROLLBACK")
-        other.close()
+        with queueing(self.engine) as queue:
+            for length, thread in enumerate(threads, 2):
+                thread.start()
+                wait_until(lambda length=length: len(queue) == length)  # type: ignore[misc]
         for thread in threads:
             thread.join()
         return got

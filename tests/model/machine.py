@@ -30,10 +30,11 @@ class Machine(CrowdMoves, StepMoves, MemoryMoves):
     @initialize(old=st.sampled_from((False,) * 7 + (True,)), wanted=st.lists(SPAWNS, max_size=5))
     def begin(self, old: bool, wanted: list[dict[str, Any]]) -> None:
         """A new store, or one that dura 1.3.0 wrote and that is upgraded by opening it."""
-        for suffix in ("", "-wal", "-shm"):
-            self.path.with_name(self.path.name + suffix).unlink(missing_ok=True)
-        shutil.copy(RELEASE_1_3_0 if old else self.blank, self.path)
+        for suffix in ("-wal", "-shm"):
+            Path(f"{self.path}{suffix}").unlink(missing_ok=True)
+        old = old and isinstance(self.path, Path)
         if old:
+            shutil.copyfile(RELEASE_1_3_0, self.path)
             self.clock.moment = self.latest_moment = datetime(2026, 1, 5, 9, 8, tzinfo=UTC)
         self.engines = [self.opened(), self.opened()]
         if old:
@@ -65,13 +66,12 @@ class Machine(CrowdMoves, StepMoves, MemoryMoves):
     def reopen(self) -> None:
         if self.depth:
             return
-        if self.connection is not None:
-            self.connection.close()
-            self.connection = None
+        self.reader.close()
+        self.connection = None
         self.monitor.close()
         for engine in self.engines:
             engine.close()
-        assert not self.path.with_name("store.db-wal").exists(), "the log stays though everything is closed"
+        assert not Path(f"{self.path}-wal").exists(), "the log stays though everything is closed"
         self.engines = [self.opened(), self.opened()]
         self.asked_at = {0: set(), 1: set()}
 
@@ -106,11 +106,11 @@ class Machine(CrowdMoves, StepMoves, MemoryMoves):
             if self.sound:
                 self.drain()
         finally:
-            if self.connection is not None:
-                self.connection.close()
+            self.reader.close()
             self.monitor.close()
             for engine in self.engines:
                 engine.close()
+            self.cleanup.close()
 
     def drain(self) -> None:
         """Follow the engine's own word for when something is due, and complete what can be claimed."""

@@ -5,16 +5,15 @@ from __future__ import annotations
 import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from conftest import ManualClock
+from conftest import Address, ManualClock, NewStore, plain
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.current import holding
 from dura.monitor import Monitor
@@ -70,15 +69,16 @@ def moves(draw: st.DrawFn) -> Move:
 
 
 class SideBySide(RuleBasedStateMachine):
-    """Two engines on one file, the holders that claimed from it, and the model of the file."""
+    """Two engines on one store, the holders that claimed from it, and the model of the store."""
 
-    def __init__(self, folder: Path, done: Counter[str]) -> None:
+    def __init__(self, path: Address, new_store: NewStore, done: Counter[str]) -> None:
         super().__init__()
         self.done = done
         """How many calls were made, by name."""
         self.done["machines"] += 1
-        self.path = folder / "store.db"
-        self.blank = folder / "blank.db"
+        self.path = path
+        self.cleanup = ExitStack()
+        self.cleanup.enter_context(new_store())
         self.clock = ManualClock()
         self.store = Store()
         self.claims: list[ClaimedTask] = []
@@ -94,6 +94,7 @@ class SideBySide(RuleBasedStateMachine):
         self.depth = self.inside = self.calls = 0
         self.sound = False
         self.latest_moment = self.clock.moment
+        self.reader = ExitStack()
         self.connection: sqlite3.Connection | None = None
         self.monitor = Monitor(self.path, clock=self.clock)
 
@@ -111,7 +112,7 @@ class SideBySide(RuleBasedStateMachine):
     @contextmanager
     def reading(self) -> Iterator[sqlite3.Connection]:
         if self.connection is None:
-            self.connection = sqlite3.connect(self.path, isolation_level=None)
+            self.connection = self.reader.enter_context(plain(self.path))
         yield self.connection
 
     @rule(what=moves())

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import sqlite3
 from contextlib import closing
 from datetime import timedelta
 from typing import Any, Final
 
 from hypothesis import strategies as st
 
+from conftest import own_connection
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
 from dura.engine.tasks import new_task
 from dura.ids import new_ids
@@ -58,7 +58,7 @@ class TaskMoves(SideBySide):
             if not borrowed:
                 with database.transaction():
                     return ending([self.engine.spawn_task(**each) for each in wanted])
-            with closing(sqlite3.connect(database.path)) as own, own:
+            with closing(own_connection(self.path)) as own, own:
                 return ending(database.write_on(own, lambda tx: spawn(tx, [new])[0]))
 
         def rules() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from datetime import timedelta
-from pathlib import Path
 from random import Random
 from typing import Final
 
@@ -43,7 +42,7 @@ class Model:
         self.unanswered = list(QUESTIONS)
 
     def stored(self) -> dict[str, str]:
-        return dict(rows(Path(self.engine.db_path), "SELECT task_id, state FROM tasks ORDER BY rowid"))
+        return dict(rows(self.engine.db_path, "SELECT task_id, state FROM tasks ORDER BY rowid"))
 
     def having(self, *states: str) -> list[str]:
         return [child for child, state in self.children.items() if state in states]

@@ -11,15 +11,15 @@ import logging
 import os
 import sys
 from collections import Counter
-from pathlib import Path
 from typing import Final
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
+from conftest import Address, NewStore
 from counts import Count
-from dura import DurableEngine
+from dura.address import is_server
 from model.machine import Machine
 
 _ENGINE: Final = "hypothesis.internal.conjecture.engine"
@@ -37,7 +37,11 @@ _SOAK: Final = settings(
 
 
 def test_engine_and_model_agree(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, count: Count
+    path: Address,
+    new_store: NewStore,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    count: Count,
 ) -> None:
     caplog.set_level(logging.ERROR, logger="dura")
     monkeypatch.setattr(f"{_ENGINE}.MAX_SHRINKING_SECONDS", 60)
@@ -47,11 +51,12 @@ def test_engine_and_model_agree(
     # A few waiters of an event are very many.
     monkeypatch.setattr("dura.store.events._WAKE_BATCH", 2)
     monkeypatch.setattr("dura.store.claim.token_step", lambda: 1)
-    DurableEngine(tmp_path / "blank.db").close()
     done: Counter[str] = Counter()
     profile = _SOAK if os.environ.get("DURA_TEST_SOAK") else _QUICK
+    if is_server(str(path)):
+        profile = settings(profile, max_examples=max(profile.max_examples // 5, 1))
     # Hypothesis documents that any function that makes a machine will do.
-    run_state_machine_as_test(lambda: Machine(tmp_path, done), settings=profile)  # type: ignore[arg-type]
+    run_state_machine_as_test(lambda: Machine(path, new_store, done), settings=profile)  # type: ignore[arg-type]
     machines = done.pop("machines")
     count("stores compared with the model", machines)
     count("calls compared with the model", done.total())

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
-from pathlib import Path
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import ManualClock, rows
+from conftest import Address, ManualClock, NewStore, rows
 from dura import Cron, DurableEngine, Every
+from dura.address import is_server
 from dura.timing import Missed
 from scheduling import scheduled
 
@@ -18,13 +16,16 @@ _MOVES = st.tuples(st.integers(0, 30), st.sampled_from(["look", "look", "restart
 
 
 @pytest.mark.parametrize("missed", ["once", "all", "skip"])
-def test_schedule_and_model_agree(missed: Missed, path: Path, empty_store: Path) -> None:
+def test_schedule_and_model_agree(missed: Missed, path: Address, new_store: NewStore) -> None:
     timings: list[Cron | Every] = [Cron("*/5 * * * *", missed=missed), Every(300, missed=missed)]
 
-    @settings(max_examples=25, database=None)
+    @settings(max_examples=5 if is_server(str(path)) else 25, database=None)
     @given(st.sampled_from(timings), st.lists(_MOVES, min_size=8, max_size=30))
     def compare(when: Cron | Every, moves: list[tuple[int, str]]) -> None:
-        shutil.copyfile(empty_store, path)
+        with new_store():
+            play(when, moves)
+
+    def play(when: Cron | Every, moves: list[tuple[int, str]]) -> None:
         engine = DurableEngine(path, clock=(clock := ManualClock()), synchronous="NORMAL")
         scheduler = scheduled(engine, when)
         now, served, paused, expected = 0, 0, False, []

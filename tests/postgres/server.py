@@ -153,6 +153,8 @@ class Standby(LocalServer):
 
 class _AtOnce(Connection):
     def executemany(self, sql: str, each: Any) -> Rows:
+        if sql.startswith("PRAGMA ignore_check_constraints"):
+            return Rows(self)  # A server does not check the format of times and JSON anyway.
         if sql == "BEGIN IMMEDIATE":
             rows = super().executemany("BEGIN", each)
             lock_store(self)
@@ -167,7 +169,7 @@ def plain_connection(address: str) -> Iterator[Any]:
     """A connection to a store in autocommit mode, which takes statements as `sqlite3` does."""
     server = Server(address, writes=False)
     with closing(server.connect()) as opened:
-        opened.execute_script(f"SET search_path = {server.schema}")
+        opened.execute_script(f"SET search_path = {server.schema}, public")
         yield _AtOnce(opened.driver, server.path)
 
 

@@ -12,15 +12,6 @@ from workers.program import POOL_PROGRAM, Ledger, Program
 
 
 @pytest.fixture
-def store(path: Path) -> Iterator[DurableEngine]:
-    """An engine on the machine's clock; the store is checked at the end."""
-    engine = DurableEngine(path)
-    yield engine
-    assert engine.check() == ()
-    engine.close()
-
-
-@pytest.fixture
 def ledger(tmp_path: Path) -> Ledger:
     return Ledger(tmp_path)
 

@@ -331,14 +331,13 @@ def pool(path: str) -> None:
     options = {"handlers": {"job": lambda engine, task: os.getpid()}, "worker_count": 3, "stop_event": stop}
     pool = threading.Thread(target=run_workers, args=(engine,), kwargs={**options, "handle_signals": False})
     pool.start()
-    links = vars(engine.database)["_connections"].all
-    while sum(link.connection is not None for link in links()) < 4:
-        # Each of the pool's threads has a connection: the workers and the watcher.
+    first = engine.spawn_task(name="job", params=None)
+    while engine.get_task(first.task_id).state != "completed":
         stop.wait(0.01)
     for _ in range(CHILDREN):
         ended(forked(partial(spawn_some, engine, "job", TASKS)))
     tasks = [engine.spawn_task(name="job", params=None) for _ in range(CHILDREN)]
-    while engine.task_counts_by_state() != {"completed": CHILDREN * (TASKS + 1)}:
+    while engine.task_counts_by_state() != {"completed": 1 + CHILDREN * (TASKS + 1)}:
         stop.wait(0.01)
     stop.set()
     pool.join(60)
@@ -474,10 +473,15 @@ def end(path: str) -> None:
         threading.Thread(
             target=engine.set_state, kwargs={"namespace": "n", "key": "k", "value": 1}, daemon=True
         ).start()
-    while len(engine.database._queue) < 3:
+    # On a server, they soon leave the queue and wait on connections of their own.
+    while (engine.database.read(_waiting_sessions) if "://" in path else len(engine.database._queue)) < 3:
         threading.Event().wait(0.01)
     say("waiting")
     sys.stdin.readline()
+
+
+def _waiting_sessions(connection: sqlite3.Connection) -> int:
+    return len(connection.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall())
 
 
 PROGRAMS: Final = (

@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from conftest import rows
+from conftest import Address, rows
 
 _PROGRAM = """
 import os, sys
@@ -42,7 +41,7 @@ engine.close()
     ],
 )
 def test_a_forked_child_that_leaves_the_handler_ends_and_settles_nothing(
-    path: Path, leaves: str, code: int
+    path: Address, leaves: str, code: int
 ) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", _PROGRAM.format(leaves=leaves), str(path)],
@@ -79,7 +78,7 @@ go.set()
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="forks")
-def test_a_forked_child_that_exits_does_not_give_back_its_parents_run(path: Path) -> None:
+def test_a_forked_child_that_exits_does_not_give_back_its_parents_run(path: Address) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", _LEFT_BEHIND, str(path)],
         capture_output=True,

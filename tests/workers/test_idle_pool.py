@@ -5,12 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import at_once, wait_until
+from conftest import Address, at_once, wait_until
 from dura import ClaimedTask, DurableEngine, StoreBusy, run_workers
 from dura.store.claim import ClaimRequest
 
@@ -21,7 +20,7 @@ NEVER = 3600.0
 class Idle:
     """An idle pool, and an engine of its own to reach its store as another process does."""
 
-    def __init__(self, path: Path, workers: int, handlers: dict[str, Any], **options: Any) -> None:
+    def __init__(self, path: Address, workers: int, handlers: dict[str, Any], **options: Any) -> None:
         self.engine, self.other = DurableEngine(path), DurableEngine(path)
         self._stop = threading.Event()
         options = {"worker_count": workers, "handle_signals": False, "poll_interval": NEVER, **options}
@@ -47,7 +46,7 @@ class Idle:
 
 
 @pytest.fixture
-def pool(path: Path) -> Iterator[Callable[..., Idle]]:
+def pool(path: Address) -> Iterator[Callable[..., Idle]]:
     pools: list[Idle] = []
 
     def start(workers: int, handlers: dict[str, Any], **options: Any) -> Idle:
@@ -208,7 +207,7 @@ def test_another_worker_looks_if_one_cannot(
     wait_until(lambda: counted(idle.other, "completed") == 1)
 
 
-def test_a_worker_finds_new_work_soon_after_a_store_error(pool: Callable[..., Idle], path: Path) -> None:
+def test_a_worker_finds_new_work_soon_after_a_store_error(pool: Callable[..., Idle], path: Address) -> None:
     done = threading.Event()
     idle = pool(1, {"job": lambda *_: done.set()})
     broken = threading.Event()

@@ -8,12 +8,11 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import commits, plain, wait_until
+from conftest import Address, commits, files_beside, plain, wait_until
 from dura import ClaimedTask, DurableEngine, Heartbeat, InvalidValue, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Want
@@ -79,7 +78,7 @@ def test_an_idle_worker_is_woken_by_a_spawn_long_before_its_poll(
 
 
 def test_an_idle_worker_notices_another_engines_spawn_long_before_its_poll(
-    store: DurableEngine, path: Path, pool: Callable[..., Pool]
+    store: DurableEngine, path: Address, pool: Callable[..., Pool]
 ) -> None:
     pool({"job": lambda *_: None}, poll_interval=3600.0)
     other = DurableEngine(path)
@@ -170,7 +169,7 @@ def test_a_handler_that_exits_or_interrupts_leaves_the_pool_at_full_strength(
 
 
 def test_an_idle_pool_beats_its_heartbeat_and_writes_nothing(
-    store: DurableEngine, path: Path, pool: Callable[..., Pool]
+    store: DurableEngine, path: Address, pool: Callable[..., Pool]
 ) -> None:
     ticks = iter(range(10**9))
     heartbeat = Heartbeat(clock=lambda: float(next(ticks)))
@@ -223,7 +222,7 @@ def test_signal_handlers_are_put_back(store: DurableEngine) -> None:
     assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] == before
 
 
-def test_a_pool_leaves_no_thread_and_no_sidecar_file(store: DurableEngine, path: Path) -> None:
+def test_a_pool_leaves_no_thread_and_no_sidecar_file(store: DurableEngine, path: Address) -> None:
     before = set(threading.enumerate())
     store.close()
     stop = threading.Event()
@@ -237,7 +236,7 @@ def test_a_pool_leaves_no_thread_and_no_sidecar_file(store: DurableEngine, path:
     stop.set()
     worker.join(60)
     assert set(threading.enumerate()) <= before
-    assert sorted(file.name for file in path.parent.iterdir()) == [path.name]
+    assert files_beside(path) == []
 
 
 def test_a_thread_that_cannot_start_stops_those_that_did(
@@ -313,7 +312,7 @@ def test_handlers_that_could_not_be_called_are_refused_at_the_start(
 
 
 def test_a_pool_survives_a_store_that_is_locked_for_a_while(
-    path: Path, caplog: pytest.LogCaptureFixture
+    path: Address, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = DurableEngine(path, busy_timeout_ms=50)
     task = store.spawn_task(name="job", params=None)
@@ -341,7 +340,7 @@ def test_a_pool_survives_a_store_that_is_locked_for_a_while(
 
 
 def test_a_drain_waits_for_a_locked_store_to_settle_what_a_handler_has_done(
-    path: Path, caplog: pytest.LogCaptureFixture
+    path: Address, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = DurableEngine(path, busy_timeout_ms=20)
     task = store.spawn_task(name="job", params=None)
@@ -368,7 +367,7 @@ def test_a_drain_waits_for_a_locked_store_to_settle_what_a_handler_has_done(
     store.close()
 
 
-def test_a_worker_gives_up_on_a_locked_store_once_its_lease_is_over(path: Path) -> None:
+def test_a_worker_gives_up_on_a_locked_store_once_its_lease_is_over(path: Address) -> None:
     store = DurableEngine(path, busy_timeout_ms=20)
     task = store.spawn_task(name="job", params=None)
     began, may_end, stop = threading.Event(), threading.Event(), threading.Event()
@@ -401,7 +400,7 @@ def test_a_worker_gives_up_on_a_locked_store_once_its_lease_is_over(path: Path) 
     store.close()
 
 
-def test_ctrl_c_in_a_handler_ends_a_worker_though_the_store_is_locked(path: Path) -> None:
+def test_ctrl_c_in_a_handler_ends_a_worker_though_the_store_is_locked(path: Address) -> None:
     store = DurableEngine(path, busy_timeout_ms=20)
     store.spawn_task(name="job", params=None)
 

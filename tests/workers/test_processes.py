@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, plain, rows, wait_until
+from conftest import Address, ManualClock, plain, rows, wait_until
 from dura import DurableEngine, Heartbeat, InvalidValue, PoolFailed, StoreNotFound, run_workers
 from dura.clock import system_clock
 from dura.workers import processes
@@ -85,6 +85,7 @@ def test_workers_of_each_lane_are_divided_evenly(
     assert [pickle.loads(part).priorities for part in parts] == shares
 
 
+@pytest.mark.sqlite
 def test_a_process_opens_the_store_with_the_engines_options_and_creates_none(path: Path) -> None:
     engine = DurableEngine(path, clock=clock_of_this_module, busy_timeout_ms=77, synchronous="NORMAL")
     open_engine = pickle.loads(partition(options_of(engine, {"pid": pid}), [None], 1, 1.0)[0]).open_engine
@@ -107,7 +108,9 @@ def clock_of_this_module() -> Any:
     return ManualClock()()
 
 
-def test_what_cannot_be_sent_to_another_process_is_refused_by_name(store: DurableEngine, path: Path) -> None:
+def test_what_cannot_be_sent_to_another_process_is_refused_by_name(
+    store: DurableEngine, path: Address
+) -> None:
     run = partial(run_workers, worker_count=2, processes=2, handle_signals=False)
     with pytest.raises(
         InvalidValue, match=r"the handler of 'odd' cannot be sent to another process .*lambda"
@@ -131,7 +134,7 @@ def test_a_wrong_number_of_processes_is_refused(store: DurableEngine, count: Any
 
 
 def test_each_process_has_worker_ids_of_its_own_and_stops_by_the_event(
-    store: DurableEngine, path: Path, pool: Callable[..., Pool], ledger: Ledger
+    store: DurableEngine, path: Address, pool: Callable[..., Pool], ledger: Ledger
 ) -> None:
     held = [ledger.spawn(store) for _ in range(2)]
     asked = ledger.spawn(store, "pid")
@@ -151,7 +154,7 @@ def test_each_process_has_worker_ids_of_its_own_and_stops_by_the_event(
     assert os.getpid() not in children
     assert set(threading.enumerate()) <= threads
     store.close()
-    assert not path.with_name(path.name + "-wal").exists()
+    assert not Path(f"{path}-wal").exists()
 
 
 def test_signals_end_the_programs_and_children_that_handlers_start(
@@ -165,7 +168,7 @@ def test_signals_end_the_programs_and_children_that_handlers_start(
 
 def test_a_killed_process_is_replaced_and_its_run_keeps_its_attempt(
     store: DurableEngine,
-    path: Path,
+    path: Address,
     pool: Callable[..., Pool],
     ledger: Ledger,
     caplog: pytest.LogCaptureFixture,

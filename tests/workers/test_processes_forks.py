@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import plain, wait_until
+from conftest import Address, files_beside, plain, wait_until
 from dura import DurableEngine
 
 pytestmark = [pytest.mark.crash, pytest.mark.skipif(not hasattr(os, "fork"), reason="forks")]
@@ -30,11 +30,9 @@ PROGRAM = Path(__file__).with_name("forking.py")
         pytest.param("forgotten", id="after dropping engines and monitors unclosed"),
     ],
 )
-def test_parent_and_forked_children_go_on_with_the_engine_and_lose_nothing(
-    path: Path, tmp_path: Path, what: str
-) -> None:
+def test_parent_and_forked_children_go_on_with_the_engine_and_lose_nothing(path: Address, what: str) -> None:
     sys.stdout.write(run(what, path))
-    assert [file.name for file in tmp_path.iterdir()] == ["store.db"]
+    assert files_beside(path) == []
 
 
 @pytest.mark.parametrize(
@@ -44,6 +42,7 @@ def test_parent_and_forked_children_go_on_with_the_engine_and_lose_nothing(
         pytest.param("looking", id="looks without writing"),
     ],
 )
+@pytest.mark.sqlite
 def test_a_fork_waits_for_a_thread_that(path: Path, what: str) -> None:
     run(what, path)
 
@@ -55,24 +54,27 @@ def test_a_fork_waits_for_a_thread_that(path: Path, what: str) -> None:
         pytest.param("another", id="opens an engine"),
     ],
 )
+@pytest.mark.sqlite
 def test_a_fork_waits_too_for_a_thread_that(path: Path, what: str) -> None:
     run(what, path)
 
 
+@pytest.mark.sqlite
 def test_a_child_of_a_fork_amid_a_long_call_is_refused_the_store_by_name(path: Path) -> None:
     run("busy", path)
 
 
-def test_an_update_that_forks_is_its_parents_to_finish(path: Path) -> None:
+def test_an_update_that_forks_is_its_parents_to_finish(path: Address) -> None:
     run("inside", path)
 
 
-def test_descriptors_do_not_grow_over_opens_threads_forks_and_pools(path: Path, tmp_path: Path) -> None:
+@pytest.mark.sqlite
+def test_descriptors_do_not_grow_over_opens_threads_forks_and_pools(path: Path) -> None:
     sys.stdout.write(run("descriptors", path))
-    assert [file.name for file in tmp_path.iterdir()] == ["store.db"]
+    assert files_beside(path) == []
 
 
-def run(what: str, path: Path) -> str:
+def run(what: str, path: Address) -> str:
     """What the program says; it must end well. None of its processes is left, whatever has happened."""
     program = subprocess.Popen(
         [sys.executable, str(PROGRAM), what, str(path)],
@@ -92,7 +94,7 @@ def run(what: str, path: Path) -> str:
 
 
 @contextmanager
-def waiting(path: Path) -> Iterator[subprocess.Popen[str]]:
+def waiting(path: Address) -> Iterator[subprocess.Popen[str]]:
     """A program three threads of which wait for a lock that is kept for as long as the block lasts."""
     DurableEngine(path).close()
     with plain(path) as other:
@@ -113,7 +115,7 @@ def waiting(path: Path) -> Iterator[subprocess.Popen[str]]:
         other.execute("ROLLBACK")
 
 
-def test_a_program_that_ends_does_not_wait_for_threads_that_wait_for_the_lock(path: Path) -> None:
+def test_a_program_that_ends_does_not_wait_for_threads_that_wait_for_the_lock(path: Address) -> None:
     with waiting(path) as program:
         assert program.communicate("\n", timeout=60) == ("", "")
         assert program.returncode == 0
@@ -123,7 +125,7 @@ def test_a_program_that_ends_does_not_wait_for_threads_that_wait_for_the_lock(pa
     engine.close()
 
 
-def test_ctrl_c_ends_a_program_whose_threads_wait_for_the_lock(path: Path) -> None:
+def test_ctrl_c_ends_a_program_whose_threads_wait_for_the_lock(path: Address) -> None:
     with waiting(path) as program:
         program.send_signal(signal.SIGINT)
         _, said = program.communicate(timeout=60)
@@ -131,7 +133,7 @@ def test_ctrl_c_ends_a_program_whose_threads_wait_for_the_lock(path: Path) -> No
         assert said.strip().endswith("KeyboardInterrupt")
 
 
-def test_a_child_that_outlives_its_parent_keeps_what_it_commits(path: Path, tmp_path: Path) -> None:
+def test_a_child_that_outlives_its_parent_keeps_what_it_commits(path: Address, tmp_path: Path) -> None:
     """The parent's last close must not remove the write-ahead log under the child."""
     program = (
         "import os, sys, time\n"

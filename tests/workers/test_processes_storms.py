@@ -8,11 +8,10 @@ import time
 from collections import Counter, defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain
-from pathlib import Path
 
 import pytest
 
-from conftest import rows
+from conftest import Address, files_beside, rows
 from counts import Count
 from dura import DurableEngine
 from workers.storm import Ending, come_and_go, storm
@@ -25,7 +24,9 @@ def in_a_moment() -> float:
     return time.monotonic() + 1.0
 
 
-def test_many_processes_and_threads_never_claim_twice_nor_lose_an_outcome(path: Path, count: Count) -> None:
+def test_many_processes_and_threads_never_claim_twice_nor_lose_an_outcome(
+    path: Address, count: Count
+) -> None:
     engine = DurableEngine(path)
     refs = engine.spawn_many(
         {"name": "job", "params": n, "queue": f"q{n % 3}", "priority": n % 4, "max_attempts": 3}
@@ -59,9 +60,7 @@ def test_many_processes_and_threads_never_claim_twice_nor_lose_an_outcome(path: 
 
 
 @pytest.mark.parametrize("is_new", [True, False], ids=["new file", "closed file"])
-def test_processes_that_come_and_go_lose_no_commit_and_leave_one_file(
-    path: Path, tmp_path: Path, is_new: bool
-) -> None:
+def test_processes_that_come_and_go_lose_no_commit_and_leave_one_file(path: Address, is_new: bool) -> None:
     """Who closes last empties the log and removes it, while another opens the file."""
     if not is_new:
         DurableEngine(path).close()
@@ -81,4 +80,4 @@ def test_processes_that_come_and_go_lose_no_commit_and_leave_one_file(
     engine = DurableEngine(path)
     assert engine.check() == ()
     engine.close()
-    assert [file.name for file in tmp_path.iterdir()] == ["store.db"]
+    assert files_beside(path) == []

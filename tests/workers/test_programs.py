@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import plain, wait_until
+from conftest import Address, plain, wait_until
 from docs.pages import DOCS, blocks
 from dura import DurableEngine
 from workers.program import POOL_PROGRAM, Ledger, Program
@@ -79,7 +79,7 @@ def test_a_second_signal_gives_the_run_back_and_exits(
 
 
 def test_a_third_ctrl_c_does_not_prevent_giving_back(
-    store: DurableEngine, start_pool: Callable[..., Program], ledger: Ledger, path: Path
+    store: DurableEngine, start_pool: Callable[..., Program], ledger: Ledger, path: Address
 ) -> None:
     task = ledger.spawn(store)
     program = start_pool()
@@ -171,7 +171,7 @@ def test_a_pool_ends_though_the_store_stays_locked(
         ledger.spawn(store)
     program = start_pool(grace=0.5, processes=processes, workers=8)
     ledger.wait_for("begins", 8)
-    with plain(Path(store.db_path)) as other:
+    with plain(store.db_path) as other:
         other.execute("BEGIN IMMEDIATE")
         if settles:
             ledger.go()
@@ -201,7 +201,7 @@ engine."""
 def test_ctrl_c_ends_a_call_that_waits_for_a_locked_store(
     store: DurableEngine, start: Callable[..., Program], call: str
 ) -> None:
-    with plain(Path(store.db_path)) as other:
+    with plain(store.db_path) as other:
         other.execute("BEGIN IMMEDIATE")
         program = start("-c", _CALL + call, store.db_path)
         program.wait_for("waits")

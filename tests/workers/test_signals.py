@@ -11,7 +11,7 @@ from types import FrameType
 
 import pytest
 
-from conftest import wait_until
+from conftest import Address, wait_until
 from dura import ClaimedTask, DurableEngine, run_workers
 from dura.workers.signals import SignalCounter
 
@@ -24,7 +24,7 @@ def rests(thread: int) -> bool:
     return all(stat.read_text().rpartition(")")[2].split()[0] == "S" for _ in range(50))
 
 
-def test_an_application_that_catches_signals_itself_can_stop_a_pool_that_waits(path: Path) -> None:
+def test_an_application_that_catches_signals_itself_can_stop_a_pool_that_waits(path: Address) -> None:
     stop, main = threading.Event(), threading.get_native_id()
 
     def stopped(number: int, frame: FrameType | None) -> None:
@@ -58,7 +58,7 @@ def test_an_application_that_catches_signals_itself_can_stop_a_pool_that_waits(p
     assert not hung.is_set()
 
 
-def test_a_stop_event_that_is_set_is_not_set_again_where_signals_are_handled(path: Path) -> None:
+def test_a_stop_event_that_is_set_is_not_set_again_where_signals_are_handled(path: Address) -> None:
     """An application's second SIGTERM would find the event's lock held by the thread that its handler interrupts."""
 
     class Watched(threading.Event):
@@ -72,7 +72,7 @@ def test_a_stop_event_that_is_set_is_not_set_again_where_signals_are_handled(pat
 
 
 def test_signals_during_a_pool_reach_the_event_loop_around_it(
-    path: Path,
+    path: Address,
 ) -> None:
     called: list[str] = []
 

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, commits, plain, rows, wait_until
+from conftest import Address, ManualClock, commits, plain, rows, wait_until
 from dura import DurableEngine
+from dura.address import is_server
 from dura.clock import FOREVER
 from dura.monitor import Monitor
 from dura.records import Want
@@ -29,6 +30,13 @@ HOUR = 3600.0
 
 DEAD = "elsewhere:1:worker_0~00000f"
 """The id of a worker whose pool holds no lock."""
+
+
+@pytest.fixture(autouse=True)
+def no_time_to_reconnect(monkeypatch: pytest.MonkeyPatch, path: Address) -> None:
+    """The server may have just started, but no pool was connected to it before."""
+    if is_server(str(path)):
+        monkeypatch.setattr("dura.store.postgres.sessions.RECONNECT_SECONDS", 0.0)
 
 
 def begun(ledger: Ledger, times: int) -> int:
@@ -53,7 +61,7 @@ def test_another_process_continues_the_run_of_a_killed_one(
     wait_until(lambda: store.get_task(task).state == "completed")
     assert store.get_task(task).result == "attempt 1"
     assert ledger.lines() == ["first", "begins", "begins", "ends"]
-    assert rows(Path(store.db_path), "SELECT reclaims FROM runs") == [(1,)]
+    assert rows(store.db_path, "SELECT reclaims FROM runs") == [(1,)]
 
 
 @pytest.mark.crash
@@ -185,7 +193,7 @@ def test_a_look_that_has_ended_a_lease_writes_nothing_more(engine: DurableEngine
     takeover.end_leases_of_dead_pools(engine)
     before = commits(engine), left(engine)
     clock.advance(1)
-    with plain(Path(engine.db_path)) as other:
+    with plain(engine.db_path) as other:
         other.execute("BEGIN IMMEDIATE")
         takeover.end_leases_of_dead_pools(engine)
         other.execute("ROLLBACK")
@@ -204,12 +212,13 @@ def test_a_worker_id_without_a_lock_keeps_its_lease(engine: DurableEngine, worke
 
 
 def test_a_pool_of_this_process_that_lives_keeps_its_lease(engine: DurableEngine) -> None:
-    lock = PoolLock(engine.db_path)
+    lock = engine.database.pool_lock()
     engine.spawn_task(name="job", params=None)
     engine.claim_task(worker_id=f"elsewhere:1:worker_0{lock.suffix}", timeout_secs=HOUR)
     takeover.end_leases_of_dead_pools(engine)
     assert left(engine) == HOUR
     lock.release()
+    wait_until(lambda: not any(engine.database.living([lock.suffix[1:]]).values()))
     takeover.end_leases_of_dead_pools(engine)
     assert left(engine) == 0
 
@@ -221,13 +230,13 @@ def test_a_run_that_was_claimed_again_since_the_look_keeps_its_lease(
     dead = engine.claim_task(worker_id=DEAD, timeout_secs=HOUR)
     assert dead is not None
 
-    def ask_late(path: str, numbers: set[str]) -> dict[str, bool]:
-        found = living(path, numbers)
+    def ask_late(numbers: set[str]) -> dict[str, bool]:
+        found = type(engine.database).living(engine.database, numbers)
         engine.give_back_run(run_id=dead.run_id, claim_token=dead.claim_token)
         engine.claim_task(worker_id="w1", timeout_secs=HOUR)
         return found
 
-    monkeypatch.setattr(liveness, "living", ask_late)
+    monkeypatch.setattr(engine.database, "living", ask_late)
     takeover.end_leases_of_dead_pools(engine)
     assert left(engine) == HOUR
 
@@ -243,24 +252,26 @@ def test_looks_go_through_any_number_of_leases(
     for _ in range(3):
         after = takeover.end_leases_of_dead_pools(engine, after)
     assert after == ""
-    found = rows(Path(engine.db_path), "SELECT claimed_by FROM runs ORDER BY claim_expires_at LIMIT 1")
+    found = rows(engine.db_path, "SELECT claimed_by FROM runs ORDER BY claim_expires_at LIMIT 1")
     assert found == [(DEAD,)]
 
 
 @pytest.mark.parametrize("damage", ["NULL", "''", "CAST(x'ff' AS TEXT)"])
+@pytest.mark.sqlite
 def test_a_damaged_worker_id_does_not_hide_others(engine: DurableEngine, damage: str) -> None:
     for seconds, worker in enumerate(("damaged", DEAD)):
         engine.spawn_task(name="job", params=None)
         engine.claim_task(worker_id=worker, timeout_secs=HOUR + seconds)
-    with plain(Path(engine.db_path)) as other:
+    with plain(engine.db_path) as other:
         other.execute("PRAGMA ignore_check_constraints=ON")
         other.execute(f"UPDATE runs SET claimed_by = {damage} WHERE claimed_by = 'damaged'")
         takeover.end_leases_of_dead_pools(engine)
         other.execute("UPDATE runs SET claimed_by = 'repaired' WHERE claimed_by IS NOT ?", (DEAD,))
-    found = rows(Path(engine.db_path), "SELECT claimed_by FROM runs ORDER BY claim_expires_at")
+    found = rows(engine.db_path, "SELECT claimed_by FROM runs ORDER BY claim_expires_at")
     assert found == [(DEAD,), ("repaired",)]
 
 
+@pytest.mark.sqlite
 def test_where_the_folder_cannot_be_locked_workers_rely_on_their_leases(
     engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -275,6 +286,7 @@ def test_where_the_folder_cannot_be_locked_workers_rely_on_their_leases(
     assert left(engine) == HOUR
 
 
+@pytest.mark.sqlite
 def test_asking_for_a_lock_takes_none_from_an_engine_of_the_same_process(
     engine: DurableEngine, path: Path
 ) -> None:
