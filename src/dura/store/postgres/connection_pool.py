@@ -45,6 +45,8 @@ class ConnectionPool:
         """When a connection was last found broken, on the monotonic clock."""
         self._server = server
         self._idle: list[Connection] = []
+        self._users: set[int] = set()
+        """Threads that have used a connection, and not called `close` since."""
         self._permits: SimpleQueue[None] = SimpleQueue()
         for _ in range(_SHARED_CONNECTIONS):
             self._permits.put(None)
@@ -74,6 +76,7 @@ class ConnectionPool:
     def connection(self, deadline: float | None = None) -> Iterator[Connection]:
         """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
         path, connection, began = self._server.path, None, monotonic()
+        self._users.add(threading.get_ident())
         if deadline is not None:
             try:
                 self._permits.get(timeout=max(deadline - began, 0))
@@ -90,7 +93,7 @@ class ConnectionPool:
         except (Unreachable, CommitUnknown):
             self.broken_at = monotonic()
             # If the server's machine has vanished, the others look sound, and each would take its time to fail.
-            self.close()
+            self._close_idle(keep=0)
             raise
         finally:
             if connection is not None:
@@ -99,8 +102,12 @@ class ConnectionPool:
                 self._permits.put(None)
 
     def close(self) -> None:
-        """Close the connections that are not in use."""
-        while (connection := self._idle_connection()) is not None:
+        """Close the connections that are not in use. One stays open for each other thread that uses the store."""
+        self._users &= {thread.ident for thread in threading.enumerate()} - {threading.get_ident()}
+        self._close_idle(keep=len(self._users))
+
+    def _close_idle(self, keep: int) -> None:
+        while len(self._idle) > keep and (connection := self._idle_connection()) is not None:
             connection.close()
 
     def _idle_connection(self) -> Connection | None:
