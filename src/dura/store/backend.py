@@ -167,3 +167,12 @@ class Backend(ABC):
     @abstractmethod
     def close(self) -> None:
         """Close connections that are not in use. The next call opens one again."""
+
+
+def forked_inside_update(path: str) -> StoreError:
+    """The error for a child process that returns from the function of `update_state`."""
+    return StoreError(
+        f"{path}: this process was forked inside the function of update_state, and the update is its "
+        "parent's to finish. Nothing was written here; end the child with os._exit.",
+        path=path,
+    )

@@ -33,7 +33,7 @@ from dura.errors import (
     TransactionError,
 )
 from dura.records import Finding
-from dura.store.backend import Backend, PoolLock, Watcher
+from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
 from dura.store.checkpoints import keep_all
 from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
@@ -117,7 +117,7 @@ class ServerDatabase(Backend):
                 finish()
         if request.error is not None:
             raise request.error
-        return cast("R", request.result)
+        return request.result  # type: ignore[return-value]  # after a call, an interrupt could still lose it
 
     def _finish(self, request: WriteRequest[Any], deadline: float, stopped: Callable[[], bool]) -> None:
         """Run a request that no leader has served, in a transaction of its own."""
@@ -168,12 +168,15 @@ class ServerDatabase(Backend):
                 tx = self._begin(connection, patience)
                 # A client that hangs must not keep its locks for ever.
                 connection.execute("SET LOCAL idle_in_transaction_session_timeout = '60s'")
+                process = self._process
                 try:
                     self._calling_thread.transaction = tx if groups[0][0].alone else None
                     for group in groups:
                         self._run(tx, group)
                 finally:
                     self._calling_thread.transaction = None
+                    if process != os.getpid():
+                        raise forked_inside_update(self.path)
                 self._end(tx)
                 _set_error(groups, None)
         except CommitUnknown as error:

@@ -31,7 +31,7 @@ from dura.errors import (
     raised_by_dura,
 )
 from dura.records import Finding
-from dura.store.backend import Backend, PoolLock, Watcher
+from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
 from dura.store.counts import has_triggers
 from dura.store.sqlite import liveness, upkeep
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
@@ -159,11 +159,7 @@ class Database(Backend):
             slot.transaction = transaction = self._begin(connection, batch)
             self._run_operations(transaction, batch)
             if connections.inherited:
-                raise StoreError(
-                    f"{self.path}: this process was forked inside the function of update_state, and the update is its "
-                    "parent's to finish. Nothing was written here; end the child with os._exit.",
-                    path=self.path,
-                )
+                raise forked_inside_update(self.path)
             if transaction.counters:
                 transaction.write_counters()
             self._commit(transaction, batch)
