@@ -179,6 +179,11 @@ def store(path: Address) -> Iterator[DurableEngine]:
     engine.close()
 
 
+def rounds(path: Address, usual: int) -> int:
+    """How often to try something: less often on a server, where each try takes longer, except in a soak."""
+    return usual // 5 if is_server(str(path)) and "DURA_TEST_SOAK" not in os.environ else usual
+
+
 def wait_until(condition: Callable[[], object], *, within: float = 60.0) -> None:
     """Wait for a fact, not for a time; give up with an error."""
     deadline = time.monotonic() + within

@@ -20,7 +20,7 @@ from typing import Any, Final
 import pytest
 
 import dura
-from conftest import Address, rows, wait_until
+from conftest import Address, rounds, rows, wait_until
 from dura import DurableEngine
 from dura.workers import run_worker
 from interrupting import Interrupted
@@ -335,7 +335,7 @@ def test_calls_survive_signals_that_come_at_any_time(
     sender = threading.Thread(target=interrupt)
     sender.start()
     try:
-        for number in range(20_000 if SOAK else 1_000):
+        for number in range(20_000 if SOAK else rounds(path, 1_000)):
             call = (spawn, spawn_many, spawn_in_an_update, close_and_spawn)[number % 4]
             try:
                 if call(engine, number) is not None:

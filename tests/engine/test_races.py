@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from conftest import Address, rows
+from conftest import Address, rounds, rows
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.store import transaction
 from engine.claimers import drain, spawn_once
@@ -74,7 +74,7 @@ def test_no_wake_is_lost_when_emit_and_wait_race(path: Address, engines: int) ->
     engine = DurableEngine(path, synchronous="NORMAL")
     other = engine if engines == 1 else DurableEngine(path, synchronous="NORMAL")
     at_once = 0
-    for number in range(250):
+    for number in range(rounds(path, 250)):
         event = f"e{number}"
         engine.spawn_task(name="job", params=None)
         task = engine.claim_task(worker_id="w")

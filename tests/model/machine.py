@@ -110,7 +110,7 @@ class Machine(CrowdMoves, StepMoves, MemoryMoves):
             self.monitor.close()
             for engine in self.engines:
                 engine.close()
-            self.cleanup.close()
+            self.removal.close()
 
     def drain(self) -> None:
         """Follow the engine's own word for when something is due, and complete what can be claimed."""

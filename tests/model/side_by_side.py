@@ -77,8 +77,8 @@ class SideBySide(RuleBasedStateMachine):
         """How many calls were made, by name."""
         self.done["machines"] += 1
         self.path = path
-        self.cleanup = ExitStack()
-        self.cleanup.enter_context(new_store())
+        self.removal = ExitStack()
+        self.removal.enter_context(new_store())
         self.clock = ManualClock()
         self.store = Store()
         self.claims: list[ClaimedTask] = []

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from conftest import ManualClock, claim, rows
+from conftest import ManualClock, claim, rounds, rows
 from counts import Count
 from dura import DurableEngine
 from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
@@ -149,10 +149,11 @@ def test_a_family_and_its_model_agree(
         model.answer,
         model.pass_time,
     ]
-    for move in chance.choices([*usual * 4, model.cancel, model.clean_up], k=_MOVES):
+    moves = rounds(engine.db_path, _MOVES)
+    for move in chance.choices([*usual * 4, model.cancel, model.clean_up], k=moves):
         move()
         expected, stored = {model.task_id: model.state, **model.children}, model.stored()
         assert {task_id: stored.get(task_id) for task_id in expected} == expected, move.__name__
         assert engine.check() == ()
     assert [number for life in program.lives for number in life] == list(range(PARTS * model.lives))
-    count("calls compared with the model", _MOVES)
+    count("calls compared with the model", moves)

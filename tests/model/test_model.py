@@ -17,9 +17,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from conftest import Address, NewStore
+from conftest import Address, NewStore, rounds
 from counts import Count
-from dura.address import is_server
 from model.machine import Machine
 
 _ENGINE: Final = "hypothesis.internal.conjecture.engine"
@@ -53,8 +52,7 @@ def test_engine_and_model_agree(
     monkeypatch.setattr("dura.store.claim.token_step", lambda: 1)
     done: Counter[str] = Counter()
     profile = _SOAK if os.environ.get("DURA_TEST_SOAK") else _QUICK
-    if is_server(str(path)):
-        profile = settings(profile, max_examples=max(profile.max_examples // 5, 1))
+    profile = settings(profile, max_examples=rounds(path, profile.max_examples))
     # Hypothesis documents that any function that makes a machine will do.
     run_state_machine_as_test(lambda: Machine(path, new_store, done), settings=profile)  # type: ignore[arg-type]
     machines = done.pop("machines")

@@ -6,9 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import Address, ManualClock, NewStore, rows
+from conftest import Address, ManualClock, NewStore, rounds, rows
 from dura import Cron, DurableEngine, Every
-from dura.address import is_server
 from dura.timing import Missed
 from scheduling import scheduled
 
@@ -19,7 +18,7 @@ _MOVES = st.tuples(st.integers(0, 30), st.sampled_from(["look", "look", "restart
 def test_schedule_and_model_agree(missed: Missed, path: Address, new_store: NewStore) -> None:
     timings: list[Cron | Every] = [Cron("*/5 * * * *", missed=missed), Every(300, missed=missed)]
 
-    @settings(max_examples=5 if is_server(str(path)) else 25, database=None)
+    @settings(max_examples=rounds(path, 25), database=None)
     @given(st.sampled_from(timings), st.lists(_MOVES, min_size=8, max_size=30))
     def compare(when: Cron | Every, moves: list[tuple[int, str]]) -> None:
         with new_store():

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, commits, files_beside, plain, wait_until
+from conftest import Address, commits, files_beside, lock_out, plain, wait_until
 from dura import ClaimedTask, DurableEngine, Heartbeat, InvalidValue, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Want
@@ -255,7 +255,8 @@ def test_a_thread_that_cannot_start_stops_those_that_did(
     monkeypatch.setattr(threading.Thread, "start", start_three)
     with pytest.raises(RuntimeError, match="can't start new thread"):
         run_workers(store, handlers={}, worker_count=5, handle_signals=False)
-    wait_until(lambda: set(threading.enumerate()) <= before)
+    # A pool that ends before its workers keeps its lock.
+    wait_until(lambda: {thread.name for thread in set(threading.enumerate()) - before} <= {"dura-pool-lock"})
 
 
 def test_worker_ids_name_host_process_and_thread(store: DurableEngine, pool: Callable[..., Pool]) -> None:
@@ -316,24 +317,9 @@ def test_a_pool_survives_a_store_that_is_locked_for_a_while(
 ) -> None:
     store = DurableEngine(path, busy_timeout_ms=50)
     task = store.spawn_task(name="job", params=None)
-    blocker = DurableEngine(path)
-    locked, release = threading.Event(), threading.Event()
-
-    def hold(value: object) -> None:
-        locked.set()
-        assert release.wait(60)
-
-    def block() -> None:
-        blocker.update_state(namespace="ns", key="k", fn=hold)
-        blocker.close()
-
-    holder = threading.Thread(target=block)
-    holder.start()
-    assert locked.wait(60)
-    running = Pool(store, {"job": lambda *_: None}, poll_interval=0.05)
-    wait_until(lambda: "is locked" in caplog.text)
-    release.set()
-    holder.join(60)
+    with lock_out(path):
+        running = Pool(store, {"job": lambda *_: None}, poll_interval=0.05)
+        wait_until(lambda: "is locked" in caplog.text)
     wait_until(lambda: state_of(store, task.task_id) == "completed")
     running.end()
     store.close()
