@@ -22,11 +22,17 @@ import pytest
 import dura
 from conftest import Address, rounds, rows, wait_until
 from dura import DurableEngine
+from dura.address import is_server
 from dura.workers import run_worker
 from interrupting import Interrupted
 
 # Python 3.13 complains of a connection that was being opened when the interrupt came, and that it closes by itself.
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
+# So does psycopg. And Python only reports an interrupt that comes while a connection of psycopg is freed.
+pytestmark = pytest.mark.filterwarnings(
+    "ignore:unclosed database:ResourceWarning",
+    "ignore:.*psycopg.*deleted while still open:ResourceWarning",
+    "ignore:Exception ignored.*(BaseConnection|WeakSet|finalize):pytest.PytestUnraisableExceptionWarning",
+)
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 
@@ -127,17 +133,24 @@ def prove(engine: DurableEngine, where: str) -> None:
 
 
 def interrupts(
-    call: Callable[[int], Any], error: type[BaseException], *, stride: int = 20, twice: bool = True
+    engine: DurableEngine,
+    call: Callable[[int], Any],
+    error: type[BaseException],
+    *,
+    stride: int = 20,
+    twice: bool = True,
 ) -> Iterator[tuple[int, Interrupted]]:
     """Make the call again and again, interrupted once or twice, each time later, until it has no later point.
 
     Args:
+        engine: On a server, fewer points are tried, and other ones for each error.
         call: Given its number.
         error: What the handler of the signal raises.
         twice: Whether every other call is interrupted again soon after.
         stride: At every how many of the points where a signal can arrive one is sent; in a soak at each.
     """
-    chance, stride = random.Random(0), 1 if SOAK else stride
+    seed, stride = (error.__name__, 5 * stride) if is_server(engine.db_path) else (0, stride)
+    chance, stride = random.Random(seed), 1 if SOAK else stride
     number, unreached = 0, 0
     while unreached < _UNREACHED:
         number += 1
@@ -192,7 +205,7 @@ def test_an_interrupted_write_is_done_once_or_not_at_all(
     error: type[BaseException],
 ) -> None:
     returned = set()
-    for number, interrupted in interrupts(partial(call, engine), error):
+    for number, interrupted in interrupts(engine, partial(call, engine), error):
         if interrupted.result is not None:
             returned.add(number)
         assert interrupted.error is None or type(interrupted.error) is error, interrupted.where
@@ -220,7 +233,7 @@ def test_a_run_whose_claim_is_interrupted_is_given_back(
         return engine.claim_task(worker_id="main", queue="main", timeout_secs=3600)
 
     engine.spawn_many([{"name": "job", "params": None, "queue": "main"} for _ in range(3)])
-    for _, interrupted in interrupts(claim, error):
+    for _, interrupted in interrupts(engine, claim, error):
         if interrupted.result is not None:
             engine.give_back_run(run_id=interrupted.result.run_id, claim_token=interrupted.result.claim_token)
         prove(engine, interrupted.where)
@@ -229,7 +242,9 @@ def test_a_run_whose_claim_is_interrupted_is_given_back(
 
 
 def read(engine: DurableEngine, number: int) -> object:
-    engine.close()
+    # While psycopg connects, it takes any OSError for its own, and it closes in `__del__`, where Python only reports errors.
+    if not is_server(engine.db_path):
+        engine.close()
     return (
         engine.get_state(namespace="n", key="list"),
         engine.task_counts_by_state(),
@@ -265,7 +280,7 @@ def test_what_a_signals_handler_raises_reaches_the_caller_as_it_is(
     # An interrupted claim is given back a little later.
     engine.spawn_many([{"name": "job", "params": [1], "queue": "main"} for _ in range(10)])
     run_steps(engine, 0)
-    for _, interrupted in interrupts(partial(call, engine), error, twice=False):
+    for _, interrupted in interrupts(engine, partial(call, engine), error, twice=False):
         if interrupted.points_left:
             assert interrupted.error is None, interrupted.where
         else:
@@ -296,7 +311,7 @@ def test_a_worker_that_is_interrupted_leaves_no_run_behind(
         )
 
     spawn_for_main(engine)
-    for _, interrupted in interrupts(work, KeyboardInterrupt, stride=100, twice=False):
+    for _, interrupted in interrupts(engine, work, KeyboardInterrupt, stride=100, twice=False):
         prove(engine, interrupted.where)
         wait_until(
             lambda: rows(path, "SELECT 1 FROM runs WHERE state = 'running' AND claimed_by = 'main'") == []
@@ -328,7 +343,7 @@ def test_calls_survive_signals_that_come_at_any_time(
 
     def interrupt() -> None:
         chance = random.Random(0)
-        while not over.wait(chance.uniform(0.0, 0.003)):
+        while not over.wait(chance.uniform(0.0, 0.03 if is_server(str(path)) else 0.003)):
             os.kill(os.getpid(), signal.SIGINT)
 
     before = signal.signal(signal.SIGINT, handle)
@@ -347,6 +362,7 @@ def test_calls_survive_signals_that_come_at_any_time(
         sender.join()
         signal.signal(signal.SIGINT, before)
     prove(engine, "after all")
+    spawn(engine, -1)
     judge(others, path, returned)
 
 

@@ -53,6 +53,7 @@ class LocalServer:
     def __enter__(self) -> Self:
         if AS_NOBODY:
             shutil.chown(self.folder, "nobody")
+            self.folder.chmod(0o710)  # In a user namespace, root gets in only by its group.
         initdb: list[str | Path] = [
             programs() / "initdb",
             "-D",
