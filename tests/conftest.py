@@ -236,7 +236,7 @@ def at_once(engine: DurableEngine, call: Callable[[], R]) -> R:
 
 
 @contextmanager
-def plain(path: Address) -> Iterator[sqlite3.Connection]:
+def plain(path: Address, *, any_thread: bool = False) -> Iterator[sqlite3.Connection]:
     """A connection in autocommit mode: what anyone else may do to a store."""
     if is_server(str(path)):
         from postgres.server import plain_connection
@@ -244,7 +244,7 @@ def plain(path: Address) -> Iterator[sqlite3.Connection]:
         with plain_connection(str(path)) as opened:
             yield opened
         return
-    connection = sqlite3.connect(path, isolation_level=None, timeout=60, check_same_thread=False)
+    connection = sqlite3.connect(path, isolation_level=None, timeout=60, check_same_thread=not any_thread)
     try:
         yield connection
     finally:
@@ -264,7 +264,7 @@ def own_connection(path: Address, **options: Any) -> Any:
 def lock_out(path: Address) -> ExitStack:
     """Keep everybody from writing until the result is closed, by any thread."""
     lock = ExitStack()
-    lock.enter_context(plain(path)).execute("BEGIN IMMEDIATE")
+    lock.enter_context(plain(path, any_thread=True)).execute("BEGIN IMMEDIATE")
     return lock
 
 
@@ -308,9 +308,17 @@ def files_beside(path: Address) -> list[str]:
     return [file.name for file in path.parent.iterdir() if file != path] if isinstance(path, Path) else []
 
 
+def _briefly(path: Address) -> AbstractContextManager[sqlite3.Connection]:
+    if is_server(str(path)):
+        from postgres.server import warm_connection
+
+        return warm_connection(str(path))
+    return plain(path)
+
+
 def rows(path: Address, sql: str, *values: object) -> list[tuple[Any, ...]]:
     """What a statement finds in the file, read beside the engine."""
-    with plain(path) as connection:
+    with _briefly(path) as connection:
         return connection.execute(sql, values).fetchall()
 
 
@@ -319,7 +327,7 @@ TABLES = ("tasks", "runs", "checkpoints", "events", "waits", "state")
 
 def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:
     """Every row of the six tables, to compare before and after."""
-    with plain(path) as connection:
+    with _briefly(path) as connection:
         return {
             table: connection.execute(f"SELECT rowid, * FROM {table} ORDER BY 1").fetchall()
             for table in TABLES

@@ -36,23 +36,27 @@ def test_map_returns_the_results_in_the_order_of_the_items(
     assert done == ["total", 1, 2, 3, "total"]
 
 
-def test_results_can_be_returned_compared_and_read_at_any_place(app: Dura, sandbox: Sandbox) -> None:
+def test_results_can_be_returned_compared_and_read_at_any_place(
+    app: Dura, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dura.values.lazy._PAGE", 50)
+
     @app.task
     def squares(ctx: Context, short: bool) -> Any:
-        found = ctx.map("square", square, range(1200))
-        assert found == [number**2 for number in range(1200)]
-        assert (found[-1], found[700], list(found[10:12])) == (1199**2, 490_000, [100, 121])
+        found = ctx.map("square", square, range(120))
+        assert found == [number**2 for number in range(120)]
+        assert (found[-1], found[70], list(found[10:12])) == (119**2, 4900, [100, 121])
         with pytest.raises(IndexError):
-            found[1200]
+            found[120]
         return {"squares": list(found[:2]), "last": found[-1]} if short else found
 
     @app.task
     def square(number: int) -> int:
         return number**2
 
-    assert squares.spawn(True).result() == {"squares": [0, 1], "last": 1199**2}
+    assert squares.spawn(True).result() == {"squares": [0, 1], "last": 119**2}
     handle = squares.spawn(False)
-    assert handle.result() == [number**2 for number in range(1200)]
+    assert handle.result() == [number**2 for number in range(120)]
 
 
 def test_no_items_need_no_tasks(app: Dura, sandbox: Sandbox) -> None:

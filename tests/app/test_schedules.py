@@ -196,7 +196,9 @@ def test_a_scheduler_only_reads_while_nothing_is_due(engine: DurableEngine, cloc
     statements.clear()
     assert scheduler.spawn_due() == 3600
     assert [statement.split()[0] for statement in statements if " state" in statement] == ["SELECT"]
-    assert not any("IMMEDIATE" in statement or "begin_writing" in statement for statement in statements)
+    assert not any(
+        statement in ("BEGIN", "BEGIN IMMEDIATE") or "begin_writing" in statement for statement in statements
+    )
 
 
 def test_other_tasks_have_no_due_time(app: Dura) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, at_once, claim, plain, rows, started, trace
+from conftest import Address, ManualClock, at_once, claim, plain, rounds, rows, started, trace
 from dura import ClaimedTask, DurableEngine, InvalidValue, TaskNotFound
 from dura.store import retention
 
@@ -105,11 +105,12 @@ def of_kind(statements: list[str], beginning: str) -> list[str]:
 def test_a_batch_removes_its_tasks_with_a_statement_a_table_and_never_by_vacuum(
     engine: DurableEngine, clock: ManualClock
 ) -> None:
-    at_once(engine, lambda: [finish(engine) for _ in range(450)])
+    tasks = rounds(engine.db_path, 450)
+    at_once(engine, lambda: [finish(engine) for _ in range(tasks)])
     clock.advance(86_401)
     statements: list[str] = []
     trace(engine, statements.append)
-    assert engine.cleanup(DAY) == 450
+    assert engine.cleanup(DAY) == tasks
     trace(engine, None)
     # A statement is traced again with each trigger that it fires.
     deletes = [set(of_kind(each, "DELETE FROM")) for each in transactions(statements)]

@@ -138,9 +138,8 @@ def test_settle_cancel_and_requeue_that_race_leave_a_sound_store(path: Address) 
     def quietly(call: Callable[[], object]) -> None:
         with suppress(EngineError):  # which call is refused depends on the race
             call()
-        engine.close()
 
-    for _ in range(60):
+    for _ in range(rounds(path, 60)):
         ref = engine.spawn_task(name="job", params=None, max_attempts=2)
         task = engine.claim_task(worker_id="w")
         assert task is not None

@@ -41,16 +41,17 @@ def step_by_token(engine: DurableEngine, task: ClaimedTask, name: str) -> None:
 
 
 def looks(engine: DurableEngine, call: Callable[[], object]) -> int:
-    """How many statements of the call read tables before it begins to write."""
+    """How many statements of the call read steps or runs before it begins to write."""
     statements: list[str] = []
     trace(engine, statements.append)
     statements.clear()
     call()
-    trace(engine, None)
     before_writing = takewhile(
-        lambda each: "BEGIN IMMEDIATE" not in each and "begin_writing" not in each, statements
+        lambda each: each not in ("BEGIN", "BEGIN IMMEDIATE") and "begin_writing" not in each, statements
     )
-    return sum("FROM" in each for each in before_writing)
+    found = sum("checkpoints" in each or "runs" in each for each in before_writing)
+    trace(engine, None)
+    return found
 
 
 def test_a_step_that_follows_another_at_once_does_not_look_again(

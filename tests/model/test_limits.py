@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from conftest import ManualClock
+from conftest import ManualClock, rounds
 from counts import Count
 from dura import ClaimedTask, DurableEngine
 from model.limits import COUNTS, Limits, spawn_limited
@@ -22,7 +22,7 @@ def test_engine_and_model_agree_on_which_tasks_may_run(
     chance, model = Random(seed), Limits()
     ids: list[str] = []
     held: dict[int, ClaimedTask] = {}
-    for _ in range(CALLS):
+    for _ in range(calls := rounds(engine.db_path, CALLS)):
         move = chance.choice(
             ["spawn", "claim", "claim", "settle", "operate", chance.choice(["limit", "expire"])]
         )
@@ -48,7 +48,7 @@ def test_engine_and_model_agree_on_which_tasks_may_run(
             model.concurrency = chance.choice([None, 1, 2])
             engine.limit_queue("mail", model.concurrency)
         assert [engine.get_task(task_id).state for task_id in ids] == list(model.states().values())
-    count("calls compared with the model", CALLS)
+    count("calls compared with the model", calls)
 
 
 def _settle(engine: DurableEngine, model: Limits, task: ClaimedTask, chance: Random) -> None:

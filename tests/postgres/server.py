@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
@@ -26,6 +26,9 @@ from dura.store.sqlite.versions import VERSION
 
 AS_NOBODY: Final[dict[str, Any]] = {"user": "nobody", "cwd": "/"} if os.geteuid() == 0 else {}
 """Arguments of `subprocess`: PostgreSQL refuses to run as root."""
+
+_warm: Final[dict[str, list[Connection]]] = {}
+"""By address, the connection of `empty_store` while nobody uses it."""
 
 
 def programs() -> Path:
@@ -118,9 +121,13 @@ class LocalServer:
                 admin.execute(f"ALTER SCHEMA {self._spares.pop()} RENAME TO {schema}")
             else:
                 DurableEngine(address).close()
-            yield
+            admin.execute(f"SET search_path = {schema}, public")
+            _warm[address] = [_AtOnce(admin, address)]
+            try:
+                yield
+            finally:
+                del _warm[address]
             statements = [
-                f"SET search_path = {schema}",
                 "DELETE FROM state WHERE namespace != 'dura.schema'",
                 f"UPDATE state SET value = '{VERSION}'",
                 *(
@@ -172,6 +179,19 @@ def plain_connection(address: str) -> Iterator[Any]:
     with closing(server.connect()) as opened:
         opened.execute_script(f"SET search_path = {server.schema}, public")
         yield _AtOnce(opened.driver, server.path)
+
+
+@contextmanager
+def warm_connection(address: str) -> Iterator[Any]:
+    """`plain_connection` for single statements. If possible it is an open one, since connecting takes longer than they do."""
+    free = _warm.get(address, [])
+    with ExitStack() as stack:
+        try:
+            connection = free.pop()
+            stack.callback(free.append, connection)
+        except IndexError:
+            connection = stack.enter_context(plain_connection(address))
+        yield connection
 
 
 def trace_connection(connection: Any, note: Callable[[str], object] | None) -> None:
