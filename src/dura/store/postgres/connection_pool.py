@@ -61,11 +61,19 @@ class ConnectionPool:
             deadline: On the monotonic clock.
             stopped: Whether the caller no longer wants to wait for a server that is down.
         """
-        pause = _FIRST_PAUSE
+        pause, on_main = _FIRST_PAUSE, on_main_thread()
         while True:
             try:
-                with self.connection(None if on_main_thread() else deadline) as connection:
-                    return attempt(connection, min(max(deadline - monotonic(), 0), LOCK_SECONDS + pause))
+                with self.connection(None if on_main else deadline) as connection:
+                    try:
+                        return attempt(connection, min(max(deadline - monotonic(), 0), LOCK_SECONDS + pause))
+                    except EngineError:
+                        raise
+                    except BaseException:
+                        # By one call of libpq, so that a second Ctrl-C cannot leave the transaction open with its locks.
+                        if on_main:
+                            connection.driver.pgconn.finish()
+                        raise
             except (Conflict, Unreachable) as error:
                 if monotonic() + pause >= deadline or (error.disconnected and stopped()):
                     raise StoreBusy(str(error), path=error.path, disconnected=error.disconnected) from None

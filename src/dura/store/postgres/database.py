@@ -117,7 +117,7 @@ class ServerDatabase(Backend):
                 finish()
         if request.error is not None:
             raise request.error
-        return request.result  # type: ignore[return-value]  # after a call, an interrupt could still lose it
+        return request.result  # No call here, after which an interrupt could lose it.
 
     def _finish(self, request: WriteRequest[Any], deadline: float, stopped: Callable[[], bool]) -> None:
         """Run a request that no leader has served, in a transaction of its own."""
