@@ -334,8 +334,11 @@ def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:
         }
 
 
-def trace(engine: DurableEngine, note: Callable[[str], object] | None) -> None:
-    """Let `note` be told of every statement that this thread's calls execute; None ends it."""
+def trace(engine: DurableEngine, note: Callable[[str], object] | None, *, writer: bool = True) -> None:
+    """Let `note` be told of every statement that this thread's calls execute; None ends it.
+
+    `writer`: also of those on the connection that writes to a file. Reaching it invalidates all step caches.
+    """
     if is_server(engine.db_path):
         from postgres.server import trace_connection
 
@@ -343,7 +346,8 @@ def trace(engine: DurableEngine, note: Callable[[str], object] | None) -> None:
         engine.database.read(lambda connection: trace_connection(connection, note))
         return
     engine.database.read(lambda connection: connection.set_trace_callback(note))
-    engine.database.write(lambda tx: tx.connection.set_trace_callback(note))
+    if writer:
+        engine.database.write(lambda tx: tx.connection.set_trace_callback(note))
 
 
 def commits(engine: DurableEngine) -> object:

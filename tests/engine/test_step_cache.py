@@ -41,16 +41,13 @@ def step_by_token(engine: DurableEngine, task: ClaimedTask, name: str) -> None:
 
 
 def looks(engine: DurableEngine, call: Callable[[], object]) -> int:
-    """How many statements of the call read steps or runs before it begins to write."""
+    """How many statements of the call read tables before it begins to write."""
     statements: list[str] = []
-    trace(engine, statements.append)
-    statements.clear()
+    trace(engine, statements.append, writer=False)
     call()
-    before_writing = takewhile(
-        lambda each: each not in ("BEGIN", "BEGIN IMMEDIATE") and "begin_writing" not in each, statements
-    )
-    found = sum("checkpoints" in each or "runs" in each for each in before_writing)
-    trace(engine, None)
+    before_writing = takewhile(lambda each: "begin_writing" not in each, statements)
+    found = sum("FROM" in each for each in before_writing)
+    trace(engine, None, writer=False)
     return found
 
 
