@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from datetime import timedelta
-from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -57,7 +56,7 @@ def fill(engine: DurableEngine) -> Facts:
     engine.set_state(namespace="feeds", key="cursor", value={"page": 1})
     engine.spawn_task(name="mail", params=None, available_after=timedelta(days=1))
     scheduled(engine, name="job")
-    path = Path(engine.db_path)
+    path = engine.db_path
     latest = rows(path, "SELECT task_id, last_attempt_run FROM tasks ORDER BY rowid")
     running = rows(path, "SELECT run_id FROM runs WHERE state = 'running'")
     return Facts(dict(latest), tuple(run_id for (run_id,) in running))

@@ -11,13 +11,13 @@ from dataclasses import fields, is_dataclass
 from datetime import datetime
 from pathlib import Path
 from types import NoneType
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, get_args, get_origin, get_type_hints
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import ManualClock
+from conftest import Address, ManualClock, dump
 from counts import Count
 from dura import DurableEngine, InvalidValue
 from dura.monitor import Monitor
@@ -25,6 +25,9 @@ from dura.records import FailureKey, TaskQuery, Want
 from fuzz.calls import Facts, obey
 from fuzz.scene import SETTINGS, fill
 from fuzz.values import WILD, Values
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 PUBLIC: Final = [
     name for name, _ in inspect.getmembers(Monitor, inspect.isfunction) if not name.startswith("_")
@@ -34,8 +37,8 @@ _FEW: Final = settings(SETTINGS, max_examples=SETTINGS.max_examples * 10)
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Facts]:
-    path = tmp_path_factory.mktemp("fuzz") / "store.db"
+def store(tmp_path_factory: pytest.TempPathFactory, server: LocalServer | None) -> tuple[Address, Facts]:
+    path = tmp_path_factory.mktemp("fuzz") / "store.db" if server is None else server.new_address()
     engine = DurableEngine(path, clock=ManualClock())
     facts = fill(engine)
     engine.close()
@@ -65,6 +68,7 @@ def record(kind: type, facts: Facts) -> Values:
 
 
 _MEANT: Final = {
+    "period": ["10m", "1h", "24h"],
     "sort": [
         "newest",
         "-newest",
@@ -152,7 +156,9 @@ def _of(hint: Any, name: str, facts: Facts) -> Values:
     return st.sampled_from(words)
 
 
-def test_look_answers_or_refuses_by_name_and_changes_nothing(store: tuple[Path, Facts], count: Count) -> None:
+def test_look_answers_or_refuses_by_name_and_changes_nothing(
+    store: tuple[Address, Facts], count: Count
+) -> None:
     path, facts = store
     before = untouched(path)
 
@@ -183,7 +189,9 @@ def test_look_answers_or_refuses_by_name_and_changes_nothing(store: tuple[Path, 
     assert ends["done"] > ends.total() / 10, ends
 
 
-def untouched(path: Path) -> dict[str, tuple[bytes, int]]:
+def untouched(path: Address) -> object:
+    if isinstance(path, str):
+        return dump(path)
     return {file.name: (file.read_bytes(), file.stat().st_mtime_ns) for file in path.parent.iterdir()}
 
 
@@ -195,10 +203,11 @@ def untouched(path: Path) -> dict[str, tuple[bytes, int]]:
         (Want(failed_tasks=FailureKey(by="error", key="\ud800")), "want.failed_tasks.key"),
         (Want(waiting="yes"), "want.waiting"),  # type: ignore[arg-type]
         (Want(tasks=Want()), "want.tasks"),  # type: ignore[arg-type]
+        (Want(period=""), "want.period"),  # type: ignore[arg-type]
         (None, "want"),
     ],
 )
-def test_what_cannot_be_asked_is_named(store: tuple[Path, Facts], want: Any, named: str) -> None:
+def test_what_cannot_be_asked_is_named(store: tuple[Address, Facts], want: Any, named: str) -> None:
     with (
         Monitor(store[0]) as monitor,
         pytest.raises(InvalidValue, match=f"^{named} must|^{named} is|^{named} does"),
@@ -207,10 +216,11 @@ def test_what_cannot_be_asked_is_named(store: tuple[Path, Facts], want: Any, nam
 
 
 @pytest.fixture(autouse=True)
-def at_rest(store: tuple[Path, Facts]) -> Iterator[None]:
+def at_rest(store: tuple[Address, Facts]) -> Iterator[None]:
     """Nothing is left beside the store."""
     yield
-    assert [file.name for file in store[0].parent.iterdir()] == ["store.db"]
+    if isinstance(store[0], Path):
+        assert [file.name for file in store[0].parent.iterdir()] == ["store.db"]
 
 
 @SETTINGS
@@ -235,7 +245,7 @@ def at_rest(store: tuple[Path, Facts]) -> Iterator[None]:
     | st.none(),
 )
 def test_a_forged_page_is_refused_or_answered(
-    store: tuple[Path, Facts], sort: str, state: str | None, key: list[Any], order: str | None
+    store: tuple[Address, Facts], sort: str, state: str | None, key: list[Any], order: str | None
 ) -> None:
     page = urlsafe_b64encode(json.dumps([order or sort, *key]).encode()).decode()
     with Monitor(store[0], clock=ManualClock()) as monitor:

@@ -221,6 +221,9 @@ def check_types(value: Any, hint: Any, what: str) -> None:
     elif NoneType in hints:
         if value is not None:
             check_types(value, hints[0], what)
+    elif get_origin(hint) is Literal:
+        if not isinstance(value, str) or value not in hints:
+            raise InvalidValue(f"{what} must be one of {', '.join(hints)}, not {shown(value)}")
     elif hint is str:
         checks.check_text(value, what)
     elif hint is int:
