@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -13,6 +13,10 @@ from cli.shop import Command
 from dura import Context, Dura
 from dura.clock import system_clock
 from dura.testing import Sandbox
+from sandboxes import sandbox_on
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 STEPS = ["weigh", "wrap"]
 app = Dura("packing.db")
@@ -28,8 +32,8 @@ def pack(ctx: Context) -> None:
 
 
 @pytest.fixture
-def sandbox() -> Iterator[Sandbox]:
-    with Sandbox(system_clock()) as sandbox:
+def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:
+    with sandbox_on(server, system_clock()) as sandbox:
         yield sandbox
 
 
@@ -38,7 +42,7 @@ def test_a_kept_step_that_the_code_no_longer_asks_for_is_marked(
 ) -> None:
     task = pack.spawn()
     sandbox.drain()
-    path = Path(app.engine.db_path)
+    path = app.engine.db_path
     assert "no longer called" not in dura("task", path, task.task_id).out
     monkeypatch.setattr(sys.modules[__name__], "STEPS", ["wrap"])
     app.answer(task, True)
@@ -53,7 +57,7 @@ def test_a_task_that_no_longer_fits_says_why_it_is_left_to_other_workers(
 ) -> None:
     ref = asking.app.engine.spawn_task(name="ship", params={"parcel": 7})
     sandbox.drain()
-    path = Path(asking.app.engine.db_path)
+    path = asking.app.engine.db_path
     for shown in (dura("sleeping", path), dura("task", path, ref.task_id)):
         assert "no worker at hand can run it: " in shown.out
         assert "parcel" in shown.out

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -15,19 +15,23 @@ from conftest import dump, rows
 from dura import Context, Dura, Question
 from dura.clock import system_clock
 from dura.testing import Sandbox
+from sandboxes import sandbox_on
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 
 @pytest.fixture
-def sandbox() -> Iterator[Sandbox]:
+def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:
     # The command has the time of the machine.
-    with Sandbox(system_clock()) as sandbox:
+    with sandbox_on(server, system_clock()) as sandbox:
         yield sandbox
 
 
-def store() -> Path:
+def store() -> str:
     """The file, which nobody has open."""
     asking.app.engine.close()
-    return Path(asking.app.engine.db_path)
+    return asking.app.engine.db_path
 
 
 def test_a_question_is_shown_with_its_details_and_how_to_answer(dura: Command, sandbox: Sandbox) -> None:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -14,7 +14,11 @@ from conftest import Address, ManualClock, rows
 from dura import Context, Dura, GiveUp, Question
 from dura.cli import main
 from dura.testing import Sandbox
+from sandboxes import sandbox_on
 from tui.harness import Screen, caught_up, go_to, rows_shown, running, says, table, until
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 app = Dura("families.db")
 
@@ -61,11 +65,13 @@ class Store:
 
 
 @pytest.fixture
-def store(clock: ManualClock, capsys: pytest.CaptureFixture[str]) -> Iterator[Store]:
-    with Sandbox(clock.moment) as sandbox:
+def store(
+    server: LocalServer | None, clock: ManualClock, capsys: pytest.CaptureFixture[str]
+) -> Iterator[Store]:
+    with sandbox_on(server, clock.moment) as sandbox:
         parent = nightly.spawn().task_id
         sandbox.drain()
-        yield Store(sandbox, Path(app.engine.db_path), parent, capsys)
+        yield Store(sandbox, app.engine.db_path, parent, capsys)
 
 
 async def press_on(pilot: Screen, row: str, *keys: str) -> None:
@@ -144,7 +150,9 @@ async def test_the_dialog_can_let_the_children_go_on(store: Store, clock: Manual
         await pilot.press("c")
         await says(pilot, "6 live tasks")
         await pilot.press("tab", "down")
-        await says(pilot, "--keep-children")
+        # The dialog has no room for all of a command with a long address.
+        await pilot.press("ctrl+o")
+        await until(pilot, lambda: "--keep-children" in pilot.app.clipboard)
         await pilot.press("y")
         await says(pilot, "then it is cancelled")
     store.sandbox.drain()

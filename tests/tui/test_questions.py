@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterator
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -19,21 +19,25 @@ from dura.testing import Sandbox
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.views.targets import target_of
+from sandboxes import sandbox_on
 from tui.harness import Screen, go_to, gone, monitor, running, says, table, text, until
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 
 @pytest.fixture
-def sandbox(clock: ManualClock) -> Iterator[Sandbox]:
-    with Sandbox(clock.moment) as sandbox:
+def sandbox(server: LocalServer | None, clock: ManualClock) -> Iterator[Sandbox]:
+    with sandbox_on(server, clock.moment) as sandbox:
         yield sandbox
 
 
-def asked(sandbox: Sandbox, task: asking.Asks, *arguments: object) -> tuple[Path, Handle[object]]:
+def asked(sandbox: Sandbox, task: asking.Asks, *arguments: object) -> tuple[str, Handle[object]]:
     """The store, and a task in it that asks."""
     handle = task.spawn(*arguments)
     sandbox.drain()
     asking.app.engine.close()
-    return Path(asking.app.engine.db_path), handle
+    return asking.app.engine.db_path, handle
 
 
 def event_of(path: Address, step: str) -> str:
