@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,26 +10,16 @@ import pytest
 from conftest import rows
 from dura import Dura
 from dura.testing import Sandbox
+from sandboxes import sandbox_on
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
 
-class _ServerSandbox(Sandbox):
-    def __init__(self, server: LocalServer, stores: ExitStack) -> None:
-        super().__init__()
-        self._server, self._stores = server, stores
-
-    def _new_address(self, app: Dura) -> str:
-        address = self._server.new_address()
-        self._stores.enter_context(self._server.empty_store(address))
-        return address
-
-
 @pytest.fixture
 def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:
     """Stores of the test's own, which must be sound at its end."""
-    with ExitStack() as stores, Sandbox() if server is None else _ServerSandbox(server, stores) as sandbox:
+    with sandbox_on(server) as sandbox:
         yield sandbox
         for apps in sandbox._apps.values():
             assert apps[0].engine.check() == ()
