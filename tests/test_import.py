@@ -77,12 +77,16 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
     assert not {module for module in loaded if module.startswith("dura.app")}
 
 
-def test_an_application_without_limits_and_schedules_loads_nothing_of_them(tmp_path: Path) -> None:
+def test_an_application_without_limits_schedules_and_server_loads_nothing_of_them(tmp_path: Path) -> None:
     program = (
         f"from dura import Dura; app = Dura({str(tmp_path / 'store.db')!r}); job = app.task(name='job')(lambda: 1)\n"
         "with app.workers(1): job.spawn().result()"
     )
-    assert not {module for module in loaded_by(program) if re.search("limit|schedule|timing|cron", module)}
+    assert not {
+        module
+        for module in loaded_by(program)
+        if re.search("limit|schedule|timing|cron|postgres|copying", module)
+    }
 
 
 def test_an_application_without_transactions_loads_nothing_for_them(tmp_path: Path) -> None:
