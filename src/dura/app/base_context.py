@@ -85,7 +85,7 @@ class BaseContext:
         report(self._run.engine, self._run.claim, done, total, note)
 
     def _name(self, name: str, what: str = "a step's name") -> str:
-        return f"{self._prefix}{check_name(name, what)}"
+        return self._run.engine.database.storable_step(f"{self._prefix}{check_name(name, what)}")
 
     def _read_step(
         self, step: str | Step, fn: Callable[..., Any]
@@ -98,7 +98,7 @@ class BaseContext:
             codec = returns(fn)
         else:
             codec = NO_RESULT if step.returns is NO_RESULT else codec_of(step.returns)
-        return step, f"{self._prefix}{step.name}", was, codec
+        return step, self._name(step.name), was, codec
 
     def _new_questions(self, questions: Sequence[Question]) -> list[tuple[str, str, str]]:
         """The steps that ask questions, the events of their answers, and what is stored."""

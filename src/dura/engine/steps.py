@@ -59,7 +59,7 @@ class StepCalls(OpenedStore):
             StepConflict: The step waits for an event or sleeps.
             NotStorable: The result cannot be stored as JSON.
         """
-        check_name(step_name, "step_name")
+        self.database.storable_step(check_name(step_name, "step_name"))
         check_function(fn, "fn")
         holder, notes = self._holder(task_id, owner_run_id, claim_token)
         # What the thread's own open transaction has changed is not in the step cache before it is committed.

@@ -140,6 +140,10 @@ class Backend(ABC):
         """Inside the block, this thread's calls wait for a server that is down only until `stopped`, and then raise `StoreBusy`."""
         return nullcontext()
 
+    def storable_step(self, name: str) -> str:
+        """Return a step's name, or raise `NotStorable` before the step has an effect whose result could not be stored."""
+        return name
+
     def was_disconnected(self, error: BaseException) -> bool:
         """Whether the error comes from a broken connection to this store."""
         return isinstance(error, StoreError) and error.disconnected and error.path == self.path

@@ -102,9 +102,9 @@ def remove_zeros(tx: Transaction, most: int) -> int:
 # Each of these is text, or a truth value, also in a damaged row.
 
 ERROR: Final = """
-    COALESCE(CAST(CASE WHEN json_valid(r.failure_reason) THEN json_extract(r.failure_reason, '$.type') END AS TEXT), '')
+    COALESCE(CAST(CASE WHEN json_valid(r.failure_reason) THEN substr(json_extract(r.failure_reason, '$.type'), 1, 150) END AS TEXT), '')
 """
-"""The type of the error that the run `r` failed with, as SQL; empty if it has none."""
+"""The type of the error that the run `r` failed with, as SQL; empty if it has none. It is cut to fit into an index."""
 
 MESSAGE: Final = """
     COALESCE(CAST(substr(CASE WHEN json_valid(r.failure_reason) AND json_type(r.failure_reason) = 'object'

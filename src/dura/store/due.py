@@ -30,7 +30,7 @@ The mark of a copy is among them so that idle workers try to write, and learn fr
 """
 
 _TAKE_BACK: Final = """
-    UPDATE runs SET reclaims = reclaims + 1, lost = '{"at":"' || :now || '","worker":' || json_quote(claimed_by) || '}',
+    UPDATE runs SET reclaims = reclaims + 1, lost = '{"at":"' || :now || '","worker":' || json_quote(substr(claimed_by, 1, 500)) || '}',
         available_at = min(min(claim_expires_at, :now), COALESCE((
             SELECT p.available_at FROM runs p INDEXED BY runs_pending
             WHERE p.state = 'pending' AND p.queue = runs.queue AND p.priority = runs.priority ORDER BY p.available_at LIMIT 1

@@ -41,7 +41,7 @@ from dura.store.postgres import checking, hot_path, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, Connection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
 from dura.store.postgres.counters import ADD_AT_COMMIT
-from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown, unreachable
+from dura.store.postgres.faults import Conflict, Unreachable, check_indexable, commit_unknown, unreachable
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.sqlite import versions
@@ -97,6 +97,10 @@ class ServerDatabase(Backend):
         return schema.prepare(self.server, self._busy_timeout_ms, create=create, upgrade=upgrade)
 
     # --- writing ------------------------------------------------------------------------------------------------------
+
+    def storable_step(self, name: str) -> str:
+        check_indexable(name, "a step's name")
+        return name
 
     def _serve(self, request: WriteRequest[R]) -> R:
         if (outer := self._open_transaction()) is not None:

@@ -65,6 +65,14 @@ def server_error(path: str, code: str, message: str) -> EngineError:
     )
 
 
+def check_indexable(name: str, what: str) -> None:
+    """Refuse a name that the server would refuse in an index, perhaps only in a later write."""
+    if "\0" in name or len(name.encode()) > 2000:
+        raise NotStorable(
+            f"on PostgreSQL, {what} must have at most 2,000 bytes and no NUL character: {name[:40]!r}"
+        )
+
+
 def unreachable(path: str, why: str) -> Unreachable:
     """The error for a connection that cannot be made, or that broke before a commit was sent."""
     return Unreachable(

@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection, Rows, Values
 from dura.store.postgres.counters import ADD_TO_COUNTER
 from dura.store.postgres.dialect import with_percent_signs
-from dura.store.postgres.faults import Conflict
+from dura.store.postgres.faults import Conflict, check_indexable
 from dura.store.transaction import DueCheckTimer, Transaction
 from dura.store.waking import CHILDREN_ENDED
 
@@ -141,6 +141,8 @@ class ServerTransaction(Transaction):
             self.server.execute(f"ANALYZE {table}")
 
     def write_counters(self, statement: str = ADD_TO_COUNTER) -> None:
+        for queue, name, _ in self.counters:
+            check_indexable(name + queue, "a task's name and queue together")
         self.server.executemany(
             statement, [(*counted, tasks) for counted, tasks in self.counters.items() if tasks]
         )
