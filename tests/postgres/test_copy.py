@@ -335,3 +335,11 @@ def test_store_moves_under_live_workers_although_the_command_is_killed(
         line for log in (old, new) for line in log.read_text().splitlines() if line.startswith("charged")
     ]
     assert charges == ["charged a", "charged b"]
+
+
+def test_the_status_of_the_old_store_says_where_it_went(dura: Command, pair: Pair) -> None:
+    source, target = pair
+    DurableEngine(source).close()
+    dura("copy", source, target)
+    assert f"this store has moved to {target}" in dura("status", source).out
+    assert "this store" not in dura("status", target).out

@@ -95,6 +95,11 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
         snapshot: What was read; parts of `with_verdict` that it does not hold are not judged.
         now: The engine's time.
     """
+    if snapshot.moved is not None:
+        # Nothing else can be helped here.
+        return [
+            Problem(1000, "moved", cell(printable(f"this store {snapshot.moved}"), "bold red"), "overview")
+        ]
     found = [
         *_failures(snapshot, now),
         *_queues(snapshot, now),

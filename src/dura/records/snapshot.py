@@ -99,6 +99,8 @@ class Snapshot:
     """When the longest-waiting of them became claimable."""
     paused: tuple[PausedQueue, ...] = ()
     queue_limits: tuple[QueueLimit, ...] = ()
+    moved: str | None = None
+    """If `dura copy` has closed the store, for example `has moved to ADDRESS`."""
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()
     deferred: tuple[DeferredTasks, ...] = ()

@@ -28,17 +28,26 @@ class Mark(NamedTuple):
         """Read it from JSON."""
         return cls(**json.loads(stored))
 
+    @property
+    def what(self) -> str:
+        """What has become of the store, for example `has moved to ADDRESS`."""
+        words = {
+            "leaving": "is being moved to",
+            "moved": "has moved to",
+            "arriving": "is an unfinished copy of",
+        }
+        return f"{words[self.stage]} {self.other}"
+
     def refusal(self, path: str) -> StoreMoved:
         """The error for a write to the store that has this mark."""
         this, other = shlex.quote(path), shlex.quote(self.other)
-        what = {
-            "leaving": f"is being moved to {self.other}. Nothing was written. If the copy was interrupted, "
+        advice = {
+            "leaving": "If the copy was interrupted, "
             f"`dura copy {this} {other}` continues it, and `dura copy {this} --abort` calls it off.",
-            "moved": f"has moved to {self.other}. Nothing was written. Use that address.",
-            "arriving": f"is an unfinished copy of {self.other}. Nothing was written. If the copy was interrupted, "
-            f"`dura copy {other} {this}` finishes it.",
+            "moved": "Use that address.",
+            "arriving": f"If the copy was interrupted, `dura copy {other} {this}` finishes it.",
         }
-        return StoreMoved(f"{path} {what[self.stage]}", path=path)
+        return StoreMoved(f"{path} {self.what}. Nothing was written. {advice[self.stage]}", path=path)
 
 
 def mark_of(connection: sqlite3.Connection) -> Mark | None:

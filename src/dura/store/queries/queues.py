@@ -145,7 +145,7 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
             oldest[queue] = min(oldest.get(queue, moment), moment)
     ready_capped = tx.truncated or len(sleepers) == _SAMPLE
     spawned, ended = _spawned_per_minute(tx), _ended_per_minute(tx)
-    pauses, limits = restricted_queues(tx)
+    pauses, limits, _ = restrictions(tx)
     paused = {each.queue: each for each in pauses}
     concurrency = {each.queue: each.concurrency for each in limits}
     return tuple(
@@ -165,18 +165,25 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
     )
 
 
-def restricted_queues(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...]]:
-    """Return the paused queues, and those with a limit, by name."""
+def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...], str | None]:
+    """Return what keeps workers from tasks: the paused queues and those with a limit, by name, and `Snapshot.moved`."""
     rows = tx.rows(
         """
-        SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('dura.concurrency', 'dura.paused')
+        SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('dura.concurrency', 'dura.copy', 'dura.paused')
         ORDER BY namespace, key
         """
     )
     return (
         tuple(_paused_queue(row) for row in rows if row["namespace"] == "dura.paused"),
-        tuple(_queue_limit(tx, row) for row in rows if row["namespace"] != "dura.paused"),
+        tuple(_queue_limit(tx, row) for row in rows if row["namespace"] == "dura.concurrency"),
+        next((_moved(row["value"]) for row in rows if row["namespace"] == "dura.copy"), None),
     )
+
+
+def _moved(mark: str) -> str:
+    from dura.store.marks import Mark  # Only loaded for stores that take part in a copy.
+
+    return Mark.parse(mark).what
 
 
 def _queue_limit(tx: ReadTransaction, row: sqlite3.Row) -> QueueLimit:

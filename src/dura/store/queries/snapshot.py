@@ -19,7 +19,7 @@ from dura.store.queries.events import (
 )
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import failed_tasks, failures
-from dura.store.queries.queues import counts, oldest_due, queues, ready, restricted_queues
+from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
@@ -57,7 +57,7 @@ def snapshot(tx: ReadTransaction, source: FileStatus, want: Want, totals: StepTo
     read("ready", ready, parts["counts"])
     read("oldest_due", oldest_due)
     with tx.part("paused"):
-        parts["paused"], parts["queue_limits"] = restricted_queues(tx)
+        parts["paused"], parts["queue_limits"], parts["moved"] = restrictions(tx)
     if want.leases:
         read("leases", leases, want.leases, want.where)
     if want.sleepers:

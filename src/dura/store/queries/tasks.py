@@ -29,7 +29,7 @@ from dura.store.queries import families
 from dura.store.queries.conditions import LATEST_FAILURE, PARKED
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
-from dura.store.queries.queues import restricted_queues
+from dura.store.queries.queues import restrictions
 from dura.store.queries.read_transaction import (
     ReadTransaction,
     declared_steps,
@@ -209,7 +209,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         return None
     parents = chosen_tasks(tx, [tasks[0].parent_id], totals) if tasks[0].parent_id else ()
     attempts = _attempts(tx, tasks[0])
-    paused, queue_limits = restricted_queues(tx)
+    paused, queue_limits, _ = restrictions(tx)
     limit = None
     if row["limit_key"] is not None:
         from dura.store.queries.limits import key_limit  # Only loaded for stores that have limits.
