@@ -123,10 +123,10 @@ def _temporary_files() -> None:
 
 
 def _a_row_at_a_time() -> None:
-    def execute(self: Any, tx: Any, values: Any) -> int:
+    def execute(self: Any, tx: Any, values: Any) -> list[Any]:
         width = self._width
         rows = [values[at : at + width] for at in range(0, len(values), width)]
-        return int(tx.executemany(self._statements[1], rows).rowcount)
+        return [tx.executemany(self._statements[1], rows)]
 
     _replace("dura.store.transaction", "Insert.execute", execute)
 
