@@ -55,7 +55,9 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
         return cell("its limit")
     if (left := task.remaining) is not None:
         many_children = left.total is not None and left.count != 1
-        return cell(f"{compact(left.count)} children" if many_children else plural(left.count, left.kind))
+        return cell(
+            f"{compact(left.count)} children" if many_children else plural(left.count, printable(left.kind))
+        )
     if task.state in (State.RUNNING, State.SLEEPING):
         word = "lease" if task.state == State.RUNNING else _WAKES.get(task.sleep_cause or "", "wakes")
         if is_poll(task.wake_event):

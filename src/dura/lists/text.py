@@ -150,7 +150,7 @@ def children(count: int) -> str:
 def what_remains(remaining: Remaining) -> str:
     """`312 of 1,000 children`, `2 answers`."""
     if remaining.total is None:
-        return plural(remaining.count, remaining.kind)
+        return plural(remaining.count, printable(remaining.kind))
     return f"{number(remaining.count)} of {children(remaining.total)}"
 
 
