@@ -217,7 +217,8 @@ def test_the_whole_range_of_priorities_can_be_claimed(engine: DurableEngine, pri
         "ü☃😀",
         "new\nline",
         " ",
-        "x" * 10_000,
+        "x" * 1_000,
+        pytest.param("x" * 10_000, marks=pytest.mark.sqlite),
     ],
 )
 def test_any_text_is_a_name(engine: DurableEngine, name: str) -> None:
