@@ -180,13 +180,12 @@ def test_a_function_that_loses_its_connection_keeps_its_attempt_and_books_once(
     assert proxy.cuts == 1
 
 
-def test_a_pool_stops_while_the_server_is_down(
-    proxy: Proxy, engine: DurableEngine, caplog: pytest.LogCaptureFixture
-) -> None:
-    with pool(DurableEngine(proxy.address, busy_timeout_ms=HOUR * 1000), lambda *_: None, poll_interval=0.01):
+def test_a_pool_stops_while_the_server_is_down(proxy: Proxy, engine: DurableEngine) -> None:
+    patient = DurableEngine(proxy.address, busy_timeout_ms=HOUR * 1000)
+    with pool(patient, lambda *_: None, poll_interval=0.01):
         reaches(engine, spawn(engine))
         proxy.is_down = True
-        wait_until(lambda: "cannot look for work" in caplog.text)
+        wait_until(lambda: vars(patient.database)["_pool"].broken_at > 0)
 
 
 @pytest.mark.parametrize("text", [b"take_turns", b"READ ONLY"])
