@@ -2,7 +2,7 @@
 -- every migration.
 --
 -- Each function locks first and reads afterwards, in a statement of its own, which sees what it has waited for. `given_now` is the
--- time of an injected clock, or NULL. Rows are found with `= ANY`, not with joins, so that a plan made for empty tables stays good.
+-- time of an injected clock, or NULL. Rows are found with `= ANY`, not with plain joins, so that a plan made for empty tables stays good.
 -- `state || ''` keeps the planner from looking for one run in a partial index that is full of dead entries.
 
 CREATE OR REPLACE FUNCTION is_anything_due(now text) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
@@ -12,7 +12,9 @@ CREATE OR REPLACE FUNCTION is_anything_due(now text) RETURNS boolean LANGUAGE pl
 END $$;
 
 -- Lock the tasks of the best pending runs, and return the ids of the runs, the best first. `queues`: NULL for all.
-CREATE OR REPLACE FUNCTION lock_best_runs(queues text[], max_priority bigint, wanted integer) RETURNS text[] LANGUAGE plpgsql AS $$
+-- `done_runs` are about to be completed, so they do not count for the limit of a queue.
+CREATE OR REPLACE FUNCTION lock_best_runs(queues text[], max_priority bigint, wanted integer, done_runs text[])
+RETURNS text[] LANGUAGE plpgsql AS $$
 DECLARE
     name text;
     room bigint;
@@ -32,7 +34,7 @@ BEGIN
         FROM state WHERE namespace IN ('dura.paused', 'dura.concurrency') AND key = name ORDER BY namespace DESC;
         IF room > 0 THEN
             PERFORM lock_name('dura.queue:' || name, false);
-            SELECT room - count(*) INTO room FROM runs WHERE state = 'running' AND queue = name;
+            SELECT room - count(*) INTO room FROM runs WHERE state = 'running' AND queue = name AND run_id != ALL (done_runs);
         END IF;
         CONTINUE WHEN room <= 0;
         best := best || ARRAY(
@@ -63,58 +65,65 @@ CREATE OR REPLACE FUNCTION take_turns(
     queues text[], max_priority bigint, lease float8, token_step bigint, workers text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-    now text := lock_tasks(done_tasks);
+    -- This locks the tasks.
+    ending_or_child boolean[] := ARRAY(
+        SELECT COALESCE(ending, parent_id) IS NOT NULL FROM tasks WHERE task_id = ANY (done_tasks) ORDER BY task_id FOR UPDATE);
+    now text := COALESCE(given_now, time_text(clock_timestamp()));
+    least_token bigint := least(extract(epoch FROM now::timestamptz) * 1000000, 4503599627370496);
     best text[];
     expires_at text;
-    least_token bigint;
-    claims json;
+    claims json[];
 BEGIN
-    now := COALESCE(given_now, now);
     IF check_due AND is_anything_due(now) THEN
         RETURN NULL;
     END IF;
-    IF done_runs != '{}' THEN
-        IF cardinality(done_runs) != (
-            SELECT count(*) FROM runs WHERE run_id = ANY (done_runs) AND state || '' = 'running'
-            AND claim_token = tokens[array_position(done_runs, run_id)])
-        OR EXISTS (
-            SELECT FROM tasks WHERE task_id = ANY (done_tasks)
-            AND (ending IS NOT NULL OR (parent_id IS NOT NULL AND are_last_children(parent_id, parent_step, done_tasks))))
-        OR EXISTS (SELECT FROM waits WHERE task_id = ANY (done_tasks)) THEN
+    IF cardinality(done_runs) != (
+        SELECT count(*) FROM runs WHERE run_id = ANY (done_runs) AND state || '' = 'running'
+        AND claim_token = tokens[array_position(done_runs, run_id)])
+    OR EXISTS (SELECT FROM waits WHERE task_id = ANY (done_tasks)) THEN
+        RETURN NULL;
+    END IF;
+    IF true = ANY (ending_or_child) THEN
+        PERFORM FROM tasks WHERE task_id = ANY (done_tasks)
+        AND (ending IS NOT NULL OR (parent_id IS NOT NULL AND are_last_children(parent_id, parent_step, done_tasks))) LIMIT 1;
+        IF FOUND THEN
             RETURN NULL;
         END IF;
-        UPDATE runs SET state = 'completed', completed_at = now, result = results[array_position(done_runs, run_id)], claim_expires_at = NULL
-        WHERE run_id = ANY (done_runs);
     END IF;
 
-    best := lock_best_runs(queues, max_priority, cardinality(workers));
+    best := lock_best_runs(queues, max_priority, cardinality(workers), done_runs);
     expires_at := time_text(COALESCE(given_now::timestamptz, clock_timestamp()) + make_interval(secs => least(lease, 4e11)));
-    least_token := least(extract(epoch FROM now::timestamptz) * 1000000, 4503599627370496);
-    WITH claimed AS (
-        UPDATE runs SET state = 'running', claimed_by = workers[array_position(best, run_id)], claim_expires_at = expires_at,
-                        claim_token = greatest(claim_token, least_token) + token_step, started_at = COALESCE(started_at, now)
-        WHERE run_id = ANY (best)
-        RETURNING rowid, run_id, task_id, attempt, claim_token, queue, reclaims, deferrals
-    ), changed AS (
-        UPDATE tasks SET state = CASE state WHEN 'pending' THEN 'running' ELSE 'completed' END,
-                         first_started_at = COALESCE(first_started_at, now), terminal_at = CASE state WHEN 'running' THEN now END,
-                         completed_payload = results[array_position(done_tasks, task_id)]
-        WHERE task_id = ANY (done_tasks || ARRAY(SELECT task_id FROM claimed))
-        RETURNING rowid, task_id, task_name, queue, state, params, deadline_at, ending,
-                  CASE WHEN limit_key IS NOT NULL THEN 2 WHEN parent_id IS NOT NULL THEN 1 ELSE 0 END AS linked
+    -- One UPDATE for each table, since starting one costs as much as several rows: pending runs are claimed, running ones completed.
+    WITH changed_runs AS (
+        UPDATE runs SET
+            state = CASE state WHEN 'pending' THEN 'running' ELSE 'completed' END,
+            claimed_by = COALESCE(workers[array_position(best, run_id)], claimed_by),
+            claim_expires_at = CASE state WHEN 'pending' THEN expires_at END,
+            claim_token = CASE state WHEN 'pending' THEN greatest(claim_token, least_token) + token_step ELSE claim_token END,
+            started_at = COALESCE(started_at, now),
+            completed_at = CASE state WHEN 'running' THEN now END,
+            result = results[array_position(done_runs, run_id)]
+        WHERE run_id = ANY (done_runs || best)
+        RETURNING rowid, run_id, task_id, attempt, claim_token, reclaims, deferrals, state, completed_at, result
+    ), changed_tasks AS (
+        UPDATE tasks t SET
+            state = r.state, first_started_at = COALESCE(first_started_at, now), terminal_at = r.completed_at, completed_payload = r.result
+        FROM changed_runs r WHERE t.task_id = ANY (ARRAY[r.task_id])
+        RETURNING t.queue, t.task_name, array_position(best, r.run_id) AS worker, CASE r.state WHEN 'running' THEN json_build_array(
+            r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, r.claim_token, t.queue, r.reclaims, r.deferrals,
+            -- Not EXISTS, for which the planner may hash the whole table.
+            COALESCE((SELECT 0 FROM checkpoints WHERE task_id = r.task_id LIMIT 1), (SELECT 0 FROM waits WHERE task_id = r.task_id LIMIT 1), 1),
+            COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''),
+            CASE WHEN t.limit_key IS NOT NULL THEN 2 WHEN t.parent_id IS NOT NULL THEN 1 ELSE 0 END) END AS claim
     ), counted AS (
         INSERT INTO task_count_shards AS c (queue, task_name, state, tasks)
-        SELECT t.queue, t.task_name, moved.state, sum(moved.tasks) FROM changed t, LATERAL (
-            VALUES (t.state, 1), (CASE t.state WHEN 'running' THEN 'pending' ELSE 'running' END, -1)) moved (state, tasks)
-        GROUP BY 1, 2, 3 HAVING sum(moved.tasks) != 0
+        SELECT queue, task_name, added.state, added.tasks
+        FROM (SELECT queue, task_name, count(worker) AS claimed, count(*) - count(worker) AS done FROM changed_tasks GROUP BY 1, 2) t,
+             unnest('{pending,running,completed}'::text[], ARRAY[-claimed, claimed - done, done]) added (state, tasks)
+        WHERE added.tasks != 0
         ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks
     )
-    SELECT json_agg(json_build_array(
-        r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, r.claim_token, r.queue, r.reclaims, r.deferrals,
-        -- Not EXISTS, for which the planner may hash the whole table.
-        COALESCE((SELECT 0 FROM checkpoints WHERE task_id = r.task_id LIMIT 1), (SELECT 0 FROM waits WHERE task_id = r.task_id LIMIT 1), 1),
-        COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), t.linked) ORDER BY array_position(best, r.run_id))
-    INTO claims FROM claimed r JOIN changed t ON t.task_id = r.task_id;
+    SELECT ARRAY(SELECT claim FROM changed_tasks WHERE worker IS NOT NULL ORDER BY worker) INTO claims;
     RETURN json_build_array(expires_at, claims, NOT check_due AND cardinality(best) < cardinality(workers) AND is_anything_due(now));
 END $$;
 
