@@ -78,7 +78,7 @@ def yield_at_statements(patch: pytest.MonkeyPatch, scheduler: Scheduler, observe
     patch.setattr(Connection, "_exchange", one_by_one)
     patch.setattr(Connection, "_receive", waiting)
     # No play depends on how fast the machine is.
-    patch.setattr(database.ServerDatabase, "_wait_for_followers", lambda _: None)
+    patch.setattr(database.ServerDatabase, "_wait_for_followers", lambda *_: None)
     patch.setattr(connection_pool, "sleep", lambda _: scheduler.give_way("backs off"))
     for module in (database, connection_pool):
         patch.setattr(module, "LOCK_SECONDS", 60)

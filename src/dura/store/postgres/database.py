@@ -112,7 +112,10 @@ class ServerDatabase(Backend):
             if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):
                 self._lead(request, min(deadline - monotonic(), LOCK_SECONDS))
             request.finished, request.batch = True, None
-            self._waking.discard(request)
+            if request in (waking := self._waking):
+                waking.remove(request)
+                if not waking:
+                    self._queue.leave(request)  # Wakes the leader that waits for them.
         if request.error is not None:
             finish = partial(self._finish, request, deadline, self._calling_thread.stopped)
             if request.undo is not None and on_main_thread():
@@ -139,7 +142,7 @@ class ServerDatabase(Backend):
         batch = Batch(request, None)
         try:
             with self._pool.connection() as connection:
-                self._wait_for_followers()
+                self._wait_for_followers(request)
                 self._queue.take_followers(batch)
                 self._commit(by_operation(batch.requests), connection, patience)
         except (Conflict, Unreachable, CommitUnknown):
@@ -153,15 +156,14 @@ class ServerDatabase(Backend):
             batch.end()
             self._queue.leave(request)
 
-    def _wait_for_followers(self) -> None:
+    def _wait_for_followers(self, leader: WriteRequest[Any]) -> None:
         """Let the threads of the last batch run until they block: in this queue again, or in a handler, for which nobody waits.
 
         Otherwise the last leader is back first, and every other batch has only its request. With 8 workers, this takes the
         processor time of a no-op task from 290 to 210 µs on the server, and from 140 to 105 µs here.
         """
-        until = monotonic() + _FOLLOWERS_SECONDS
-        while self._waking and monotonic() < until:
-            sleep(_FOLLOWERS_SECONDS / 20)
+        if self._waking:
+            leader.woken.acquire(timeout=_FOLLOWERS_SECONDS)
 
     def _commit(self, groups: Sequence[Group], connection: Connection, patience: float) -> None:
         """Run and commit requests. Each loses its error once it is committed."""
