@@ -4,6 +4,9 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
+# Containers often set this. Each of the many programs that the tests start would then compile dura again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-postgres postgres check fmt format lint type imports compat images pictures keys soak counts bench bench-quick clean
 
