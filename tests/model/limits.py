@@ -29,7 +29,9 @@ def spawn_limited(
         available_after=delay,
         max_attempts=100,
     )
-    engine.database.write_together(spawn, [new._replace(limit_key=key, limit_count=COUNTS.get(key or ""))])
+    engine.database.write_together(
+        spawn, [new._replace(limit_key=key or "", limit_count=COUNTS.get(key or "", 0))]
+    )
     return new.task_id
 
 

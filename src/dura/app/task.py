@@ -169,7 +169,7 @@ class Task(Generic[F, P, R]):
         )
         if limit is None:
             return new
-        return new._replace(limit_key=self.definition.limit_key(args, kwargs), limit_count=limit.count)
+        return new._replace(limit_key=self.definition.limit_key(args, kwargs) or "", limit_count=limit.count)
 
 
 def _timedelta(duration: Duration | None) -> timedelta | None:

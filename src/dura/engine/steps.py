@@ -102,7 +102,7 @@ class StepCalls(OpenedStore):
             notes = claim.notes
             if token is None:
                 return None, None
-            return Holder(claim.task.run_id, token, undoing=bool(notes.ending)), notes
+            return Holder(claim.task.run_id, token, bool(notes.ending)), notes
         check_text(task_id, "task_id")
         check_optional_name(run_id, "owner_run_id")
         if claim_token is None:

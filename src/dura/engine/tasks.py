@@ -177,7 +177,7 @@ class TaskCalls(OpenedStore):
             Why the run could not be settled (it is no longer the caller's), or None; and the next run, or None.
         """
         turn = Turn(settlement, wanted)
-        lost, task, again = self._retry_without_damaged_runs(lambda: self._take_turn(turn))
+        lost, task, again = self._retry_without_damaged_runs(partial(self._take_turn, turn))
         if again and task is None:
             # If that fails, the run is settled all the same; the next call meets the error again.
             try:

@@ -98,10 +98,10 @@ class Backend(ABC):
 
         Args:
             operation: Is given the arguments of all callers and returns a result for each. If it raises, it is called for each alone.
-            argument: The caller's.
+            argument: The caller's; not None.
             undo: Called on another thread with the committed result if an interrupt keeps it from the caller.
         """
-        return self._serve(WriteRequest(operation, argument, together=True, undo=undo))
+        return self._serve(WriteRequest(operation, argument, undo))
 
     @abstractmethod
     def _serve(self, request: WriteRequest[R]) -> R:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dura.codec import decode
@@ -112,6 +113,9 @@ _RESULTS: Final = Insert(
     "(?, ?, ?, ?, ?, ?)",
 )
 
+_run_id: Final = attrgetter("run_id")
+_rowcount: Final = attrgetter("rowcount")
+
 
 def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseLost]:
     """Store the results of many callers, and renew the leases of their claims where it is time.
@@ -124,7 +128,7 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
         RetryIndividually: One of several cannot be stored.
         EngineError: The only one cannot be stored, and why.
     """
-    tx.lock_runs([result.run_id for result in results])
+    tx.lock_runs(map(_run_id, results))
     stored: list[Stored | LeaseLost] = []
     values: list[object] = []
     for step, value, run_id, task_id, token, cached, lease_seconds, renew_at in results:
@@ -133,7 +137,7 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
         values += (step, value, tx.now, run_id, task_id, token)
         stored.append(Stored(value, renew_at))
         tx.invalidates_claims |= not cached
-    if sum(each.rowcount for each in _RESULTS.execute(tx, values)) == len(results):
+    if sum(map(_rowcount, _RESULTS.execute(tx, values))) == len(results):
         return stored
     if len(results) > 1:
         raise RetryIndividually

@@ -121,6 +121,9 @@ def take_turns(
 
 def _settle_all(tx: Transaction, settlements: Sequence[Settlement | None]) -> list[EngineError | None]:
     """Settle runs. Returns for each why it could not be settled."""
+    if len(settlements) == 1 and (only := settlements[0]) is not None:
+        tx.lock_runs([only.run_id])
+        return [_settle(tx, only)]
     tx.lock_runs([one.run_id for one in settlements if one is not None])
     completed = [one for one in settlements if one is not None and one.result is not None]
     together = len(completed) > 1
@@ -154,14 +157,15 @@ def _claim_pending(
     least_token, step = min(microseconds(tx.now), _LATEST_TOKEN), token_step()
     for (queues, max_priority), numbers in alike.items():
         best = _best_pending(tx.connection, queues, max_priority, len(numbers), least_token, step)
-        made = []
+        made, seconds, expires_at = [], None, ""
         for number, row in zip(numbers, best, strict=False):
             request, found = requests[number], row[:_SORT_KEY]
             assert request is not None
             if tuple(map(type, found)) != _TYPES:
                 raise TypeError("a pending run, or its task, holds a value of a wrong type")
-            expires_at = add_seconds(tx.now, request.lease_seconds)
-            claim = Claim._make((*found, request.worker_id, request.lease_seconds, expires_at))
+            if seconds != request.lease_seconds:
+                seconds, expires_at = request.lease_seconds, add_seconds(tx.now, request.lease_seconds)
+            claim = Claim._make((*found, request.worker_id, seconds, expires_at))
             claims[number] = claim
             made.append(claim)
         if made:
@@ -216,14 +220,15 @@ def _select_pending(last_column: str, which: str, order: str) -> str:
 
 _OF_FIRST_QUEUE: Final = _select_pending(
     """
-    r.queue = (SELECT max(queue) FROM runs INDEXED BY runs_pending WHERE state = 'pending')
-    AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' AND key = r.queue)
-    AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.concurrency' AND key = r.queue)
+    r.queue = (
+        SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' AND key = p.queue)
+                     AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.concurrency' AND key = p.queue) THEN p.queue END
+        FROM runs p INDEXED BY runs_pending WHERE p.state = 'pending' AND p.queue >= '' ORDER BY p.queue DESC LIMIT 1)
     """,
     "r.queue >= ''",
     "r.queue,",
 )
-"""The last column is 1 if no other queue has pending runs, and this one is neither paused nor limited."""
+"""The last column is 1 if no other queue has pending runs, and this one is neither paused nor limited. It is looked up once."""
 
 _OF_ONE_QUEUE: Final = _select_pending(
     """
@@ -375,14 +380,8 @@ def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
     key = claim.run_id, claim.claim_token
     cache = StepCache(set(), version, monotonic() + _CACHE_SECONDS) if claim.fresh else None
     forget = partial(_notes.pop, key)
-    _notes[key] = ClaimNotes(
-        claim.lease_seconds,
-        claim.expires_at,
-        claim.deadline_at,
-        claim.ending,
-        cache=cache,
-        claimed_task=ref(task, forget),
-    )
+    _notes[key] = notes = ClaimNotes(claim.lease_seconds, claim.expires_at, claim.deadline_at, claim.ending)
+    notes.cache, notes.claimed_task = cache, ref(task, forget)
 
 
 def give_back_unreceived(tx: Transaction, worker_id: str) -> None:

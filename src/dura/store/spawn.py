@@ -13,8 +13,8 @@ from dura.states import SleepCause, State
 from dura.store.transaction import Insert, Transaction
 from dura.store.waking import apply_limit
 
-_PENDING: Final = State.PENDING, None
-_DELAYED: Final = State.SLEEPING, SleepCause.DELAY
+_PENDING: Final = State.PENDING.value, ""
+_DELAYED: Final = State.SLEEPING.value, SleepCause.DELAY.value
 
 
 class NewTask(NamedTuple):
@@ -32,10 +32,12 @@ class NewTask(NamedTuple):
     steps: str | None
     max_reclaims: int | None
     undoes: int
-    parent_id: str | None = None
-    parent_step: str | None = None
-    limit_key: str | None = None
-    limit_count: int | None = None
+
+    # Empty and 0 are stored as NULL. `sqlite3` is slow to bind None: these four would add a tenth to the time of `spawn_many`.
+    parent_id: str = ""
+    parent_step: str = ""
+    limit_key: str = ""
+    limit_count: int = 0
 
     # These belong to the run, or are counted from the time of the transaction.
     priority: int = 0
@@ -47,11 +49,11 @@ _COLUMNS: Final = NewTask._fields[: NewTask._fields.index("priority")]
 
 _TASKS: Final = Insert(
     f"INSERT INTO tasks ({', '.join(_COLUMNS)}, state, enqueue_at, deadline_at, attempts) VALUES %s",  # noqa: S608 - constants
-    f"({'?, ' * len(_COLUMNS)}?, ?, ?, 1)",
+    f"({'?, ' * _COLUMNS.index('parent_id')}NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, 0), ?, ?, NULLIF(?, ''), 1)",
 )
 _RUNS: Final = Insert(
     "INSERT INTO runs (run_id, task_id, attempt, state, available_at, priority, queue, sleep_cause) VALUES %s",
-    "(?, ?, 1, ?, ?, ?, ?, ?)",
+    "(?, ?, 1, ?, ?, ?, ?, NULLIF(?, ''))",
 )
 
 
@@ -80,7 +82,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
             ref = None if key is None else _existing(tx, made, key, name)
             if ref is None:
                 available_at = add_seconds(tx.now, new.delay_seconds) if new.delay_seconds else tx.now
-                deadline_at = None
+                deadline_at = ""
                 if new.deadline_seconds is not None:
                     deadline_at = add_seconds(tx.now, new.deadline_seconds)
                     available_at = min(available_at, deadline_at)
@@ -90,7 +92,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 runs += (run_id, new.task_id, state, available_at, new.priority, new.queue, cause)
                 tx.count_transition(new.queue, name, None, state)
                 tx.workers_to_wake += 1
-                if new.limit_key is not None and cause is None:
+                if new.limit_key and not cause:
                     limited.append(new.task_id)
                 ref = TaskRef(task_id=new.task_id, run_id=run_id, attempt=1, created=True)
                 if key is not None:

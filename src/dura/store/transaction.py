@@ -14,7 +14,7 @@ import math
 import sqlite3
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import filterfalse
 from sys import getsizeof
 from time import monotonic
@@ -50,7 +50,7 @@ _MOST_COUNTER_KEYS: Final = 4096
 _ADD_TO_COUNTER: Final = (
     "UPDATE state SET value = CAST(value + ? AS TEXT) WHERE namespace = 'dura.counts' AND key = ?"
 )
-_NEW_COUNTER: Final = "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.counts', ?, ?, ?)"
+_NEW_COUNTER: Final = "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.counts', ?, ?, ?) ON CONFLICT DO NOTHING"
 
 
 class _ClaimsVersion:
@@ -130,7 +130,7 @@ class Transaction:
     def lock_tasks(self, task_ids: Sequence[str]) -> None:
         """Keep other transactions from changing these tasks, with their runs, steps and waits."""
 
-    def lock_runs(self, run_ids: Sequence[str]) -> None:
+    def lock_runs(self, run_ids: Iterable[str]) -> None:
         """Lock the tasks of these runs."""
 
     def lock_free_runs(self, run_ids: Sequence[str]) -> Collection[str]:  # noqa: ARG002
@@ -165,10 +165,12 @@ class Transaction:
     def write_counters(self) -> None:
         """Update the stored counters, unless triggers of the file do (see `counts`)."""
         if not self.counted_by_triggers:
+            rows = []
             for counted, tasks in self.counters.items():
-                key = _counter_keys.get(counted) or self._counter_key(counted)
-                if tasks and self.execute(_ADD_TO_COUNTER, (tasks, key)).rowcount == 0:
-                    self.execute(_NEW_COUNTER, (key, str(tasks), self.now))
+                if tasks:
+                    rows.append((tasks, _counter_keys.get(counted) or self._counter_key(counted)))
+            if self.executemany(_ADD_TO_COUNTER, rows).rowcount < len(rows):
+                self.executemany(_NEW_COUNTER, [(key, str(tasks), self.now) for tasks, key in rows])
         self.counters.clear()
 
     def _counter_key(self, counted: tuple[str, str, str]) -> str:
@@ -265,14 +267,13 @@ class WriteRequest(Generic[R]):
         self,
         operation: Callable[..., Any],
         argument: Any = None,
-        *,
-        together: bool = False,
-        alone: bool = False,
         undo: Callable[[R], object] | None = None,
+        *,
+        alone: bool = False,
     ) -> None:
         self.operation = operation
         self.argument = argument
-        self.together = together
+        self.together = argument is not None
         """Whether one call of the operation serves many requests, and is given their arguments."""
         self.alone = alone
         """Whether it runs on its caller's thread and connection."""

@@ -233,10 +233,10 @@ def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
         EngineError: The only one is not held by its caller, and why. Nothing was changed.
     """
     runs, tasks, waits = [], [], []
-    for run_id, task_id, _, _, token, _, result, *_ in settlements:
-        runs.append((tx.now, result, run_id, token))
-        tasks.append((result, tx.now, task_id))
-        waits.append((task_id,))
+    for done in settlements:
+        runs.append((tx.now, done.result, done.run_id, done.token))
+        tasks.append((done.result, tx.now, done.task_id))
+        waits.append((done.task_id,))
     completed = tx.executemany(
         """
         UPDATE runs SET state = 'completed', completed_at = ?, result = ?, claim_expires_at = NULL

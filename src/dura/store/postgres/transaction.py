@@ -15,7 +15,7 @@ transaction delays only the tasks that it has touched.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, cast
 
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection, Rows, Values
@@ -74,8 +74,8 @@ class ServerTransaction(Transaction):
     def lock_tasks(self, task_ids: Sequence[str]) -> None:
         self._lock("SELECT lock_tasks(?)", task_ids)
 
-    def lock_runs(self, run_ids: Sequence[str]) -> None:
-        self._lock("SELECT lock_runs(?)", run_ids)
+    def lock_runs(self, run_ids: Iterable[str]) -> None:
+        self._lock("SELECT lock_runs(?)", list(run_ids))
 
     def lock_free_runs(self, run_ids: Sequence[str]) -> Collection[str]:
         found = self.server.execute(
