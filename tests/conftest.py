@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import hypothesis
 import pytest
@@ -345,9 +345,9 @@ def trace(engine: DurableEngine, note: Callable[[str], object] | None, *, writer
         # A thread that is alone always gets the same connection.
         engine.database.read(lambda connection: trace_connection(connection, note))
         return
-    engine.database.read(lambda connection: connection.set_trace_callback(note))
+    file_of(engine).read(lambda connection: connection.set_trace_callback(note))
     if writer:
-        engine.database.write(lambda tx: tx.connection.set_trace_callback(note))
+        engine.database.write(lambda tx: cast("sqlite3.Connection", tx.connection).set_trace_callback(note))
 
 
 def commits(engine: DurableEngine) -> object:

@@ -15,10 +15,11 @@ from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.queries.read_transaction import ReadStatus
 from dura.store.queries.task_list import task_page
 from dura.store.queries.tasks import StepTotals
-from dura.store.sqlite.reading import FileStatus, Reader
+from dura.store.sqlite.read_transaction import FileReadTransaction
+from dura.store.sqlite.reading import Reader
 
 STATES = (None, "pending", "running", "sleeping", "completed", "failed", "cancelled")
 
@@ -261,7 +262,7 @@ def large(path: Address, clock: ManualClock) -> Address:
     return path
 
 
-class Impatient(ReadTransaction):
+class Impatient(FileReadTransaction):
     """A look whose time is over after a few thousand of SQLite's instructions."""
 
     _asked = 0
@@ -276,7 +277,7 @@ class Impatient(ReadTransaction):
 
 
 def look_briefly(path: Address, now: datetime, query: TaskQuery) -> TaskPage:
-    def view(connection: Any, source: FileStatus) -> TaskPage:
+    def view(connection: Any, source: ReadStatus) -> TaskPage:
         with closing(Impatient(connection, str(path), now)) as look:
             return task_page(look, query, StepTotals())
 

@@ -25,10 +25,11 @@ from dura.records import Snapshot, TaskRow, Want
 from dura.records.redacted import redacted
 from dura.records.requests import check_types
 from dura.redaction import Redaction
-from dura.store.queries.read_transaction import ReadTransaction, in_read_transaction
+from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks
-from dura.store.sqlite.reading import FileStatus, Reader
+from dura.store.sqlite.read_transaction import in_read_transaction
+from dura.store.sqlite.reading import Reader
 
 if TYPE_CHECKING:
     from dura.store.postgres.reading import ServerReader
@@ -131,7 +132,7 @@ class Monitor:
     def _redacted(self, found: R) -> R:
         return found if self._redaction is None else redacted(found, self._redaction)
 
-    def _read(self, query: Callable[[ReadTransaction, FileStatus], R]) -> R:
+    def _read(self, query: Callable[[ReadTransaction, ReadStatus], R]) -> R:
         if isinstance(self._reader, Reader):
             return self._reader.read(in_read_transaction(query, self.path, self._clock))
         return self._reader.read(query)

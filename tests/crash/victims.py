@@ -54,28 +54,28 @@ class Trap:
             self._watch_exchanges(order.get("cut_at"))
 
     def _watch_exchanges(self, cut_at: int | None) -> None:
-        from dura.store.postgres.connection import Connection
+        from dura.store.postgres.connection import ServerConnection
 
-        results, receive, unanswered = Connection._results, Connection._receive, set()
+        results, receive, unanswered = ServerConnection._results, ServerConnection._receive, set()
 
-        def interrupt(connection: Connection) -> None:
+        def interrupt(connection: ServerConnection) -> None:
             self.statement("")
             if self.armed and self.statements == cut_at:
                 with socket.socket() as unconnected:
                     os.dup2(unconnected.fileno(), connection.driver.fileno())
 
-        def sending(connection: Connection, text: bytes) -> Any:
+        def sending(connection: ServerConnection, text: bytes) -> Any:
             interrupt(connection)
             unanswered.add(connection)
             return results(connection, text)
 
-        def receiving(connection: Connection, *about: Any) -> None:
+        def receiving(connection: ServerConnection, *about: Any) -> None:
             if connection in unanswered:
                 unanswered.remove(connection)
                 interrupt(connection)
             receive(connection, *about)
 
-        Connection._results, Connection._receive = sending, receiving  # type: ignore[assignment,method-assign]
+        ServerConnection._results, ServerConnection._receive = sending, receiving  # type: ignore[assignment,method-assign]
 
     def connect(self, *arguments: Any, **options: Any) -> sqlite3.Connection:
         connection: sqlite3.Connection = _plain_connect(*arguments, **options)

@@ -26,9 +26,10 @@ from dura.app.steps import NO_TYPE
 from dura.app.task import Task
 from dura.monitor import Monitor
 from dura.redaction import Redaction, holds_mark
+from dura.store.schema_version import VERSION
 from dura.store.sqlite.compat_1_3_0 import upgrade
 from dura.store.sqlite.schema import APPLICATION_ID
-from dura.store.sqlite.versions import COLUMNS_1_3_0, VERSION
+from dura.store.sqlite.versions import COLUMNS_1_3_0
 from dura.testing import Sandbox
 from dura_tui.arguments import make_parser
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, commits, plain, queueing, rows, started, wait_until
+from conftest import Address, ManualClock, claim, commits, file_of, plain, queueing, rows, started, wait_until
 from dura import DurableEngine, InvalidValue
 from dura.errors import DamagedValue
 
@@ -275,11 +275,11 @@ def test_a_lane_that_looks_while_queues_are_emptied_ends_its_look(engine: Durabl
 
         connection.set_trace_callback(note)
 
-    engine.database.read(watch)
+    file_of(engine).read(watch)
     try:
         assert engine.claim_task(worker_id="w", max_priority=1) is None
     finally:
-        engine.database.read(lambda connection: connection.set_trace_callback(None))
+        file_of(engine).read(lambda connection: connection.set_trace_callback(None))
     assert len(steps) == 1
     engine.database.write(lambda tx: tx.execute("DELETE FROM runs WHERE queue = 'b'"))
     engine.database.write(lambda tx: tx.execute("DELETE FROM tasks WHERE queue = 'b'"))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim, commits, started
+from conftest import ManualClock, claim, commits, file_of, started
 from dura import ActionRefused, DurableEngine, LeaseLost, RetryStrategy
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
@@ -83,9 +83,9 @@ def instructions(engine: DurableEngine, call: Callable[[], object]) -> int:
         next(done)
         return 0
 
-    engine.database.read(lambda connection: connection.set_progress_handler(note, 1))
+    file_of(engine).read(lambda connection: connection.set_progress_handler(note, 1))
     call()
-    engine.database.read(lambda connection: connection.set_progress_handler(None, 1))
+    file_of(engine).read(lambda connection: connection.set_progress_handler(None, 1))
     return next(done)
 
 

@@ -260,7 +260,7 @@ def test_a_cancel_that_ctrl_c_met_right_after_its_commit_stops_the_very_next_ste
 
     def interrupt_after_the_commit(frame: FrameType, event: str, called: object) -> None:
         on_file = event == "c_return" and frame.f_code.co_name == "_commit" and "execute" in repr(called)
-        if on_file or (event, frame.f_code.co_qualname) == ("return", "Connection.commit"):
+        if on_file or (event, frame.f_code.co_qualname) == ("return", "ServerConnection.commit"):
             raise KeyboardInterrupt
 
     with holding(engine, task):

@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 from dura.store.postgres import connection_pool, database
-from dura.store.postgres.connection import Connection
+from dura.store.postgres.connection import ServerConnection
 from interleavings.scheduler import Scheduler
 
 _PREPARING: Final = (
@@ -33,7 +33,7 @@ class _Answer:
 
     what = "a lock of the server"
 
-    def __init__(self, connection: Connection, observer: Any) -> None:
+    def __init__(self, connection: ServerConnection, observer: Any) -> None:
         self._connection, self._observer = connection, observer
 
     @property
@@ -53,9 +53,9 @@ class _Answer:
 
 def yield_at_statements(patch: pytest.MonkeyPatch, scheduler: Scheduler, observer: Any) -> None:
     """Let the scheduler switch threads between statements. `observer` is a connection that takes no part."""
-    exchange, receive = Connection._exchange, Connection._receive
+    exchange, receive = ServerConnection._exchange, ServerConnection._receive
 
-    def one_by_one(self: Connection, text: bytes, *, commits: bool) -> list[Any]:
+    def one_by_one(self: ServerConnection, text: bytes, *, commits: bool) -> list[Any]:
         if self is observer or not scheduler.plays():
             return exchange(self, text, commits=commits)
         results, left, unsent = [], text.split(b"\n;"), []
@@ -69,14 +69,14 @@ def yield_at_statements(patch: pytest.MonkeyPatch, scheduler: Scheduler, observe
                 scheduler.ready()
         return results
 
-    def waiting(self: Connection, *about: Any) -> None:
+    def waiting(self: ServerConnection, *about: Any) -> None:
         answer: Any = _Answer(self, observer)
         if self is not observer and scheduler.plays() and not answer.open:
             scheduler.wait(answer, math.inf)
         receive(self, *about)
 
-    patch.setattr(Connection, "_exchange", one_by_one)
-    patch.setattr(Connection, "_receive", waiting)
+    patch.setattr(ServerConnection, "_exchange", one_by_one)
+    patch.setattr(ServerConnection, "_receive", waiting)
     # No play depends on how fast the machine is.
     patch.setattr(database.ServerDatabase, "_wait_for_followers", lambda *_: None)
     patch.setattr(connection_pool, "sleep", lambda _: scheduler.give_way("backs off"))

@@ -19,15 +19,15 @@ import psycopg
 
 from dura import DurableEngine
 from dura.store.damage import TABLES
-from dura.store.postgres.connection import Connection, Rows
+from dura.store.postgres.connection import Rows, ServerConnection
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
-from dura.store.sqlite.versions import VERSION
+from dura.store.schema_version import VERSION
 
 AS_NOBODY: Final[dict[str, Any]] = {"user": "nobody", "cwd": "/"} if os.geteuid() == 0 else {}
 """Arguments of `subprocess`: PostgreSQL refuses to run as root."""
 
-_warm: Final[dict[str, list[Connection]]] = {}
+_warm: Final[dict[str, list[ServerConnection]]] = {}
 """By address, the connection of `empty_store` while nobody uses it."""
 
 
@@ -159,7 +159,7 @@ class Standby(LocalServer):
         return self
 
 
-class _AtOnce(Connection):
+class _AtOnce(ServerConnection):
     def executemany(self, sql: str, each: Any) -> Rows:
         if sql.startswith("PRAGMA ignore_check_constraints"):
             return Rows(self)  # A server does not check the format of times and JSON anyway.
@@ -201,7 +201,7 @@ def trace_connection(connection: Any, note: Callable[[str], object] | None) -> N
         if note is not None:
             for statement in text.decode().split("\n;"):
                 note(statement)
-        return Connection._exchange(connection, text, **options)
+        return ServerConnection._exchange(connection, text, **options)
 
     connection.send()
     connection._exchange = exchange

@@ -14,8 +14,8 @@ import pytest
 
 from conftest import rows, wait_until
 from dura import DurableEngine
+from dura.store.holders import pool_number
 from dura.store.postgres import sessions
-from dura.store.sqlite.liveness import pool_number
 from postgres.pools import HOUR, machine, reaches, spawn
 from postgres.server import LocalServer, Standby
 from soak.killer import Killer, Program, processes

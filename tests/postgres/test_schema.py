@@ -12,10 +12,10 @@ import pytest
 
 from conftest import TABLES, plain, rows
 from dura import DamagedValue, DurableEngine, NotADuraStore, StoreNeedsUpgrade, StoreNotFound, StoreTooNew
+from dura.store import schema_version
 from dura.store.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
-from dura.store.sqlite import versions
 
 
 def test_the_tables_have_the_columns_of_a_file(engine: DurableEngine, path: str, empty_store: Path) -> None:
@@ -61,13 +61,13 @@ def test_a_missing_store_and_a_schema_with_other_tables_are_refused(path: str) -
 def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path: Path) -> None:
     old = DurableEngine(path)
     old.spawn_task(name="job", params=None)
-    scripts, newer = shutil.copytree(schema.SCRIPTS, tmp_path / "scripts"), versions.VERSION + 1
+    scripts, newer = shutil.copytree(schema.SCRIPTS, tmp_path / "scripts"), schema_version.VERSION + 1
     (scripts / "migrations" / f"{newer:04}.sql").write_text(
         "ALTER TABLE tasks ADD COLUMN colour text DEFAULT 'red'"
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(schema, "SCRIPTS", scripts)
-        patch.setattr(versions, "VERSION", newer)
+        patch.setattr(schema_version, "VERSION", newer)
         with pytest.raises(StoreNeedsUpgrade):
             DurableEngine(path, upgrade=False)
         assert DurableEngine(path).upgrade_report

@@ -16,6 +16,7 @@ from conftest import ManualClock, dump, plain, rows, started
 from dura import DurableEngine, StoreNeedsUpgrade, StoreTooNew
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
+from dura.store import schema_version
 from dura.store.sqlite import versions
 from hostile.entry_points import EVERYTHING
 from sqlite.conftest import RELEASE_1_3_0
@@ -40,7 +41,7 @@ ADDED = {
 }
 """Columns by the version that has added them."""
 
-NEXT = versions.VERSION + 1
+NEXT = schema_version.VERSION + 1
 
 SCRIPT = """
 -- A column with a CHECK, a table, an index and a trigger, and a change of what is there.
@@ -63,7 +64,7 @@ def newer(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPa
     @contextmanager
     def newer() -> Iterator[None]:
         with monkeypatch.context() as patched:
-            patched.setattr(versions, "VERSION", NEXT)
+            patched.setattr(schema_version, "VERSION", NEXT)
             patched.setattr(versions, "SCRIPTS", scripts)
             yield
 
@@ -241,4 +242,4 @@ def test_the_monitor_shows_an_older_store_without_changing_it(
 
 def test_the_version_is_that_of_the_last_migration() -> None:
     numbers = sorted(script.name for script in versions.SCRIPTS.joinpath("migrations").iterdir())
-    assert numbers == [f"{number:04}.sql" for number in range(2, versions.VERSION + 1)]
+    assert numbers == [f"{number:04}.sql" for number in range(2, schema_version.VERSION + 1)]

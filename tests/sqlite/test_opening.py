@@ -25,7 +25,7 @@ from dura import (
     StoreTooNew,
 )
 from dura.monitor import Monitor
-from dura.store.sqlite.versions import VERSION
+from dura.store.schema_version import VERSION
 from sqlite.openers import open_at
 
 

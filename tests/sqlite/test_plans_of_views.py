@@ -19,10 +19,12 @@ import pytest
 from conftest import ManualClock, started
 from dura import DurableEngine, WorkflowSuspended
 from dura.records import TaskQuery, Want
-from dura.store.queries.read_transaction import ReadTransaction, Values
+from dura.store.connection import Row, Values
+from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks
-from dura.store.sqlite.reading import FileStatus, Reader
+from dura.store.sqlite.read_transaction import FileReadTransaction
+from dura.store.sqlite.reading import Reader
 from every_view import BEFORE_ACTING, COMMON_LISTS, EVERY_FIELD, OTHER_LISTS, OVERVIEW
 
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
@@ -30,12 +32,12 @@ FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 Plans = dict[str, list[str]]
 
 
-class Recording(ReadTransaction):
+class Recording(FileReadTransaction):
     """A look that remembers what it asked."""
 
     asked: dict[str, Values]
 
-    def stream(self, sql: str, values: Values = ()) -> Generator[sqlite3.Row]:
+    def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
         self.__dict__.setdefault("asked", {})[sql] = values
         return super().stream(sql, values)
 
@@ -43,7 +45,7 @@ class Recording(ReadTransaction):
 def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], object]) -> Plans:
     """Each statement that the view runs, with the lines of its plan."""
 
-    def explain(connection: sqlite3.Connection, _: FileStatus) -> Plans:
+    def explain(connection: sqlite3.Connection, _: ReadStatus) -> Plans:
         with closing(Recording(connection, str(path), clock())) as look:
             look.asked.clear()
             view(look)
@@ -57,7 +59,7 @@ def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], obje
 
 
 def wanted(want: Want) -> Callable[[ReadTransaction], object]:
-    source = FileStatus(reading="still", size=0, wal_size=0)
+    source = ReadStatus(reading="still", size=0, wal_size=0)
     return lambda look: snapshot(look, source, want, StepTotals())
 
 
@@ -65,7 +67,7 @@ def listed(query: TaskQuery) -> Callable[[ReadTransaction], object]:
     """The first page of a list and the one after it."""
 
     def view(look: ReadTransaction) -> None:
-        source = FileStatus(reading="still", size=0, wal_size=0)
+        source = ReadStatus(reading="still", size=0, wal_size=0)
         page = snapshot(look, source, Want(tasks=query), StepTotals()).tasks
         assert page is not None
         if page.next_page is not None:

@@ -19,8 +19,9 @@ from pathlib import Path
 import pytest
 
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
+from dura.store.queries.read_transaction import ReadStatus
 from dura.store.sqlite import reading
-from dura.store.sqlite.reading import FileStatus, Reader
+from dura.store.sqlite.reading import Reader
 
 NOBODY = 65534
 
@@ -49,7 +50,7 @@ def add(connection: sqlite3.Connection) -> None:
     connection.execute("INSERT INTO rows VALUES (1)")
 
 
-def count(connection: sqlite3.Connection, source: FileStatus) -> tuple[str, int]:
+def count(connection: sqlite3.Connection, source: ReadStatus) -> tuple[str, int]:
     return source.reading, connection.execute("SELECT COUNT(*) FROM rows").fetchone()[0]
 
 
@@ -102,7 +103,7 @@ def test_look_is_one_transaction_and_holds_nothing_afterwards(path: Path, reader
     with closing(connect(path)) as writer:
         add(writer)
 
-        def look(connection: sqlite3.Connection, source: FileStatus) -> tuple[int, int]:
+        def look(connection: sqlite3.Connection, source: ReadStatus) -> tuple[int, int]:
             before = count(connection, source)[1]
             add(writer)
             return before, count(connection, source)[1]
@@ -184,7 +185,7 @@ def test_look_that_a_writer_overtakes_is_repeated(path: Path, reader: Reader) ->
     make(path)
     looks = []
 
-    def look(connection: sqlite3.Connection, source: FileStatus) -> tuple[str, int]:
+    def look(connection: sqlite3.Connection, source: ReadStatus) -> tuple[str, int]:
         looks.append(source.reading)
         if len(looks) == 1:
             with closing(connect(path)) as writer:
@@ -199,7 +200,7 @@ def test_look_that_a_writer_overtakes_is_repeated(path: Path, reader: Reader) ->
 def test_file_that_changes_at_every_attempt_is_reported_busy(path: Path, reader: Reader) -> None:
     make(path)
 
-    def look(connection: sqlite3.Connection, source: FileStatus) -> None:
+    def look(connection: sqlite3.Connection, source: ReadStatus) -> None:
         with closing(connect(path)) as writer:
             add(writer)
 

@@ -17,7 +17,7 @@ import pytest
 
 from conftest import ManualClock, dump, plain, rows
 from dura import ActionRefused, DurableEngine, StoreNeedsUpgrade
-from dura.store.sqlite.versions import VERSION
+from dura.store.schema_version import VERSION
 from sqlite.conftest import runs_of, task_of
 from sqlite.openers import open_at
 

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from dura.store.connection import Connection
+
 if __name__ in ("__main__", "__mp_main__"):
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -480,7 +482,7 @@ def end(path: str) -> None:
     sys.stdin.readline()
 
 
-def _waiting_sessions(connection: sqlite3.Connection) -> int:
+def _waiting_sessions(connection: Connection) -> int:
     return len(connection.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall())
 
 

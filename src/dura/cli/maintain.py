@@ -19,7 +19,7 @@ from dura.lists.documents import document
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.states import TERMINAL
-from dura.store.sqlite.upkeep import COUNTERS
+from dura.store.invariants import COUNTERS
 
 
 def cleanup(args: Namespace) -> Exit:

@@ -25,9 +25,9 @@ from dura.log import logger_of
 from dura.records import BulkAction
 from dura.store.audit import Actor
 from dura.store.backend import Backend
+from dura.store.damage import unreadable
 from dura.store.damaged_runs import fail_damaged_runs, find_damaged_runs
 from dura.store.sqlite.database import Database
-from dura.store.sqlite.faults import unreadable
 from dura.store.sqlite.schema import prepare
 
 logger = logger_of("dura")

@@ -14,9 +14,8 @@ from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue, shown
 from dura.ids import new_id
 from dura.records import Finding
-from dura.store import audit, retention
+from dura.store import audit, invariants, retention
 from dura.store.counts import rebuild, remove_zeros
-from dura.store.sqlite import upkeep
 from dura.store.transaction import Transaction
 
 _DEFAULT_RETENTION: Final = timedelta(days=30)
@@ -114,7 +113,7 @@ class MaintenanceCalls(OpenedStore):
             What was wrong before the repair; empty for a sound store.
         """
         found = self.database.findings()
-        if repair and any(finding.rule == upkeep.COUNTERS for finding in found):
+        if repair and any(finding.rule == invariants.COUNTERS for finding in found):
             self.database.write(rebuild)
         return found
 

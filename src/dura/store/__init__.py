@@ -1,5 +1,5 @@
-"""The store: the one SQLite file, and the only modules that contain SQL.
+"""The store: the only modules that contain SQL.
 
-`database` reads and writes (connections, the write queue, transactions), `schema` and `upgrade` decide what a file is and bring it
-up to date, and each other module is one kind of operation. Their functions take an open transaction and never read a clock.
+`sqlite` and `postgres` have what differs between the databases: connections, commits, errors and the schema. Most other modules are
+one kind of operation. Their functions take an open transaction and never read a clock.
 """

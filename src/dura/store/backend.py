@@ -1,12 +1,11 @@
 """What the engine and its pools need of a database. `sqlite/database.py` and `postgres/database.py` implement it.
 
-Operations and queries are shared. They are written for `sqlite3`, and `postgres/connection.py` offers the part of it that they use.
+Operations and queries are shared, and import neither of the two.
 """
 
 from __future__ import annotations
 
 import math
-import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -18,6 +17,7 @@ from dura.address import without_password
 from dura.clock import Clock, present
 from dura.errors import StoreError
 from dura.records import Finding
+from dura.store.connection import Connection
 from dura.store.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
 from dura.store.work_signal import WorkSignal
 
@@ -117,7 +117,7 @@ class Backend(ABC):
                 signal.notify(transaction.workers_to_wake)
 
     @abstractmethod
-    def read(self, query: Callable[[sqlite3.Connection], R]) -> R:
+    def read(self, query: Callable[[Connection], R]) -> R:
         """Run a query. It sees what the calling thread's open transaction has changed."""
 
     @abstractmethod

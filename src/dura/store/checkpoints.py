@@ -7,7 +7,6 @@ holder would compute the same step again.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -15,6 +14,7 @@ from typing import Final, NamedTuple
 from dura.codec import decode
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
 from dura.states import LIVE, State
+from dura.store.connection import Connection
 from dura.store.outcomes import POLL_EVENT, Stored, peek, write
 from dura.store.transaction import Insert, RetryIndividually, Transaction
 from dura.store.transitions import check_claim, renew_lease
@@ -32,7 +32,7 @@ class Holder(NamedTuple):
     """Whether the run undoes the steps of its task."""
 
 
-def look(connection: sqlite3.Connection, task_id: str, step: str, holder: Holder | None) -> Stored | None:
+def look(connection: Connection, task_id: str, step: str, holder: Holder | None) -> Stored | None:
     """The step's result, or None if it has to be computed. Raises if it must not be."""
     row = connection.execute(
         """
@@ -60,7 +60,7 @@ def look(connection: sqlite3.Connection, task_id: str, step: str, holder: Holder
     return None
 
 
-def used(connection: sqlite3.Connection, task_id: str) -> list[str]:
+def used(connection: Connection, task_id: str) -> list[str]:
     """The steps of a task that have finished or wait."""
     rows = connection.execute(
         "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? "
@@ -73,9 +73,7 @@ def used(connection: sqlite3.Connection, task_id: str) -> list[str]:
     return steps
 
 
-def kept(
-    connection: sqlite3.Connection, task_id: str, run_id: str
-) -> tuple[dict[str, str | None], list[str]]:
+def kept(connection: Connection, task_id: str, run_id: str) -> tuple[dict[str, str | None], list[str]]:
     """The outcomes (JSON) of all steps of a task, in their order, and the steps that were noted for a run as no longer called."""
     rows = connection.execute(
         "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? ORDER BY rowid", (task_id,)
@@ -174,7 +172,7 @@ def _check_task(tx: Transaction, task_id: str, step: str) -> None:
         raise TaskCancelledError(f"task {task_id} was cancelled: the result of step {step!r} was not stored")
 
 
-def _check_use(connection: sqlite3.Connection, task_id: str, step: str) -> None:
+def _check_use(connection: Connection, task_id: str, step: str) -> None:
     row = connection.execute(
         "SELECT event_name FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)
     ).fetchone()

@@ -7,13 +7,13 @@ others follow in transactions of their own. After a crash, the next run counts t
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from dura.errors import Unfit
 from dura.store import checkpoints
 from dura.store.checkpoints import Holder
+from dura.store.connection import Connection
 from dura.store.lookup import group_members, refuse_ending
 from dura.store.outcomes import Stored, write
 from dura.store.spawn import NewTask, spawn
@@ -97,12 +97,12 @@ def _keep(tx: Transaction, parent_id: str, step: str, holder: Holder, outcome: s
     return Stored(outcome)
 
 
-def members(connection: sqlite3.Connection, group: Group, failed: Container[str] = ()) -> list[str]:
+def members(connection: Connection, group: Group, failed: Container[str] = ()) -> list[str]:
     """The ids of the tasks that a group has so far, in order. `failed`: those whose failure the parent has seen."""
     return list(group_members(connection, group.parent_id, group.step, failed))
 
 
-def results(connection: sqlite3.Connection, task_ids: Sequence[str]) -> list[str]:
+def results(connection: Connection, task_ids: Sequence[str]) -> list[str]:
     """The results (JSON) of completed tasks."""
     rows = connection.execute(
         """
@@ -113,7 +113,7 @@ def results(connection: sqlite3.Connection, task_ids: Sequence[str]) -> list[str
     return [result for (result,) in rows]
 
 
-def failures(connection: sqlite3.Connection, task_ids: Sequence[str]) -> list[tuple[str, str, str]]:
+def failures(connection: Connection, task_ids: Sequence[str]) -> list[tuple[str, str, str]]:
     """The state of tasks that did not complete, and the reason of their last failure (JSON): name, state, reason.
 
     Somebody may have requeued them since.

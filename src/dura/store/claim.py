@@ -18,7 +18,6 @@ reader keeps them exact.
 from __future__ import annotations
 
 import random
-import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,6 +32,7 @@ from dura.clock import add_seconds, microseconds, seconds_between
 from dura.errors import EngineError
 from dura.records import ClaimedTask
 from dura.states import State
+from dura.store.connection import Connection
 from dura.store.due import UNFINISHED, check_due_times, make_due
 from dura.store.transaction import Transaction
 from dura.store.transitions import (
@@ -173,7 +173,7 @@ def _claim_pending(
             start(tx, made)
 
 
-def anything_due(connection: sqlite3.Connection, now: str, request: ClaimRequest) -> bool:
+def anything_due(connection: Connection, now: str, request: ClaimRequest) -> bool:
     """Whether a claim would find something to do, by reads alone."""
     due, pending, restricted = connection.execute(
         f"""
@@ -193,7 +193,7 @@ def anything_due(connection: sqlite3.Connection, now: str, request: ClaimRequest
     return bool(_best_pending(connection, request.queues, request.max_priority, 1))
 
 
-def seconds_until_due(connection: sqlite3.Connection, now: str) -> float | None:
+def seconds_until_due(connection: Connection, now: str) -> float | None:
     """Seconds until the next sleeper is due or the next lease runs out, below zero if overdue; None if there is neither."""
     check_due_times(connection)
     (due,) = connection.execute(
@@ -254,7 +254,7 @@ _SORT_KEY: Final = len(_TYPES)
 
 
 def _best_pending(
-    connection: sqlite3.Connection,
+    connection: Connection,
     queues: tuple[str, ...] | None,
     max_priority: int | None,
     count: int,
@@ -282,14 +282,14 @@ def _best_pending(
     return best if len(queues) == 1 else sorted(best, key=itemgetter(slice(_SORT_KEY, None)))[:count]
 
 
-def _running(connection: sqlite3.Connection, queue: str) -> int:
+def _running(connection: Connection, queue: str) -> int:
     found = connection.execute(
         "SELECT count(*) FROM runs INDEXED BY runs_running WHERE state = 'running' AND queue = ?", (queue,)
     )
     return int(found.fetchone()[0])
 
 
-def _pending_queues(connection: sqlite3.Connection) -> tuple[str, ...]:
+def _pending_queues(connection: Connection) -> tuple[str, ...]:
     """The queues that have pending runs, found by skipping from one to the next in the index."""
     first, last = connection.execute(
         """

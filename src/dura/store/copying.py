@@ -18,16 +18,16 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import accumulate
-from sqlite3 import Connection
 from typing import Any, Final
 
 from dura.errors import ActionRefused, DamagedValue, NotStorable
 from dura.ids import new_id
 from dura.store import audit, counts, state
 from dura.store.backend import Backend
+from dura.store.connection import Connection
 from dura.store.damage import TABLES, columns_of
+from dura.store.invariants import COUNTERS
 from dura.store.marks import MARKS, Mark, locked_mark, mark_of, set_mark
-from dura.store.sqlite.upkeep import COUNTERS
 from dura.store.sqlite.versions import newest_schema
 from dura.store.transaction import Transaction
 

@@ -11,12 +11,12 @@ for each five minutes. An upgraded file has no such counters.
 from __future__ import annotations
 
 import json
-import sqlite3
 from functools import cache
 from typing import Final
 
 from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
+from dura.store.connection import Connection
 from dura.store.damage import text_of
 from dura.store.transaction import Transaction
 
@@ -41,7 +41,7 @@ REMOVE_ZERO_FAILURES: Final = (
 )
 
 
-def counts(connection: sqlite3.Connection) -> list[tuple[str, str, str, int]]:
+def counts(connection: Connection) -> list[tuple[str, str, str, int]]:
     """The number of tasks for each queue, name and state that has any, in order."""
     found = ((parse_key(key), count) for key, count in connection.execute(COUNTERS))
     return sorted((*counted, count) for counted, count in found if counted is not None and count > 0)
@@ -64,7 +64,7 @@ def parse_key(hexadecimal: str) -> tuple[str, str, str] | None:
     return queue, name, state
 
 
-def has_triggers(connection: sqlite3.Connection) -> bool:
+def has_triggers(connection: Connection) -> bool:
     """Whether the file was upgraded from 1.3.0, so that triggers count its tasks, and nobody its failures."""
     found = connection.execute(
         "SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'tasks_recounted'"
@@ -84,7 +84,7 @@ def rebuild(tx: Transaction) -> None:
             tx.execute(adding(rows), {"sign": 1})
 
 
-def wrong(connection: sqlite3.Connection) -> list[str]:
+def wrong(connection: Connection) -> list[str]:
     """Name the counters that differ from the tasks and runs, as only another program can have left them."""
     found = dict(connection.execute(_RECOUNT).fetchall())
     kept = dict(connection.execute(STORED).fetchall())
@@ -180,7 +180,7 @@ def _count_failures(tx: Transaction, runs: str, of: str, sign: int) -> None:
             tx.execute(adding(change), {"of": of, "sign": sign})
 
 
-def _wrong_failures(connection: sqlite3.Connection) -> list[str]:
+def _wrong_failures(connection: Connection) -> list[str]:
     found = connection.execute(
         f"""
         WITH parts AS MATERIALIZED (

@@ -6,18 +6,18 @@ Damaged pages contain them, and programs that write to the file themselves can l
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from dura.clock import from_text
 from dura.codec import decode
-from dura.errors import UNREADABLE, raised_by_dura
+from dura.errors import UNREADABLE, DamagedValue, raised_by_dura
 from dura.retry import delay_seconds
+from dura.store.connection import Connection
 
-Stream = Callable[[str], Iterator[Any]]
+Stream = Callable[[str], Iterable[Any]]
 """Yields the rows of a query without holding them all in memory."""
 
 TABLES: Final = ("tasks", "runs", "checkpoints", "events", "waits", "state")
@@ -54,7 +54,7 @@ def text_of(raw: bytes) -> str:
 
 
 @contextmanager
-def any_text(connection: sqlite3.Connection) -> Iterator[None]:
+def any_text(connection: Connection) -> Iterator[None]:
     """Let the connection read text that is not UTF-8 too."""
     before = connection.text_factory
     connection.text_factory = text_of
@@ -64,7 +64,7 @@ def any_text(connection: sqlite3.Connection) -> Iterator[None]:
         connection.text_factory = before
 
 
-def fetch(connection: sqlite3.Connection, sql: str, values: Sequence[Any] = ()) -> list[Any]:
+def fetch(connection: Connection, sql: str, values: Sequence[Any] = ()) -> list[Any]:
     """Return all rows of a query, even with text that is not UTF-8."""
     with any_text(connection):
         return connection.execute(sql, values).fetchall()
@@ -115,7 +115,7 @@ def _is_strategy(value: Any) -> bool:
     return True
 
 
-def columns_of(connection: sqlite3.Connection, table: str) -> list[Column]:
+def columns_of(connection: Connection, table: str) -> list[Column]:
     """Return a table's columns in their order."""
     return [
         Column(table, name, int if kind == "INTEGER" else str, bool(required or key))
@@ -123,12 +123,12 @@ def columns_of(connection: sqlite3.Connection, table: str) -> list[Column]:
     ]
 
 
-def damaged(connection: sqlite3.Connection, stream: Stream, most: int) -> list[str]:
+def damaged(connection: Connection, stream: Stream, most: int) -> list[str]:
     """Describe up to `most` damaged values, each with its column and row. Reads every row."""
     return list(islice(_damaged(connection, stream), most))
 
 
-def _damaged(connection: sqlite3.Connection, stream: Stream) -> Iterator[str]:
+def _damaged(connection: Connection, stream: Stream) -> Iterator[str]:
     for table in TABLES:
         columns = columns_of(connection, table)
         # Counters are compared with the tasks instead.
@@ -138,3 +138,20 @@ def _damaged(connection: sqlite3.Connection, stream: Stream) -> Iterator[str]:
                 if fault := column.fault(value):
                     key = [str(part) for each, part in zip(columns, row, strict=True) if each.path in _KEYS]
                     yield f"{column.path} {fault}, in row {number} ({', '.join(key)})"
+
+
+# --- errors -----------------------------------------------------------------------------------------------------------
+
+
+def unreadable(error: Exception, path: str, what: str = "something in it") -> DamagedValue:
+    """Return the error for a stored value that cannot be read; `what` is for example `the result of step 'charge'`."""
+    return damaged_store(path, f"{what} cannot be read ({type(error).__name__}: {error})")
+
+
+def damaged_store(path: str, why: str) -> DamagedValue:
+    """Return the error for a file with a value that the schema forbids."""
+    return DamagedValue(
+        f"{path} seems to be damaged: {why}. Keep a copy, run `dura check` on it, and restore a backup. If the check finds "
+        "nothing, this is a bug in dura: please report it.",
+        path=path,
+    )

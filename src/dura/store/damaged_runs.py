@@ -7,11 +7,11 @@ fails the runs that have them, and repeats the call. Damaged text keeps its byte
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from dura.states import State
+from dura.store.connection import Connection
 from dura.store.counts import rebuild
 from dura.store.damage import Column, any_text, columns_of
 from dura.store.outcomes import LIMIT_STEP
@@ -45,7 +45,7 @@ class DamagedRun(NamedTuple):
     faults: list[str]
 
 
-def find_damaged_runs(connection: sqlite3.Connection) -> list[DamagedRun]:
+def find_damaged_runs(connection: Connection) -> list[DamagedRun]:
     """Find live runs that cannot continue: the first one, and others near it. Reads up to all live runs."""
     with any_text(connection):
         known = [column for table in ("runs", "tasks", "waits") for column in columns_of(connection, table)]

@@ -8,13 +8,13 @@ While there is pending work, this is done every 50 ms only. A sleeping run of a 
 from __future__ import annotations
 
 import json
-import sqlite3
 from functools import partial
 from typing import Final
 
 from dura.clock import FOREVER, from_text
 from dura.states import State
 from dura.store.cancelling import CANCELS, continue_cancelling
+from dura.store.connection import Connection
 from dura.store.events import WAKES, finish_wake
 from dura.store.transaction import Transaction
 from dura.store.transitions import fail
@@ -60,7 +60,7 @@ def _continue(tx: Transaction) -> bool:
     return tx.unless_locked(lambda: continue_cancelling(tx) if namespace == CANCELS else finish_wake(tx, key))
 
 
-def check_due_times(connection: sqlite3.Connection) -> None:
+def check_due_times(connection: Connection) -> None:
     """Raise if the end of a lease, or the due time of a sleeping run, is damaged, because it would never be reached."""
     never = connection.execute(
         """

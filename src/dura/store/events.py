@@ -17,7 +17,6 @@ others in further transactions. If its process dies, the next claims continue.
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -25,6 +24,7 @@ from typing import Final
 from dura.clock import FOREVER, add_seconds
 from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
 from dura.states import SleepCause
+from dura.store.connection import Connection
 from dura.store.lookup import failed_children, has_live_children, task_end
 from dura.store.outcomes import POLL_EVENT, Stored, peek, write
 from dura.store.transaction import Transaction
@@ -238,7 +238,7 @@ def _next_poll(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str |
     return Stored("null") if tx.now >= next_at else None, POLL_EVENT, next_at
 
 
-def last_poll(connection: sqlite3.Connection, task_id: str, step: str) -> tuple[str, str]:
+def last_poll(connection: Connection, task_id: str, step: str) -> tuple[str, str]:
     """When a step has asked last, and when it does so again; empty texts if it has not."""
     row = connection.execute(
         "SELECT asked_at, min(timeout_at, COALESCE(gives_up_at, timeout_at)) FROM waits WHERE task_id = ? AND step_name = ?",

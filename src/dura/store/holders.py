@@ -1,14 +1,22 @@
-"""Ends the leases of workers whose process has died (see `liveness`), so that their runs can continue before the leases expire."""
+"""Ends the leases of workers whose process has died (see `Backend.living`), so that their runs can continue before the leases expire."""
 
 from __future__ import annotations
 
-import sqlite3
+import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from dura.clock import add_seconds
+from dura.ids import new_id
+from dura.store.connection import Connection
 from dura.store.transaction import Transaction
+
+_DIGITS: Final = 6
+"""Hexadecimal digits of a pool's number. If two pools had the same one, both would count as alive until both have ended."""
+
+_NUMBER: Final = re.compile(rf":[0-9]+:worker_[0-9]+~([0-9a-f]{{{_DIGITS}}})\Z")
+"""Finds the pool's number in a worker's id. A program is unlikely to choose an id of this form."""
 
 _MOST_DOUBLINGS: Final = 20
 """Of a second: 12 days, more than any lease."""
@@ -35,7 +43,18 @@ class LeaseHolder(NamedTuple):
         return min(self.expires_at, add_seconds(now, wait * spread))
 
 
-def holders(connection: sqlite3.Connection, after: str, limit: int) -> list[LeaseHolder]:
+def new_pool_number() -> str:
+    """A random number for a pool, in hexadecimal digits."""
+    return new_id()[-_DIGITS:]
+
+
+def pool_number(worker_id: str) -> str | None:
+    """The number of the worker's pool; None if its id has none."""
+    found = _NUMBER.search(worker_id)
+    return None if found is None else found[1]
+
+
+def holders(connection: Connection, after: str, limit: int) -> list[LeaseHolder]:
     """The holders whose leases expire next after a time.
 
     Worker ids without the number of a pool are left empty, because a damaged one would prevent all others from being read.

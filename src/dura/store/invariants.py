@@ -6,8 +6,18 @@ and the tests run all of these queries.
 
 from __future__ import annotations
 
-import sqlite3
 from typing import Final
+
+from dura.records import Finding
+from dura.store.connection import Connection
+from dura.store.counts import wrong
+from dura.store.damage import Stream, any_text, damaged
+
+COUNTERS: Final = "the counters agree with the tasks"
+"""The only rule that `dura check --repair` can restore, from the rest of the store."""
+
+_MOST_BREACHES: Final = 20
+"""Maximum number of breaches of one rule that are reported."""
 
 _EXCEPTIONS: Final = {
     "every task has the state of its latest run": """
@@ -94,11 +104,23 @@ _EXCEPTIONS: Final = {
 }
 
 
-def exceptions(connection: sqlite3.Connection) -> list[tuple[str, list[str]]]:
+def broken_rules(connection: Connection, stream: Stream | None = None) -> list[Finding]:
+    """Check the values, the invariants and the counters. `stream` reads whole tables, if `execute` should not."""
+    found = []
+    with any_text(connection):
+        if unreadable := damaged(connection, stream or connection.execute, _MOST_BREACHES):
+            found.append(Finding(rule="every value can be read", breaches=tuple(unreadable)))
+        found += [Finding(rule=rule, breaches=tuple(ids)) for rule, ids in exceptions(connection)]
+        if miscounted := wrong(connection):
+            found.append(Finding(rule=COUNTERS, breaches=tuple(miscounted[:_MOST_BREACHES])))
+    return found
+
+
+def exceptions(connection: Connection) -> list[tuple[str, list[str]]]:
     """The invariants that do not hold, each with up to 20 of the ids that break it."""
     found = []
     for rule, query in _EXCEPTIONS.items():
-        ids = [str(row[0]) for row in connection.execute(f"{query} LIMIT 20")]
+        ids = [str(row[0]) for row in connection.execute(f"{query} LIMIT {_MOST_BREACHES}")]
         if ids:
             found.append((rule, ids))
     return found

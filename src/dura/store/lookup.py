@@ -6,7 +6,6 @@ The monitor has queries of its own (`queries`), which also read files of dura 1.
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Container, Sequence
 from typing import Any, Final
 
@@ -14,6 +13,7 @@ from dura.codec import decode
 from dura.errors import UNREADABLE, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
 from dura.states import State
+from dura.store.connection import Connection
 from dura.store.counts import counts
 from dura.store.damage import fetch
 
@@ -32,7 +32,7 @@ OLDEST_LIVE: Final = """
 """When the oldest live task was spawned; NULL if there is none. Jumps along the index from one name to the next."""
 
 
-def task_info(connection: sqlite3.Connection, task_id: str) -> TaskInfo:
+def task_info(connection: Connection, task_id: str) -> TaskInfo:
     """A task's state, with its result or its last failure."""
     row = connection.execute(
         """
@@ -53,7 +53,7 @@ def task_info(connection: sqlite3.Connection, task_id: str) -> TaskInfo:
     )
 
 
-def task_end(connection: sqlite3.Connection, task_id: str) -> tuple[str | None, str | None, str]:
+def task_end(connection: Connection, task_id: str) -> tuple[str | None, str | None, str]:
     """How a task has ended (JSON: its state, and its result or the reason of its failure), when, and its latest run.
 
     The first two are None if it is alive.
@@ -73,13 +73,13 @@ def task_end(connection: sqlite3.Connection, task_id: str) -> tuple[str | None, 
     return f'{{"state": "{state}", "value": {value}}}', terminal_at, run_id
 
 
-def ended(connection: sqlite3.Connection, task_ids: Sequence[str]) -> list[str]:
+def ended(connection: Connection, task_ids: Sequence[str]) -> list[str]:
     """Which of these tasks have ended or do not exist."""
     live = "SELECT 1 FROM tasks WHERE task_id = ? AND terminal_at IS NULL"
     return [task_id for task_id in task_ids if not connection.execute(live, (task_id,)).fetchone()]
 
 
-def has_live_children(connection: sqlite3.Connection, parent_id: str, step: str) -> bool:
+def has_live_children(connection: Connection, parent_id: str, step: str) -> bool:
     """Whether a task lives that a step of another one has spawned."""
     return bool(
         connection.execute(
@@ -93,7 +93,7 @@ def has_live_children(connection: sqlite3.Connection, parent_id: str, step: str)
 
 
 def group_members(
-    connection: sqlite3.Connection, parent_id: str, step: str, seen: Container[str] = ()
+    connection: Connection, parent_id: str, step: str, seen: Container[str] = ()
 ) -> dict[str, str]:
     """The states of the tasks that a step has spawned, by id, in the order of their items.
 
@@ -124,20 +124,20 @@ def replacement(ending: str | None) -> str:
     return str(found.get("replaced_by", "")) if isinstance(found, dict) else ""
 
 
-def failed_children(connection: sqlite3.Connection, parent_id: str, step: str) -> str:
+def failed_children(connection: Connection, parent_id: str, step: str) -> str:
     """JSON: which of the tasks that a step has spawned did not complete, in order. A task that waits for all of them gets this."""
     members = group_members(connection, parent_id, step)
     return json.dumps({"failed": [task_id for task_id, state in members.items() if state != State.COMPLETED]})
 
 
-def refuse_ending(connection: sqlite3.Connection, task_id: str) -> None:
+def refuse_ending(connection: Connection, task_id: str) -> None:
     """Raise TaskCancelledError if the task will end once its steps are undone."""
     row = connection.execute("SELECT ending FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     if row is not None and row[0] is not None:
         raise TaskCancelledError(f"task {task_id} is being cancelled")
 
 
-def failed_attempts(connection: sqlite3.Connection, task_id: str, step: str | None, since: str = "") -> int:
+def failed_attempts(connection: Connection, task_id: str, step: str | None, since: str = "") -> int:
     """How many runs of a task failed in a step, or outside of steps, after a time, and since it last ended or restarted itself.
 
     Those that ended with `RetryAfter` do not count: they were told when to come back.
@@ -160,7 +160,7 @@ def failed_attempts(connection: sqlite3.Connection, task_id: str, step: str | No
     return failed
 
 
-def ready_runs(connection: sqlite3.Connection, now: str) -> int:
+def ready_runs(connection: Connection, now: str) -> int:
     """Runs claimable now: what is pending, and sleepers that are due."""
     pending = sum(count for _, _, state, count in counts(connection) if state == State.PENDING)
     due = connection.execute(
@@ -170,7 +170,7 @@ def ready_runs(connection: sqlite3.Connection, now: str) -> int:
     return pending + due  # type: ignore[no-any-return]
 
 
-def recent_failures(connection: sqlite3.Connection, limit: int) -> list[FailureInfo]:
+def recent_failures(connection: Connection, limit: int) -> list[FailureInfo]:
     """The latest failed attempts, newest first. A reason that cannot be read is the text that is stored."""
     rows = fetch(
         connection,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import shlex
-import sqlite3
 from typing import Final, Literal, NamedTuple
 
 from dura.errors import StoreMoved
 from dura.store import state
+from dura.store.connection import Connection
 from dura.store.transaction import Transaction
 
 MARKS: Final = "dura.copy"
@@ -50,7 +50,7 @@ class Mark(NamedTuple):
         return StoreMoved(f"{path} {self.what}. Nothing was written. {advice[self.stage]}", path=path)
 
 
-def mark_of(connection: sqlite3.Connection) -> Mark | None:
+def mark_of(connection: Connection) -> Mark | None:
     """The store's mark, if it has one."""
     stored = state.get(connection, MARKS, "mark")
     return None if stored is None else Mark.parse(stored)

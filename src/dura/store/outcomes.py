@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import sqlite3
 from typing import Final, NamedTuple
 
+from dura.store.connection import Connection
 from dura.store.transaction import Transaction
 
 POLL_EVENT: Final = "dura.poll"
@@ -24,7 +24,7 @@ class Stored(NamedTuple):
     """When the lease of the caller's claim has to be renewed, if that is known."""
 
 
-def peek(connection: sqlite3.Connection, task_id: str, step: str) -> Stored | None:
+def peek(connection: Connection, task_id: str, step: str) -> Stored | None:
     """The step's result, if it has one."""
     row = connection.execute(
         "SELECT state FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?", (task_id, step)

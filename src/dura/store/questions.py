@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sqlite3
 from typing import Any, Final
 
 from dura.codec import decode, encode
@@ -12,6 +11,7 @@ from dura.forms import check_answer
 from dura.records import OpenQuestion
 from dura.states import State
 from dura.store.audit import Actor, record
+from dura.store.connection import Connection
 from dura.store.events import ANSWER, emit
 from dura.store.transaction import Transaction
 
@@ -21,7 +21,7 @@ _QUESTIONS: Final = """
 """
 
 
-def open_questions(connection: sqlite3.Connection, task_id: str | None, now: str) -> list[OpenQuestion]:
+def open_questions(connection: Connection, task_id: str | None, now: str) -> list[OpenQuestion]:
     """The questions of a task that can be answered, or of all tasks, the oldest first."""
     of_task = "w.task_id = :task"
     of_all = "w.event_name >= :answer AND w.event_name < :end"

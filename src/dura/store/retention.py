@@ -14,11 +14,11 @@ An event is removed if no wait names it, and it is older than the retention and 
 from __future__ import annotations
 
 import json
-import sqlite3
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.states import TERMINAL
+from dura.store.connection import Connection
 from dura.store.counts import uncount_failures_of
 from dura.store.damage import any_text
 from dura.store.lookup import OLDEST_LIVE
@@ -179,7 +179,7 @@ def remove_rest(tx: Transaction, most: int) -> int:
     return removed
 
 
-def events_unneeded_before(connection: sqlite3.Connection, cutoff: str) -> str:
+def events_unneeded_before(connection: Connection, cutoff: str) -> str:
     """The time before which events can be removed: `cutoff`, or when the oldest live task was spawned.
 
     It is read without the write lock. A task that is requeued meanwhile is treated like one that is requeued afterwards.

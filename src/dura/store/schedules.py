@@ -7,7 +7,6 @@ however many processes try, and what becomes of a task has no effect on the sche
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -21,6 +20,7 @@ from dura.ids import new_id, new_ids
 from dura.records import TaskRef
 from dura.store import state
 from dura.store.audit import Actor, record
+from dura.store.connection import Connection
 from dura.store.spawn import NewTask, spawn
 from dura.store.transaction import Transaction
 from dura.timing import Cron, Every, times_to_run
@@ -55,7 +55,7 @@ class Schedule:
     """Its latest tasks (`task_id`) and when they were spawned (`at`), the latest first."""
 
 
-def read(connection: sqlite3.Connection, name: str) -> Schedule | None:
+def read(connection: Connection, name: str) -> Schedule | None:
     """A schedule; None if there is none, or its row is damaged."""
     text = state.get(connection, NAMESPACE, name)
     try:
@@ -104,7 +104,7 @@ def spawn_due(tx: Transaction, name: str) -> None:
     _write(tx, name, replace(schedule, next_at=next_at))
 
 
-def due_time(connection: sqlite3.Connection, task_id: str) -> datetime | None:
+def due_time(connection: Connection, task_id: str) -> datetime | None:
     """The time for which a schedule has spawned a task; None for other tasks."""
     row = connection.execute("SELECT idempotency_key FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     if row is not None and (row[0] or "").startswith(_KEY):

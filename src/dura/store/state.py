@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterable
 
+from dura.store.connection import Connection
 from dura.store.transaction import Transaction
 
 
-def get(connection: sqlite3.Connection, namespace: str, key: str) -> str | None:
+def get(connection: Connection, namespace: str, key: str) -> str | None:
     """The value (JSON), or None if there is none."""
     row = connection.execute(
         "SELECT value FROM state WHERE namespace = ? AND key = ?", (namespace, key)
@@ -16,7 +16,7 @@ def get(connection: sqlite3.Connection, namespace: str, key: str) -> str | None:
     return None if row is None else row[0]
 
 
-def has(connection: sqlite3.Connection, namespace: str) -> bool:
+def has(connection: Connection, namespace: str) -> bool:
     """Whether the namespace has any key."""
     return (
         connection.execute("SELECT 1 FROM state WHERE namespace = ? LIMIT 1", (namespace,)).fetchone()
@@ -24,7 +24,7 @@ def has(connection: sqlite3.Connection, namespace: str) -> bool:
     )
 
 
-def items(connection: sqlite3.Connection, namespace: str) -> list[tuple[str, str]]:
+def items(connection: Connection, namespace: str) -> list[tuple[str, str]]:
     """All keys and values (JSON) of the namespace, by key."""
     return connection.execute(
         "SELECT key, value FROM state WHERE namespace = ? ORDER BY key", (namespace,)

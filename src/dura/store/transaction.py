@@ -11,7 +11,6 @@ thread. CONTRIBUTING.md has the rules for code that holds a lock.
 from __future__ import annotations
 
 import math
-import sqlite3
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -21,6 +20,7 @@ from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
 from dura.clock import add_seconds
+from dura.store.connection import Connection, Cursor
 
 R = TypeVar("R")
 
@@ -95,7 +95,7 @@ class Transaction:
     )  # fmt: skip
 
     def __init__(
-        self, connection: sqlite3.Connection, now: str, due_timer: DueCheckTimer, *, counted_by_triggers: bool
+        self, connection: Connection, now: str, due_timer: DueCheckTimer, *, counted_by_triggers: bool
     ) -> None:
         self.connection = connection
         self.execute = connection.execute
@@ -197,7 +197,7 @@ class Insert:
         }
         """By the number of rows."""
 
-    def execute(self, tx: Transaction, values: Sequence[Any]) -> list[sqlite3.Cursor]:
+    def execute(self, tx: Transaction, values: Sequence[Any]) -> list[Cursor]:
         """Insert rows, given as the values of the first row, then of the second, and so on. Returns each statement's cursor."""
         width, start, cursors = self._width, 0, []
         if len(values) == width:

@@ -21,7 +21,6 @@ for their places, and `damaged_runs` fails runs that cannot be read.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -38,6 +37,7 @@ from dura.ids import new_id
 from dura.records import ClaimedTask
 from dura.retry import deferral_seconds, next_delay
 from dura.states import SleepCause, State
+from dura.store.connection import Connection
 from dura.store.counts import count_failure
 from dura.store.transaction import RetryIndividually, Transaction
 from dura.store.waking import (
@@ -203,7 +203,7 @@ def renew_lease(tx: Transaction, run_id: str, token: int, seconds: float) -> str
     return next_renewal(expires_at, seconds)
 
 
-def live_claims(connection: sqlite3.Connection) -> dict[str, tuple[int, int]]:
+def live_claims(connection: Connection) -> dict[str, tuple[int, int]]:
     """The running runs, with their tokens, and 1 for those whose tasks are to end once their steps are undone."""
     rows = connection.execute(
         """

@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any
 
 from dura.records import Finding
-from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection
-from dura.store.sqlite.upkeep import broken_rules
+from dura.store.invariants import broken_rules
+from dura.store.postgres.connection import LONG_ANSWER_SECONDS, ServerConnection
 
 
-def findings(connection: Any) -> tuple[Finding, ...]:
+def findings(connection: ServerConnection) -> tuple[Finding, ...]:
     """What is wrong with the store. Needs an open transaction."""
     connection.answer_seconds = LONG_ANSWER_SECONDS
     # With stale statistics, a nested loop may read one table again for each row of the other.
@@ -20,7 +20,7 @@ def findings(connection: Any) -> tuple[Finding, ...]:
     return tuple(broken_rules(connection, partial(_stream, connection)))
 
 
-def _stream(connection: Connection, sql: str) -> Iterator[Any]:
+def _stream(connection: ServerConnection, sql: str) -> Iterator[Any]:
     connection.execute(f"DECLARE dura_checked NO SCROLL CURSOR FOR {sql}")
     try:
         while rows := connection.execute("FETCH 1000 FROM dura_checked").fetchall():

@@ -1,4 +1,4 @@
-"""A connection to the server, with the part of `sqlite3.Connection` that the shared operations use.
+"""A connection to the server, as shared operations expect it (see `store/connection.py`).
 
 Statements are collected, and sent together when somebody looks at a result, or with the commit. So an operation that changes 500 rows
 one by one needs one exchange with the server, not 500. Values are quoted by libpq and put into the text, which works through any pooler.
@@ -7,7 +7,7 @@ one by one needs one exchange with the server, not 500. Values are quoted by lib
 from __future__ import annotations
 
 import select
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from time import monotonic
 from typing import Any, Final
@@ -18,10 +18,9 @@ from psycopg.adapt import AdaptersMap, Loader, Transformer
 from psycopg.pq.abc import PGresult
 
 from dura.errors import NotStorable
+from dura.store.connection import Values
 from dura.store.postgres.dialect import translate
 from dura.store.postgres.faults import Unreachable, commit_unknown, server_error, unreachable
-
-Values = Sequence[Any] | Mapping[str, Any]
 
 ANSWER_SECONDS: Final = 30.0
 """How long a server may take to answer, apart from waiting for locks."""
@@ -48,7 +47,7 @@ class Rows:
 
     __slots__ = ("_connection", "_rows", "results")
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
         self._rows: Iterator[Any] | None = None
         self.results: list[PGresult] = []
@@ -81,7 +80,7 @@ class Rows:
         return list(self)
 
 
-class Connection:
+class ServerConnection:
     """One thread uses it at a time. `path` names the store in errors."""
 
     text_factory = str

@@ -12,7 +12,7 @@ from time import monotonic, sleep
 from typing import Final, TypeVar
 
 from dura.errors import CommitUnknown, EngineError, StoreBusy
-from dura.store.postgres.connection import Connection
+from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import Conflict, Unreachable
 from dura.store.postgres.server import Server
 
@@ -44,7 +44,7 @@ class ConnectionPool:
         self.broken_at = -math.inf
         """When a connection was last found broken, on the monotonic clock."""
         self._server = server
-        self._idle: list[Connection] = []
+        self._idle: list[ServerConnection] = []
         self._users: set[int] = set()
         """Threads that have used a connection, and not called `close` since."""
         self._permits: SimpleQueue[None] = SimpleQueue()
@@ -52,7 +52,7 @@ class ConnectionPool:
             self._permits.put(None)
 
     def repeat(
-        self, attempt: Callable[[Connection, float], R], deadline: float, stopped: Callable[[], bool]
+        self, attempt: Callable[[ServerConnection, float], R], deadline: float, stopped: Callable[[], bool]
     ) -> R:
         """Make attempts, with backoff, as long as they certainly have written nothing.
 
@@ -81,7 +81,7 @@ class ConnectionPool:
             pause = min(2 * pause, LONGEST_PAUSE)
 
     @contextmanager
-    def connection(self, deadline: float | None = None) -> Iterator[Connection]:
+    def connection(self, deadline: float | None = None) -> Iterator[ServerConnection]:
         """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
         path, connection, began = self._server.path, None, monotonic()
         self._users.add(threading.get_ident())
@@ -118,7 +118,7 @@ class ConnectionPool:
         while len(self._idle) > keep and (connection := self._idle_connection()) is not None:
             connection.close()
 
-    def _idle_connection(self) -> Connection | None:
+    def _idle_connection(self) -> ServerConnection | None:
         with suppress(IndexError):
             while not (connection := self._idle.pop()).is_idle():
                 self.broken_at = monotonic()
@@ -126,7 +126,7 @@ class ConnectionPool:
             return connection
         return None
 
-    def _put_back(self, connection: Connection) -> None:
+    def _put_back(self, connection: ServerConnection) -> None:
         connection.discard()
         if connection.in_transaction:
             with suppress(EngineError):

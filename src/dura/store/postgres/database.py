@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 import os
-import sqlite3
 import threading
 from _thread import start_new_thread
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -25,7 +24,6 @@ import psycopg
 
 from dura.clock import Clock, add_seconds, present, system_clock
 from dura.errors import (
-    UNREADABLE,
     CommitUnknown,
     EngineError,
     InvalidValue,
@@ -33,19 +31,25 @@ from dura.errors import (
     TransactionError,
 )
 from dura.records import Finding
+from dura.store import schema_version
 from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
 from dura.store.checkpoints import keep_all
 from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
 from dura.store.postgres import checking, hot_path, schema, sessions
-from dura.store.postgres.connection import ANSWER_SECONDS, Connection
+from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
 from dura.store.postgres.counters import ADD_AT_COMMIT
-from dura.store.postgres.faults import Conflict, Unreachable, check_indexable, commit_unknown, unreachable
+from dura.store.postgres.faults import (
+    Conflict,
+    Unreachable,
+    check_indexable,
+    commit_unknown,
+    reporting_damage,
+    unreachable,
+)
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import ServerTransaction
-from dura.store.sqlite import versions
-from dura.store.sqlite.faults import translate_error
 from dura.store.transaction import Batch, Transaction, WriteQueue, WriteRequest, by_operation, claims_version
 
 R = TypeVar("R")
@@ -165,7 +169,7 @@ class ServerDatabase(Backend):
         if self._waking:
             leader.woken.acquire(timeout=_FOLLOWERS_SECONDS)
 
-    def _commit(self, groups: Sequence[Group], connection: Connection, patience: float) -> None:
+    def _commit(self, groups: Sequence[Group], connection: ServerConnection, patience: float) -> None:
         """Run and commit requests. Each loses its error once it is committed."""
         try:
             if all(group[0].operation in hot_path.IN_ONE_STATEMENT for group in groups):
@@ -190,7 +194,7 @@ class ServerDatabase(Backend):
             raise
 
     def _commit_in_one_exchange(
-        self, groups: Sequence[Group], connection: Connection, patience: float
+        self, groups: Sequence[Group], connection: ServerConnection, patience: float
     ) -> Sequence[Group]:
         """Returns the groups that the hot path has declined."""
         now = self._given_now() or self._server_time(connection)
@@ -213,34 +217,30 @@ class ServerDatabase(Backend):
 
     def _run(self, tx: ServerTransaction, group: Group) -> None:
         operation = group[0].operation
-        try:
+        with nullcontext() if group[0].alone else reporting_damage(self.path):
             if group[0].together:
                 results = hot_path.REPLACED.get(operation, operation)(tx, [each.argument for each in group])
             else:
                 tx.invalidates_claims = True
                 results = [operation(tx)]
-        except UNREADABLE as error:
-            if group[0].alone or (meant := translate_error(error, self.path)) is error:
-                raise
-            raise meant from error
         for request, result in zip(group, results, strict=True):
             request.result = result
 
-    def _begin(self, connection: Connection, patience: float) -> ServerTransaction:
+    def _begin(self, connection: ServerConnection, patience: float) -> ServerTransaction:
         connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
         return self._begin_writing(connection, patience, durable=self._synchronous == "FULL")
 
-    def _begin_reading(self, connection: Connection, patience: float) -> None:
+    def _begin_reading(self, connection: ServerConnection, patience: float) -> None:
         name = self.server.schema
         connection.answer_seconds = patience + ANSWER_SECONDS
         connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, max(int(patience * 1000), 1)))
 
     def _begin_writing(
-        self, connection: Connection, patience: float, *, durable: bool | None
+        self, connection: ServerConnection, patience: float, *, durable: bool | None
     ) -> ServerTransaction:
         self._begin_reading(connection, patience)
         began = connection.execute(
-            "SELECT begin_writing(?, ?, ?)", (versions.VERSION, durable, self.ignores_mark)
+            "SELECT begin_writing(?, ?, ?)", (schema_version.VERSION, durable, self.ignores_mark)
         )
         return ServerTransaction(connection, began, self._given_now(), self.due_timer)
 
@@ -309,7 +309,7 @@ class ServerDatabase(Backend):
                 "using() takes a connection of psycopg 3: its own, one of Django, or a Connection or Session of SQLAlchemy, "
                 f"not {type(driver).__module__}.{type(driver).__name__}"
             )
-        borrowed = Connection(driver, self.path)
+        borrowed = ServerConnection(driver, self.path)
         if driver.autocommit and not borrowed.in_transaction:
             return self.write(operation)
         # By the driver, which begins a transaction if there is none.
@@ -335,7 +335,7 @@ class ServerDatabase(Backend):
 
     def _join(
         self,
-        connection: Connection,
+        connection: ServerConnection,
         operation: Callable[[ServerTransaction], R],
         *,
         durable: bool | None = None,
@@ -370,28 +370,24 @@ class ServerDatabase(Backend):
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def read(self, query: Callable[[sqlite3.Connection], R]) -> R:
-        def attempt(connection: Connection, patience: float) -> R:
+    def read(self, query: Callable[[ServerConnection], R]) -> R:
+        def attempt(connection: ServerConnection, patience: float) -> R:
             connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
             self._begin_reading(connection, patience)
-            result = query(cast("sqlite3.Connection", connection))
+            result = query(connection)
             connection.execute("COMMIT")
             connection.send()
             return result
 
-        try:
+        with reporting_damage(self.path):
             if (outer := self._open_transaction()) is not None:
-                return self._join(outer.server, lambda tx: query(tx.connection))
+                return self._join(outer.server, lambda tx: query(tx.server))
             return self._pool.repeat(attempt, monotonic() + self.busy_seconds, self._calling_thread.stopped)
-        except UNREADABLE as error:
-            if (meant := translate_error(error, self.path)) is error:
-                raise
-            raise meant from error
 
     def _given_now(self) -> str | None:
         return None if self._clock is system_clock else present(self._clock)
 
-    def _server_time(self, connection: Any = None) -> str:
+    def _server_time(self, connection: ServerConnection | None = None) -> str:
         """The server's time, to within an exchange with it. What is stored uses `Transaction.now` instead."""
         if monotonic() - self._time[1] > _CLOCK_SECONDS:
             if connection is None:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from dura.errors import (
+    UNREADABLE,
     CommitUnknown,
     DamagedValue,
     EngineError,
@@ -10,9 +14,11 @@ from dura.errors import (
     StoreBusy,
     StoreError,
     StoreNotFound,
+    from_callers_code,
 )
+from dura.store.damage import unreadable
 from dura.store.marks import Mark
-from dura.store.sqlite.versions import too_new
+from dura.store.schema_version import too_new
 
 
 class Conflict(StoreBusy):
@@ -63,6 +69,17 @@ def server_error(path: str, code: str, message: str) -> EngineError:
         f"{path}: the server has refused a statement ({code}: {message}). Nothing was written. {advice}.",
         path=path,
     )
+
+
+@contextmanager
+def reporting_damage(path: str) -> Iterator[None]:
+    """Raise `DamagedValue` if a stored value cannot be read inside the block."""
+    try:
+        yield
+    except UNREADABLE as error:
+        if isinstance(error, EngineError) or from_callers_code(error):
+            raise
+        raise unreadable(error, path) from error
 
 
 def check_indexable(name: str, what: str) -> None:

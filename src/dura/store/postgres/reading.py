@@ -7,28 +7,30 @@ on a replica and through a pooler. Each query is a cursor, from which `fetch_row
 from __future__ import annotations
 
 import json
-import sqlite3
+import os
 import threading
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from datetime import datetime
 from itertools import chain
 from time import monotonic
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from dura.clock import Clock, system_clock
 from dura.errors import StoreError
 from dura.records import StoreServer
+from dura.store import schema_version
+from dura.store.connection import Row, Values
 from dura.store.postgres import schema, sessions
-from dura.store.postgres.connection import Connection
+from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.counters import STATEMENTS
-from dura.store.postgres.faults import StatementCancelledError
+from dura.store.postgres.faults import StatementCancelledError, reporting_damage
 from dura.store.postgres.server import Server
-from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction, Values
-from dura.store.sqlite import forks, versions
-from dura.store.sqlite.faults import translating_errors
-from dura.store.sqlite.reading import BUSY_TIMEOUT, FileStatus
+from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
 
 R = TypeVar("R")
+
+_LOCK_MS: Final = 500
+"""How long a read waits for a lock, which only upgrades and compacting hold."""
 
 _FIRST_BATCH: Final = 256
 _LARGEST_BATCH: Final = 4096
@@ -55,20 +57,23 @@ class ServerReader:
     def __init__(self, address: str, clock: Clock) -> None:
         self._server = Server(address, writes=False)
         self._clock = clock
-        self._lock = threading.RLock()
-        self._connection: Connection | None = None
+        self._locks: dict[int, threading.RLock] = {}
+        self._connection: ServerConnection | None = None
         self._commits: str | None = None
         """`_COMMITS` at the last successful read."""
-        with forks.opening_and_closing.lock:
-            forks.owners.add(self)
 
-    def read(self, query: Callable[[ReadTransaction, FileStatus], R]) -> R:
+    @property
+    def _lock(self) -> threading.RLock:
+        """One per process, since a forked child lacks the thread that may hold its parent's."""
+        return self._locks.setdefault(os.getpid(), threading.RLock())
+
+    def read(self, query: Callable[[ReadTransaction, ReadStatus], R]) -> R:
         """Run `query` in a read transaction and return its result.
 
         Raises:
             StoreError: The store cannot be read; the class and the message say why. The next call tries again.
         """
-        with self._lock, translating_errors(self._server.path):
+        with self._lock, reporting_damage(self._server.path):
             try:
                 return self._read(self._connected(), query)
             except BaseException:
@@ -92,28 +97,20 @@ class ServerReader:
             if connection is not None:
                 connection.close()
 
-    def before_fork(self, patience: float, resumptions: list[Callable[[], None]]) -> bool:  # noqa: ARG002
-        """Nothing has to wait: the child closes its copy of the connection (see server.py)."""
-        return True
-
-    def after_fork_in_child(self) -> None:
-        """Forget a read of another thread, which the child does not have."""
-        self._lock = threading.RLock()
-
-    def _connected(self) -> Connection:
+    def _connected(self) -> ServerConnection:
         if self._connection is None or not self._connection.is_idle():
             self.close()
             self._connection = self._server.connect()
             schema.require_store(self._connection, self._server)
         return self._connection
 
-    def _read(self, connection: Connection, query: Callable[[ReadTransaction, FileStatus], R]) -> R:
+    def _read(self, connection: ServerConnection, query: Callable[[ReadTransaction, ReadStatus], R]) -> R:
         name = self._server.schema
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         # A monitor that is suspended must not keep the server from vacuuming.
         connection.execute("SET LOCAL idle_in_transaction_session_timeout = '1min'")
-        connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, int(BUSY_TIMEOUT * 1000)))
-        newer = connection.execute(versions.NEWER_THAN, (versions.VERSION,))
+        connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, _LOCK_MS))
+        newer = connection.execute(schema_version.NEWER_THAN, (schema_version.VERSION,))
         status = connection.execute(f"{_COMMITS}, time_text(clock_timestamp()), * FROM replication()")
         size = schema.size(connection)
         if newer.fetchone():
@@ -132,8 +129,8 @@ class ServerReader:
             clock_offset=(moment - here).total_seconds(),
         )
         result = query(
-            ServerReadTransaction(cast("sqlite3.Connection", connection), self._server.path, moment),
-            FileStatus(reading="live", size=size, wal_size=0, server=server),
+            ServerReadTransaction(connection, moment),
+            ReadStatus(reading="live", size=size, wal_size=0, server=server),
         )
         connection.discard()
         connection.execute_script("COMMIT")
@@ -144,14 +141,14 @@ class ServerReader:
 class ServerReadTransaction(ReadTransaction):
     """An open read transaction on a server. `ReadTransaction` describes the methods."""
 
-    def _begin(self) -> None:
-        self._server = cast("Connection", self._connection)
-        self._cursors: set[int] = set()
-        self.origin = "dura"
-        self.has_counters = self.counts_failures = True
-        self.indexes = _INDEXES
+    indexes = _INDEXES
 
-    def stream(self, sql: str, values: Values = ()) -> Generator[sqlite3.Row]:
+    def __init__(self, connection: ServerConnection, moment: datetime) -> None:
+        super().__init__(connection.path, moment)
+        self._server = connection
+        self._cursors: set[int] = set()
+
+    def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
         # Lookups may take as long again, since each costs an exchange.
         if monotonic() > self._deadline + max(self._part_seconds, _LEAST_SECONDS):
             self.truncated = True
@@ -174,8 +171,8 @@ class ServerReadTransaction(ReadTransaction):
             self._cursors.remove(number)
             self._server.execute(f"CLOSE {cursor}")
 
-    def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[sqlite3.Row]:
-        found: list[sqlite3.Row] = []
+    def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[Row]:
+        found: list[Row] = []
         for start in range(0, len(each), _MOST_UNITED):
             some = each[start : start + _MOST_UNITED]
             try:

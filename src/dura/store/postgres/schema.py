@@ -5,13 +5,15 @@ from __future__ import annotations
 import shlex
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
-from dura.store.postgres.connection import Connection
+from dura.store import schema_version
+from dura.store.connection import Connection
+from dura.store.damage import TABLES
+from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
-from dura.store.sqlite import versions
 
 SCRIPTS: Final = Path(__file__).parent
 
@@ -24,25 +26,25 @@ _FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql", "reading.
 def prepare(server: Server, busy_timeout_ms: int, *, create: bool, upgrade: bool) -> tuple[str, ...]:
     """Make sure that there is a store of the newest version. Returns what an upgrade has changed."""
     with closing(server.connect()) as connection:
-        if require_store(connection, server, create=create, upgrade=upgrade) == versions.VERSION:
+        if require_store(connection, server, create=create, upgrade=upgrade) == schema_version.VERSION:
             return ()
         connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
         connection.execute("SELECT set_config('lock_timeout', ?, true)", (str(max(busy_timeout_ms, 1)),))
         lock_store(connection, server.schema)
         # Another process may have been first.
         version = require_store(connection, server, create=create, upgrade=upgrade)
-        if version < versions.VERSION:
+        if version < schema_version.VERSION:
             _migrate(connection, server.schema, version)
         connection.commit()
     return (
-        (f"upgraded the store from version {version} to {versions.VERSION}",)
-        if 0 < version < versions.VERSION
+        (f"upgraded the store from version {version} to {schema_version.VERSION}",)
+        if 0 < version < schema_version.VERSION
         else ()
     )
 
 
 def require_store(
-    connection: Connection, server: Server, *, create: bool = False, upgrade: bool = False
+    connection: ServerConnection, server: Server, *, create: bool = False, upgrade: bool = False
 ) -> int:
     """Return the version of the store; 0 if it does not exist yet.
 
@@ -61,7 +63,7 @@ def require_store(
             f"{path}: this database has no store in the schema {schema!r}. Check the address, or start the application that creates it.",
             path=path,
         )
-    if not tables >= {*versions.COLUMNS_1_3_0, "task_count_shards"}:
+    if not tables >= {*TABLES, "task_count_shards"}:
         raise NotADuraStore(
             f"{path}: the schema {schema!r} has tables that are not a dura store. Nothing was written. Name another one: ?schema=NAME",
             path=path,
@@ -70,16 +72,16 @@ def require_store(
         f"""SELECT value FROM "{schema}".state WHERE namespace = 'dura.schema' AND key = 'version'"""  # noqa: S608 - a checked name
     ).fetchone()
     version = _FIRST_VERSION if row is None else int(row[0])
-    if version > versions.VERSION:
-        raise versions.too_new(path, version)
-    if version < versions.VERSION and not upgrade:
+    if version > schema_version.VERSION:
+        raise schema_version.too_new(path, version)
+    if version < schema_version.VERSION and not upgrade:
         raise StoreNeedsUpgrade(
             f"{path}: an older dura wrote this store. Run `dura upgrade {shlex.quote(path)}`.", path=path
         )
     return version
 
 
-def size(connection: Any) -> int:
+def size(connection: Connection) -> int:
     """The size of the store's tables and indexes, in bytes."""
     found = connection.execute(
         "SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE relnamespace = to_regnamespace(current_schema()) AND relkind = 'r'"
@@ -87,16 +89,16 @@ def size(connection: Any) -> int:
     return int(found.fetchone()[0])
 
 
-def _migrate(connection: Connection, schema: str, version: int) -> None:
+def _migrate(connection: ServerConnection, schema: str, version: int) -> None:
     # IF NOT EXISTS would need the right to create schemas, also if an administrator has made this one.
     if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = ?", (schema,)).fetchone():
         connection.execute(f'CREATE SCHEMA "{schema}"')
     connection.execute(f'SET LOCAL search_path = "{schema}"')
-    numbers = range(max(version + 1, _FIRST_VERSION), versions.VERSION + 1)
+    numbers = range(max(version + 1, _FIRST_VERSION), schema_version.VERSION + 1)
     for script in (*(f"migrations/{number:04}.sql" for number in numbers), *_FUNCTIONS):
         connection.execute_script((SCRIPTS / script).read_text("utf-8"))
     connection.execute(
         "INSERT INTO state VALUES ('dura.schema', 'version', ?, time_text(now())) "
         "ON CONFLICT (namespace, key) DO UPDATE SET value = excluded.value, updated_at = excluded.updated_at",
-        (str(versions.VERSION),),
+        (str(schema_version.VERSION),),
     )

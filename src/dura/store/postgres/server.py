@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from dura.address import without_password
 from dura.errors import StoreError
-from dura.store.postgres.connection import Connection
+from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import unreachable
 
 _DEFAULTS: Final = {
@@ -31,7 +31,7 @@ _OLDEST_SERVER: Final = 14
 
 _SCHEMA: Final = re.compile(r"(?<=[?&])schema=([^&]*)&?")
 
-_connections: Final[weakref.WeakSet[Connection]] = weakref.WeakSet()
+_connections: Final[weakref.WeakSet[ServerConnection]] = weakref.WeakSet()
 
 
 class Server:
@@ -72,7 +72,7 @@ class Server:
             given.setdefault("target_session_attrs", "primary")
         self._options: dict[str, Any] = _DEFAULTS | given | {"client_encoding": "UTF8"}
 
-    def connect(self) -> Connection:
+    def connect(self) -> ServerConnection:
         """Open a connection in autocommit mode.
 
         Raises:
@@ -83,7 +83,7 @@ class Server:
             driver = psycopg.connect(autocommit=True, prepare_threshold=None, **self._options)
         except psycopg.Error as error:
             raise unreachable(self.path, str(error)) from None
-        connection = Connection(driver, self.path)
+        connection = ServerConnection(driver, self.path)
         _connections.add(connection)
         weakref.finalize(connection, driver.close).atexit = False
         if (

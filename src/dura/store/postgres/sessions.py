@@ -1,6 +1,6 @@
 """What needs a session of its own: listening for commits, and the lock that shows that a pool is alive.
 
-Behind a pooler such as PgBouncer there are no sessions. Then commits are found by polling, and leases alone decide who is dead.
+Behind a pooler such as PgBouncer there are no sessions. Then commits are found by polling, and a dead pool's runs wait for their leases.
 
 A restart or a failover takes the locks of all pools. So a pool without its lock is dead only if it has had the lock since then, or if it
 has had time to take it again. The table `pool_locks` tells both.
@@ -13,15 +13,16 @@ import threading
 from collections.abc import Collection
 from contextlib import suppress
 from time import monotonic, sleep
-from typing import Any, Final
+from typing import Final
 
 import psycopg
 
 from dura.errors import StoreError
-from dura.store.postgres.connection import Connection
+from dura.store.connection import Connection
+from dura.store.holders import new_pool_number
+from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import LONGEST_PAUSE
 from dura.store.postgres.server import Server
-from dura.store.sqlite.liveness import new_pool_number
 
 NOTIFY_SECONDS: Final = 0.05
 """A process notifies at most this often, because the server commits notifying transactions one after the other."""
@@ -39,7 +40,7 @@ _SINCE_START: Final = "pool_locks WHERE server_started_at = pg_postmaster_start_
 _ALL_HAD_TIME: Final = f"EXISTS (SELECT FROM {_SINCE_START} AND taken_at < now() - make_interval(secs => ?))"
 
 
-def _open_session(server: Server) -> Connection | None:
+def _open_session(server: Server) -> ServerConnection | None:
     """A connection that keeps its session; None behind a pooler, which tells its clients process ids of its own."""
     connection = server.connect()
     if connection.execute("SELECT pg_backend_pid()").fetchone()[0] != connection.driver.info.backend_pid:
@@ -56,7 +57,7 @@ class Listener:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._connection: Connection | None = None
+        self._connection: ServerConnection | None = None
         self._polls_until = 0.0
         self._busy_until = 0.0
 
@@ -120,7 +121,7 @@ class SessionLock:
         if self._thread is not None:
             self._thread.join(LONGEST_PAUSE)
 
-    def _take(self) -> Connection | None:
+    def _take(self) -> ServerConnection | None:
         with suppress(StoreError):
             if (connection := _open_session(self._server)) is not None:
                 # Shared, since the server may not have noticed yet that the last session is gone.
@@ -140,7 +141,7 @@ class SessionLock:
                 return connection
         return None
 
-    def _keep(self, connection: Connection | None) -> None:
+    def _keep(self, connection: ServerConnection | None) -> None:
         pause = _BUSY_PAUSE
         while not self._released.is_set():
             if connection is None:
@@ -153,7 +154,7 @@ class SessionLock:
             connection.close()
 
 
-def living(connection: Any, numbers: Collection[str]) -> dict[str, bool]:
+def living(connection: Connection, numbers: Collection[str]) -> dict[str, bool]:
     """Whether a session holds the lock of each pool. Those that may not have reconnected yet are left out; on a replica, all."""
     if connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]:
         return {}

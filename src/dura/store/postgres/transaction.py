@@ -14,11 +14,11 @@ transaction delays only the tasks that it has touched.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Connection, Rows, Values
+from dura.store.connection import Values
+from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Rows, ServerConnection
 from dura.store.postgres.counters import ADD_TO_COUNTER
 from dura.store.postgres.dialect import with_percent_signs
 from dura.store.postgres.faults import Conflict, check_indexable
@@ -29,7 +29,7 @@ _MOST_NAMES: Final = 2_000
 """An operation that needs more locks the whole store. By default, a server has room for about 10,000 locks in all."""
 
 
-def lock_store(connection: Connection, schema: str | None = None) -> None:
+def lock_store(connection: ServerConnection, schema: str | None = None) -> None:
     """Wait until no other transaction writes, and keep new ones waiting until this one ends."""
     connection.answer_seconds = LONG_ANSWER_SECONDS
     connection.execute(
@@ -48,9 +48,9 @@ class ServerTransaction(Transaction):
     """
 
     def __init__(
-        self, server: Connection, began: Rows, given_now: str | None, due_timer: DueCheckTimer
+        self, server: ServerConnection, began: Rows, given_now: str | None, due_timer: DueCheckTimer
     ) -> None:
-        super().__init__(cast("sqlite3.Connection", server), "", due_timer, counted_by_triggers=False)
+        super().__init__(server, "", due_timer, counted_by_triggers=False)
         self.server = server
         self.given_now = given_now
         self._time: Rows | str = began

@@ -7,7 +7,6 @@ separately, so that tasks with many attempts do not hide others.
 
 from __future__ import annotations
 
-import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -15,6 +14,7 @@ from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
+from dura.store.connection import Row
 from dura.store.counts import MESSAGE
 from dura.store.queries.failures import NO_TYPE, attempts_with_tasks, group_key
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
@@ -95,11 +95,11 @@ def _sampled(tx: ReadTransaction, by: str, where: Sequence[Condition]) -> Failur
     attempts = list(attempts_with_tasks(tx, by, where, _SAMPLE))
     capped = len(attempts) == _SAMPLE or tx.truncated
     since = attempts[-1]["failed_at"] if attempts else None
-    tasks: list[sqlite3.Row] = []
+    tasks: list[Row] = []
     if capped:
         tx.restart_clock()
         tasks = list(attempts_with_tasks(tx, by, where, _SAMPLE, latest=True))
-    rows_of: defaultdict[str, list[sqlite3.Row]] = defaultdict(list)
+    rows_of: defaultdict[str, list[Row]] = defaultdict(list)
     for row in {row["run_id"]: row for row in (*attempts, *tasks)}.values():
         rows_of[group_key(row, by)].append(row)
     groups = [
@@ -113,8 +113,8 @@ def _sampled(tx: ReadTransaction, by: str, where: Sequence[Condition]) -> Failur
     return _groups(by, groups, len(attempts), since, capped=capped, tasks_capped=tasks_capped)
 
 
-def _parts(rows: Iterable[sqlite3.Row], column: str) -> list[_Part]:
-    rows_of: defaultdict[str, list[sqlite3.Row]] = defaultdict(list)
+def _parts(rows: Iterable[Row], column: str) -> list[_Part]:
+    rows_of: defaultdict[str, list[Row]] = defaultdict(list)
     for row in rows:
         rows_of[str(row[column])].append(row)
     return [

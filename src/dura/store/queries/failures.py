@@ -6,12 +6,12 @@ finished when the attempt failed; if the task declares none, it is what followed
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Generator, Sequence
 from contextlib import closing
 from typing import Any, Final
 
 from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, SeenTask
+from dura.store.connection import Row
 from dura.store.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
 from dura.store.queries.conditions import NAMED_STEP, matches
 from dura.store.queries.read_transaction import (
@@ -76,7 +76,7 @@ _FINISHED_STEPS: Final = """
 
 def attempts_with_tasks(
     tx: ReadTransaction, by: str, where: Sequence[Condition], limit: int, *, latest: bool = False
-) -> Generator[sqlite3.Row]:
+) -> Generator[Row]:
     """Yield failed attempts, the latest first, until there are no more or the time is over.
 
     With `latest`, these are only the last attempts of tasks that are failed now. A `limit` of -1 means all.
@@ -100,12 +100,12 @@ def attempts_with_tasks(
         return
 
 
-def group_key(row: sqlite3.Row, by: str) -> str:
+def group_key(row: Row, by: str) -> str:
     """Return the group, by `error` or `step`, of a row from `attempts_with_tasks`."""
     return f"{row['task_name']} {_failed_step(row)}" if by == "step" else str(row["type"] or NO_TYPE)
 
 
-def _failed_step(row: sqlite3.Row) -> str:
+def _failed_step(row: Row) -> str:
     if row["step"] is not None:
         return f"at {row['step']}"
     decoded = json_of(row["finished"])

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sqlite3
 from typing import Final
 
 from dura.records import Remaining
+from dura.store.connection import Row
 from dura.store.events import ANSWER
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.waking import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED
@@ -60,7 +60,7 @@ def count_descendants(tx: ReadTransaction, task_id: str) -> dict[str, int]:
     return {row[0]: row[1] for row in rows}
 
 
-def tree(tx: ReadTransaction, task_id: str, depth: int = 1) -> list[sqlite3.Row]:
+def tree(tx: ReadTransaction, task_id: str, depth: int = 1) -> list[Row]:
     """Return some children of a task as they were spawned, each followed by some of its own. Failed and live ones are preferred."""
     rows = tx.rows(
         """

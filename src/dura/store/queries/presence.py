@@ -7,8 +7,8 @@ import socket
 from collections.abc import Collection
 from pathlib import Path
 
+from dura.store.holders import pool_number
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.sqlite.liveness import pool_number
 
 
 def presences(tx: ReadTransaction, worker_ids: Collection[str]) -> dict[str, str]:

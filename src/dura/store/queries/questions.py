@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Iterable
 from typing import Final
 
 from dura.clock import FOREVER
 from dura.records import Question
+from dura.store.connection import Row
 from dura.store.events import ANSWER
 from dura.store.queries.read_transaction import ReadTransaction, json_of, like, moment_of, shortened
 
@@ -53,7 +53,7 @@ def questions_of(tx: ReadTransaction, events: Iterable[str | None]) -> dict[str,
     return {row["event_name"]: found for row in rows if (found := question_in(row)) is not None}
 
 
-def question_in(wait: sqlite3.Row) -> Question | None:
+def question_in(wait: Row) -> Question | None:
     """Return what a row of `waits` asks; None if it waits for something else."""
     if wait["question"] is None:
         return None

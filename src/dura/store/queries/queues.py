@@ -7,7 +7,6 @@ counted when the time is over is a lower bound.
 from __future__ import annotations
 
 import math
-import sqlite3
 from collections import Counter, defaultdict
 from contextlib import closing
 from datetime import datetime
@@ -16,6 +15,7 @@ from typing import Final
 from dura.clock import add_seconds
 from dura.records import CountRow, PausedQueue, QueueLimit, QueueRow
 from dura.states import LIVE, TERMINAL, State
+from dura.store.connection import Row
 from dura.store.counts import COUNTERS, parse_key
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
@@ -186,7 +186,7 @@ def _moved(mark: str) -> str:
     return Mark.parse(mark).what
 
 
-def _queue_limit(tx: ReadTransaction, row: sqlite3.Row) -> QueueLimit:
+def _queue_limit(tx: ReadTransaction, row: Row) -> QueueLimit:
     concurrency = json_of(row["value"])
     return QueueLimit(
         queue=str(row["key"]),
@@ -195,7 +195,7 @@ def _queue_limit(tx: ReadTransaction, row: sqlite3.Row) -> QueueLimit:
     )
 
 
-def _paused_queue(row: sqlite3.Row) -> PausedQueue:
+def _paused_queue(row: Row) -> PausedQueue:
     found = json_of(row["value"])
     paused = found if isinstance(found, dict) else {}
     by, reason = paused.get("by"), paused.get("reason")

@@ -7,21 +7,18 @@ listed in `truncated_parts`. So a large store makes a list shorter, never the mo
 from __future__ import annotations
 
 import json
-import sqlite3
 import time
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, TypeGuard, TypeVar, get_type_hints
 
-from dura.clock import Clock, moment_or_never, to_text
-from dura.errors import NotADuraStore
-from dura.records import Progress
-from dura.store.counts import has_triggers
-from dura.store.sqlite import liveness, versions
-from dura.store.sqlite.reading import FileStatus
+from dura.clock import moment_or_never, to_text
+from dura.records import Progress, StoreServer
+from dura.store.connection import Row, Values
 
 PART_SECONDS: Final = 0.5
 """Time limit for all queries of one part together."""
@@ -32,33 +29,41 @@ LIST_VALUE_LIMIT: Final = 64 * 1024
 LAST_ROWID: Final = 2**63 - 1
 """For queries that read the newest rows: `rowid < ?` shows in the query plan that they are not a full table scan."""
 
-_INSTRUCTIONS_BETWEEN_CHECKS: Final = 2000
-"""How many SQLite instructions run between two checks of the time limit."""
-
 _LARGEST: Final = 1e15
 """Larger numbers are no progress. NaN is not smaller either."""
 
 R = TypeVar("R")
 Text = TypeVar("Text", str, str | None)
 
-Values = Sequence[Any] | Mapping[str, Any]
-
 
 class OutOfTimeError(Exception):
     """A query exceeded the time limit of its part."""
 
 
-class ReadTransaction:
-    """An open read transaction on a store, with a time limit for each part.
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ReadStatus:
+    """How a store was read, and how large it is."""
 
-    Raises:
-        NotADuraStore: The file holds something else, or nothing yet.
-        StoreTooNew: A newer dura wrote it.
-    """
+    reading: str
+    """`live`, `still` or `copy`."""
+    size: int
+    """Size of the database file in bytes."""
+    wal_size: int
+    """Size of its write-ahead log in bytes."""
+    server: StoreServer | None = None
 
-    def __init__(
-        self, connection: sqlite3.Connection, path: str, moment: datetime, part_seconds: float = PART_SECONDS
-    ) -> None:
+
+class ReadTransaction(ABC):
+    """An open read transaction on a store, with a time limit for each part."""
+
+    # These differ for older files.
+    origin = "dura"
+    has_counters = True
+    counts_failures = True
+    """Whether the table `failure_counts` is kept."""
+    indexes: frozenset[str]
+
+    def __init__(self, path: str, moment: datetime, part_seconds: float = PART_SECONDS) -> None:
         self.path = path
         self.moment = moment
         self.now = to_text(moment)
@@ -66,36 +71,8 @@ class ReadTransaction:
         self.truncated = False
         """Whether the current part holds less than there is."""
         self.truncated_parts: list[str] = []
-        self._connection = connection
         self._part_seconds = part_seconds
         self._deadline = time.monotonic() + part_seconds
-        self._begin()
-
-    def _begin(self) -> None:
-        """Find out what the store has, and set up the time limit."""
-        connection, path = self._connection, self.path
-        version = versions.store_version(connection, path)
-        if version == 0:
-            raise NotADuraStore(
-                f"{path} is not a dura store: this SQLite file has no tables. Check the path, or start the application "
-                "that fills it.",
-                path=path,
-            )
-        self.origin = "1.3.0" if version == 1 else "dura"
-        self.has_counters = version > 1
-        self.counts_failures = version >= versions.FIRST_WITH_ALL_COUNTERS and not has_triggers(connection)
-        """Whether the table `failure_counts` is kept."""
-        self.indexes = frozenset(
-            row[0] for row in self.rows("SELECT name FROM sqlite_master WHERE type = 'index'")
-        )
-        """Names of the indexes; a file of dura 1.3.0 has fewer."""
-        if version < versions.VERSION:
-            versions.show_newest_columns(connection)
-        connection.set_progress_handler(self._out_of_time, _INSTRUCTIONS_BETWEEN_CHECKS)
-
-    def close(self) -> None:
-        """Remove the time limit from the connection."""
-        self._connection.set_progress_handler(None, 0)
 
     @contextmanager
     def part(self, name: str) -> Iterator[None]:
@@ -110,24 +87,17 @@ class ReadTransaction:
         """Give the current part its full time again, for example to read the rows that a search has found."""
         self._deadline = time.monotonic() + self._part_seconds
 
-    def stream(self, sql: str, values: Values = ()) -> Generator[sqlite3.Row]:
+    @abstractmethod
+    def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
         """Yield rows one by one; closing the generator ends the query.
 
         Raises:
             OutOfTimeError: The part's time is over.
         """
-        try:
-            with closing(self._connection.execute(sql, values)) as cursor:
-                yield from cursor
-        except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
-                raise
-            self.truncated = True
-            raise OutOfTimeError from None
 
-    def rows(self, sql: str, values: Values = ()) -> list[sqlite3.Row]:
+    def rows(self, sql: str, values: Values = ()) -> list[Row]:
         """Return all rows, or those found before the part's time was over."""
-        found: list[sqlite3.Row] = []
+        found: list[Row] = []
         try:
             for row in self.stream(sql, values):
                 found.append(row)  # noqa: PERF402 - keeps the rows found before the time was over
@@ -135,7 +105,7 @@ class ReadTransaction:
             pass
         return found
 
-    def first(self, sql: str, values: Values = ()) -> sqlite3.Row | None:
+    def first(self, sql: str, values: Values = ()) -> Row | None:
         """Return the first row; None if there is none or the time is over."""
         with closing(self.stream(sql, values)) as stream:
             try:
@@ -148,7 +118,7 @@ class ReadTransaction:
         row = self.first(sql, values)
         return int(row[0]) if row else 0
 
-    def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[sqlite3.Row]:
+    def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[Row]:
         """Return the rows that a query finds with each set of values. A server is asked for many at once."""
         return [row for values in each for row in self.rows(sql, values)]
 
@@ -156,25 +126,12 @@ class ReadTransaction:
         """Return what a `SELECT COUNT(*)` finds for each set of values; None where the time was over."""
         return [row[0] if (row := self.first(sql, values)) else None for values in each]
 
+    @abstractmethod
     def living(self, pools: Collection[str]) -> dict[str, bool]:
         """Return whether each pool holds its lock, by the pool's number; empty if that cannot be known."""
-        return liveness.living(self.path, pools)
 
     def _out_of_time(self) -> bool:
         return time.monotonic() > self._deadline
-
-
-def in_read_transaction(
-    query: Callable[[ReadTransaction, FileStatus], R], path: str, clock: Clock
-) -> Callable[[sqlite3.Connection, FileStatus], R]:
-    """Wrap a query so that a `Reader` can run it."""
-
-    def run(connection: sqlite3.Connection, source: FileStatus) -> R:
-        connection.row_factory = _row
-        with closing(ReadTransaction(connection, path, clock())) as tx:
-            return query(tx, source)
-
-    return run
 
 
 def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[str]:
@@ -199,21 +156,7 @@ def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[s
 # --- rows and values --------------------------------------------------------------------------------------------------
 
 
-def _row(cursor: sqlite3.Cursor, values: tuple[Any, ...]) -> sqlite3.Row:
-    """Build a row of text and whole numbers. Only a damaged store has anything else, which becomes text."""
-    types = set(map(type, values))
-    if bytes in types or float in types:
-        values = tuple(map(_text_or_number, values))
-    return sqlite3.Row(cursor, values)
-
-
-def _text_or_number(value: Any) -> Any:
-    if isinstance(value, bytes):
-        return value.decode(errors="backslashreplace")
-    return str(value) if isinstance(value, float) else value
-
-
-def record(kind: type[R], row: sqlite3.Row, **others: Any) -> R:
+def record(kind: type[R], row: Row, **others: Any) -> R:
     """Build a record from the columns that are named like its fields; stored times become datetimes.
 
     Each value gets the type of its field, also if the store is damaged. `others` are fields that are not columns, or that replace

@@ -5,7 +5,6 @@ A store of dura 1.3.0 has no indexes on these times. There, the newest tasks and
 
 from __future__ import annotations
 
-import sqlite3
 from bisect import bisect_right
 from collections import defaultdict
 from itertools import pairwise
@@ -16,6 +15,7 @@ from dura.codec import decode
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
 from dura.states import State
+from dura.store.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 RATE_SECONDS: Final = 300.0
@@ -35,9 +35,7 @@ _COMPLETED: Final = (
 _FAILED: Final = "SELECT COUNT(*) FROM runs WHERE state = 'failed' AND failed_at > ? AND failed_at <= ?"
 
 
-def ended_tasks(
-    tx: ReadTransaction, columns: str, state: State, *, since: str = "", limit: int
-) -> list[sqlite3.Row]:
+def ended_tasks(tx: ReadTransaction, columns: str, state: State, *, since: str = "", limit: int) -> list[Row]:
     """Return `columns` of tasks `t` that ended in a state, and `terminal_at`, the latest end first."""
     rows = tx.rows(
         _latest_tasks(tx, f"{columns}, t.terminal_at"), {"state": state.value, "since": since, "limit": limit}
@@ -55,7 +53,7 @@ def _latest_tasks(tx: ReadTransaction, columns: str) -> str:
 
 def failed_attempts(
     tx: ReadTransaction, columns: str, *, since: str = "", limit: int, sample: int | None = None
-) -> list[sqlite3.Row]:
+) -> list[Row]:
     """Return `columns` of runs `r` that failed, and `failed_at`, the latest failure first.
 
     From a file without an index on `failed_at`, `sample` rows are read, by default `limit`.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
@@ -11,6 +10,7 @@ from dura.clock import add_seconds
 from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
+from dura.store.connection import Row
 from dura.store.events import SLEEP_EVENT
 from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
@@ -46,7 +46,7 @@ def next_expiry(tx: ReadTransaction) -> datetime | None:
     return moment_of(row[0]) if row else None
 
 
-def _is_first_claim(row: sqlite3.Row) -> bool:
+def _is_first_claim(row: Row) -> bool:
     return not row["reclaims"] and not row["deferrals"] and row["held_since"] == row["started_at"]
 
 
@@ -96,7 +96,7 @@ def deferred_tasks(tx: ReadTransaction) -> tuple[DeferredTasks, ...]:
     return tuple(record(DeferredTasks, row) for row in rows)
 
 
-def awaited_event(row: sqlite3.Row) -> str | None:
+def awaited_event(row: Row) -> str | None:
     """Return the event that a run sleeps on; None for a durable sleep, whose reserved event nobody can emit."""
     name: str | None = row["wake_event"]
     return None if name == SLEEP_EVENT else name
@@ -117,7 +117,7 @@ def lost_runs(tx: ReadTransaction, since: str, limit: int) -> tuple[LostRun, ...
     return tuple(record(LostRun, row, loss=loss) for row in rows if (loss := loss_of(row)) is not None)
 
 
-def loss_of(row: sqlite3.Row) -> Loss | None:
+def loss_of(row: Row) -> Loss | None:
     """Return who lost a run last; None if nobody has."""
     lost = json_of(row["lost"])
     if not isinstance(lost, dict):

@@ -20,7 +20,7 @@ from dura.store.queries.events import (
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import failed_tasks, failures
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
 from dura.store.queries.state import audit, audit_page, in_use, keys, namespaces, one_key
@@ -34,12 +34,11 @@ from dura.store.queries.tasks import (
     task_detail,
 )
 from dura.store.queries.workers import workers
-from dura.store.sqlite.reading import FileStatus
 
 P = ParamSpec("P")
 
 
-def snapshot(tx: ReadTransaction, source: FileStatus, want: Want, totals: StepTotals) -> Snapshot:
+def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTotals) -> Snapshot:
     """Return everything wanted, and what every snapshot has: the file, the counts, and how much work is ready.
 
     Raises:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 from fnmatch import fnmatchcase
 from typing import Any, Final
@@ -12,6 +11,7 @@ from dura.errors import InvalidValue
 from dura.records import AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
 from dura.store.audit import NAMESPACE as AUDIT
 from dura.store.audit import TARGETS
+from dura.store.connection import Row
 from dura.store.queries.conditions import OWN_EVENTS_END, glob
 from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,
@@ -135,7 +135,7 @@ def audit_page(tx: ReadTransaction, query: AuditQuery) -> AuditPage:
     return AuditPage(query=query, entries=tuple(entries), next_page=next_page)
 
 
-def _audit_row(row: sqlite3.Row) -> AuditRow:
+def _audit_row(row: Row) -> AuditRow:
     decoded = json_of(row["value"])
     entry: dict[str, Any] = decoded if isinstance(decoded, dict) else {}
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from statistics import median_high
@@ -23,6 +22,7 @@ from dura.records import (
     Waiter,
 )
 from dura.states import TERMINAL, State
+from dura.store.connection import Row
 from dura.store.lookup import OLDEST_LIVE
 from dura.store.outcomes import LIMIT_STEP
 from dura.store.queries import families
@@ -117,7 +117,7 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], totals: StepTotals) ->
     return tuple(_task_row(tx, row, expected) for row in found)
 
 
-def _task_row(tx: ReadTransaction, row: sqlite3.Row, expected: dict[str, int | None]) -> TaskRow:
+def _task_row(tx: ReadTransaction, row: Row, expected: dict[str, int | None]) -> TaskRow:
     steps = declared_steps(row["steps"])
     sleeps = row["state"] == row["run_state"] == State.SLEEPING
     runs = row["state"] == row["run_state"] == State.RUNNING
@@ -139,13 +139,13 @@ def _task_row(tx: ReadTransaction, row: sqlite3.Row, expected: dict[str, int | N
     )
 
 
-def _ended_with_a_step(row: sqlite3.Row) -> bool:
+def _ended_with_a_step(row: Row) -> bool:
     """Return whether the task failed in a step, whose failure is stored as its outcome."""
     reason = json_of(row["reason"]) if row["state"] == State.FAILED and row["steps"] is None else None
     return isinstance(reason, dict) and bool(reason.get("final") and reason.get("step"))
 
 
-def _ending(row: sqlite3.Row) -> str | None:
+def _ending(row: Row) -> str | None:
     ending = json_of(row["ending"]) if row["state"] not in TERMINAL else None
     return str(ending.get("state")) if isinstance(ending, dict) else None
 
@@ -287,7 +287,7 @@ def _whole_lines(log: str | None) -> str | None:
     return text if text is None or len(text) < LONGEST_LOG else text.partition("\n")[2]
 
 
-def _ended_at(row: sqlite3.Row, task: TaskRow) -> datetime | None:
+def _ended_at(row: Row, task: TaskRow) -> datetime | None:
     match row["state"]:
         case State.COMPLETED:
             return moment_of(row["completed_at"])

@@ -10,8 +10,9 @@ from typing import Any
 
 from dura.errors import InvalidValue, StoreBusy, raised_by_dura
 from dura.store.frameworks import driver_connection
+from dura.store.schema_version import VERSION
 from dura.store.sqlite.faults import translating_errors
-from dura.store.sqlite.versions import NEWER_OR_MARKED, VERSION, refuse_write
+from dura.store.sqlite.versions import NEWER_OR_MARKED, refuse_write
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from time import monotonic, sleep
 from typing import Final
 
 from dura.errors import StoreError, StoreNotFound, raised_by_dura
+from dura.store import schema_version
 from dura.store.counts import has_triggers
 from dura.store.sqlite import forks, versions
 from dura.store.sqlite.faults import translating_errors
@@ -260,7 +261,7 @@ class Connections:
         connection.execute("PRAGMA temp_store=MEMORY")
         # A backup may have replaced the file while no connection was open. Any other file is left alone.
         in_wal = connection.execute("PRAGMA journal_mode").fetchone()[0] == "wal"
-        if not in_wal and versions.store_version(connection, self._path) == versions.VERSION:
+        if not in_wal and versions.store_version(connection, self._path) == schema_version.VERSION:
             use_wal(connection, self._path, self._busy_seconds)
         self.look_for_triggers(connection)
         if slot is self.writer:

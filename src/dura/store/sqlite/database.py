@@ -33,11 +33,12 @@ from dura.errors import (
 from dura.records import Finding
 from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
 from dura.store.counts import has_triggers
+from dura.store.schema_version import VERSION
 from dura.store.sqlite import liveness, upkeep
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
 from dura.store.sqlite.faults import translate_error, translating_errors
 from dura.store.sqlite.forks import opening_and_closing, owners
-from dura.store.sqlite.versions import NEWER_OR_MARKED, VERSION, has_application_tables, refuse_write
+from dura.store.sqlite.versions import NEWER_OR_MARKED, has_application_tables, refuse_write
 from dura.store.transaction import (
     Batch,
     RetryIndividually,

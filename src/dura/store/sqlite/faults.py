@@ -25,6 +25,7 @@ from dura.errors import (
     StoreNotFound,
     from_callers_code,
 )
+from dura.store.damage import damaged_store, unreadable
 
 _KINDS: Final[dict[int, type[StoreError]]] = {
     sqlite3.SQLITE_BUSY: StoreBusy,
@@ -84,9 +85,9 @@ def translate(error: sqlite3.Error, path: str) -> StoreError:
         # Python's own error for text that is not UTF-8. It contains the text, which may be a secret, also in a traceback.
         column = str(error).partition("'")[2].partition("'")[0]
         error.args = (f"{_NO_UTF_8} {column!r}",)
-        return damaged(path, f"a value in column {column!r} is not UTF-8 text")
+        return damaged_store(path, f"a value in column {column!r} is not UTF-8 text")
     if code == sqlite3.SQLITE_ERROR and str(error) == _NO_JSON_OF_A_BLOB:
-        return damaged(path, "a BLOB stands where text belongs")
+        return damaged_store(path, "a BLOB stands where text belongs")
     name: str = getattr(error, "sqlite_errorname", type(error).__name__)
     primary = -1 if code is None else code & 0xFF
     kind, message = _KINDS.get(primary, StoreError), _MESSAGES.get(primary, _UNKNOWN)
@@ -165,19 +166,5 @@ def not_made(error: OSError, path: str) -> StoreError:
     return StoreError(
         f"{path}: the file cannot be created ({error.strerror}). Give this user write permission to the folder, or "
         "choose another path.",
-        path=path,
-    )
-
-
-def unreadable(error: Exception, path: str, what: str = "something in it") -> DamagedValue:
-    """Return the error for a stored value that cannot be read; `what` is for example `the result of step 'charge'`."""
-    return damaged(path, f"{what} cannot be read ({type(error).__name__}: {error})")
-
-
-def damaged(path: str, why: str) -> DamagedValue:
-    """Return the error for a file with a value that the schema forbids."""
-    return DamagedValue(
-        f"{path} seems to be damaged: {why}. Keep a copy, run `dura check` on it, and restore a backup. If the check finds "
-        "nothing, this is a bug in dura: please report it.",
         path=path,
     )

@@ -12,20 +12,13 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 import struct
 import sys
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
-from dura.ids import new_id
-
-_DIGITS: Final = 6
-"""Hexadecimal digits of the number. If two pools had the same one, both would count as alive until both have ended."""
-
-_NUMBER: Final = re.compile(rf":[0-9]+:worker_[0-9]+~([0-9a-f]{{{_DIGITS}}})\Z")
-"""Finds the pool's number in a worker's id. A program is unlikely to choose an id of this form."""
+from dura.store.holders import new_pool_number
 
 _FLOCK: Final = "hhqqi0q"
 """`struct flock`: type, whence, start, length, process."""
@@ -56,17 +49,6 @@ class PoolLock:
         if descriptor in _open_locks:
             _open_locks.remove(descriptor)
             os.close(descriptor)
-
-
-def new_pool_number() -> str:
-    """A random number for a pool, in hexadecimal digits."""
-    return new_id()[-_DIGITS:]
-
-
-def pool_number(worker_id: str) -> str | None:
-    """The number of the worker's pool; None if its id has none."""
-    found = _NUMBER.search(worker_id)
-    return None if found is None else found[1]
 
 
 def living(path: str, numbers: Collection[str]) -> dict[str, bool]:

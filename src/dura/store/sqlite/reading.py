@@ -20,12 +20,11 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from dura.errors import StoreBusy, StoreError, raised_by_dura
-from dura.records import StoreServer
+from dura.store.queries.read_transaction import ReadStatus
 from dura.store.sqlite import forks
 from dura.store.sqlite.faults import translating_errors
 from dura.store.sqlite.store_files import StoreFiles, store_files
@@ -40,19 +39,6 @@ _TRIES: Final = 4
 
 _COPY_LIMIT: Final = 1 << 30
 """Maximum size of a store, with its log, that is copied: 1 GiB."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class FileStatus:
-    """How a store was read, and how large it is."""
-
-    reading: str
-    """`live`, `still` or `copy`."""
-    size: int
-    """Size of the database file in bytes."""
-    wal_size: int
-    """Size of its write-ahead log in bytes."""
-    server: StoreServer | None = None
 
 
 class _ChangedError(Exception):
@@ -76,7 +62,7 @@ class Reader:
         with forks.opening_and_closing.lock:
             forks.owners.add(self)
 
-    def read(self, query: Callable[[sqlite3.Connection, FileStatus], R]) -> R:
+    def read(self, query: Callable[[sqlite3.Connection, ReadStatus], R]) -> R:
         """Run `query` in a read transaction and return its result. It may be run again if the files change.
 
         Raises:
@@ -104,7 +90,7 @@ class Reader:
         with self._lock, translating_errors(self.path):
             self._close()
 
-    def _read_unchanged(self, query: Callable[[sqlite3.Connection, FileStatus], R]) -> R:
+    def _read_unchanged(self, query: Callable[[sqlite3.Connection, ReadStatus], R]) -> R:
         for _ in range(_TRIES):
             try:
                 with translating_errors(self.path):
@@ -119,13 +105,13 @@ class Reader:
             path=self.path,
         )
 
-    def _read(self, query: Callable[[sqlite3.Connection, FileStatus], R]) -> R:
+    def _read(self, query: Callable[[sqlite3.Connection, ReadStatus], R]) -> R:
         files = store_files(self.path)
         if self._connection is None or not self._shows(files):
             self._close()
             self._reading, self._connection = self._open(files)
             self._files = files
-        source = FileStatus(reading=self._reading, size=files.database.size, wal_size=files.log_size)
+        source = ReadStatus(reading=self._reading, size=files.database.size, wal_size=files.log_size)
         try:
             result = self._query(self._connection, query, source)
         except Exception:
@@ -199,8 +185,8 @@ class Reader:
     def _query(
         self,
         connection: sqlite3.Connection,
-        query: Callable[[sqlite3.Connection, FileStatus], R],
-        source: FileStatus,
+        query: Callable[[sqlite3.Connection, ReadStatus], R],
+        source: ReadStatus,
     ) -> R:
         connection.execute("BEGIN")
         try:

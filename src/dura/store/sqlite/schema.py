@@ -16,6 +16,7 @@ from dura.errors import (
     TransactionError,
     raised_by_dura,
 )
+from dura.store import schema_version
 from dura.store.counts import rebuild
 from dura.store.sqlite import versions
 from dura.store.sqlite.compat_1_3_0.upgrade import upgrade_1_3_0
@@ -66,23 +67,23 @@ def prepare(
         if empty:
             # This works only before the first table is made, and before the switch to WAL.
             connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
-        elif 0 < version < versions.VERSION and not upgrade:
+        elif 0 < version < schema_version.VERSION and not upgrade:
             writer = "dura 1.3.0" if version == 1 else "an older version of dura"
             raise StoreNeedsUpgrade(
                 f"{path}: the store was written by {writer}. Upgrade it first: stop its workers, then run "
                 f"`dura upgrade {shlex.quote(path)}`, or open it with DurableEngine(path).",
                 path=path,
             )
-        if not empty and version < versions.VERSION and versions.has_application_tables(connection):
+        if not empty and version < schema_version.VERSION and versions.has_application_tables(connection):
             _refuse_open_transaction(path)
         use_wal(connection, path, database.busy_seconds)
-        if version == versions.VERSION:
+        if version == schema_version.VERSION:
             return ()
         execute_when_free(connection, "BEGIN IMMEDIATE", database.busy_seconds)
         try:
             # An upgrade counts the tasks by itself, and a new store has none.
             tx = Transaction(connection, database.now(), database.due_timer, counted_by_triggers=True)
-            report = _migrate(tx, path, adopt=adopt)
+            report = _migrate(connection, tx, path, adopt=adopt)
             connection.execute("COMMIT")
         finally:
             if connection.in_transaction:
@@ -128,37 +129,37 @@ def _refuse_taken_names(connection: sqlite3.Connection, path: str) -> None:
         )
 
 
-def _migrate(tx: Transaction, path: str, *, adopt: bool) -> tuple[str, ...]:
+def _migrate(connection: sqlite3.Connection, tx: Transaction, path: str, *, adopt: bool) -> tuple[str, ...]:
     """Upgrade the file to the newest version, unless another process has done it since the first check."""
-    version = _usable_version(tx.connection, path, adopt=adopt)
-    if version == versions.VERSION:
+    version = _usable_version(connection, path, adopt=adopt)
+    if version == schema_version.VERSION:
         return ()
     report: tuple[str, ...] = ()
     if version == 1:
         report = upgrade_1_3_0(tx)
         version = 2
     elif version:
-        report = (f"upgraded the store from schema version {version} to {versions.VERSION}",)
-    elif versions.own_tables(tx.connection):
+        report = (f"upgraded the store from schema version {version} to {schema_version.VERSION}",)
+    elif versions.own_tables(connection):
         report = ("added dura's tables to the application's database, which uses a write-ahead log now",)
-    versions.migrate(tx.connection, version)
+    versions.migrate(connection, version)
     if version < versions.FIRST_WITH_ALL_COUNTERS:
         rebuild(tx)
-    _record_version(tx, version)
+    _record_version(connection, tx, version)
     return report
 
 
-def _record_version(tx: Transaction, before: int) -> None:
+def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int) -> None:
     """Record the version in the table `state`, and in the file's header unless that is the application's."""
     tx.execute(
         "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.schema', 'version', ?, ?) "
         "ON CONFLICT (namespace, key) DO UPDATE SET value = excluded.value, updated_at = excluded.updated_at",
-        (str(versions.VERSION), tx.now),
+        (str(schema_version.VERSION), tx.now),
     )
     header = [tx.execute(f"PRAGMA {field}").fetchone()[0] for field in ("application_id", "user_version")]
-    if header in ([0, 0], [APPLICATION_ID, before]) and _holds_only_a_store(tx.connection):
+    if header in ([0, 0], [APPLICATION_ID, before]) and _holds_only_a_store(connection):
         tx.execute(f"PRAGMA application_id={APPLICATION_ID}")
-        tx.execute(f"PRAGMA user_version={versions.VERSION}")
+        tx.execute(f"PRAGMA user_version={schema_version.VERSION}")
 
 
 def _holds_only_a_store(connection: sqlite3.Connection) -> bool:

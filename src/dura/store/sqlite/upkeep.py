@@ -3,19 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-from typing import Final
 
 from dura.records import Finding
-from dura.store.counts import wrong
-from dura.store.damage import Stream, any_text, damaged
-from dura.store.invariants import exceptions
+from dura.store.invariants import broken_rules
 from dura.store.sqlite.connections import execute_when_free
-
-COUNTERS: Final = "the counters agree with the tasks"
-"""The only rule that `dura check --repair` can restore, from the rest of the store."""
-
-_MOST_BREACHES: Final = 20
-"""Maximum number of breaches of one rule that are reported."""
 
 
 def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:
@@ -31,18 +22,6 @@ def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:
         if begins:
             connection.execute("ROLLBACK")
     return tuple(found)
-
-
-def broken_rules(connection: sqlite3.Connection, stream: Stream | None = None) -> list[Finding]:
-    """Check the values, the invariants and the counters. `stream` reads whole tables, if `execute` should not."""
-    found = []
-    with any_text(connection):
-        if unreadable := damaged(connection, stream or connection.execute, _MOST_BREACHES):
-            found.append(Finding(rule="every value can be read", breaches=tuple(unreadable)))
-        found += [Finding(rule=rule, breaches=tuple(ids)) for rule, ids in exceptions(connection)]
-        if miscounted := wrong(connection):
-            found.append(Finding(rule=COUNTERS, breaches=tuple(miscounted[:_MOST_BREACHES])))
-    return found
 
 
 def compact(connection: sqlite3.Connection, timeout: float) -> tuple[int, int]:

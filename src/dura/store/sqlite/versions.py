@@ -15,10 +15,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from dura.errors import NotADuraStore, StoreTooNew
-
-VERSION: Final = 7
-"""The newest version, which is the number of the last migration."""
+from dura.errors import NotADuraStore
+from dura.store import schema_version
 
 FIRST_WITH_ALL_COUNTERS: Final = 6
 """Older ones did not keep all numbers that are in `counts`."""
@@ -63,13 +61,7 @@ _RECORDED: Final = """
     SELECT CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.schema' AND key = 'version'
 """
 
-NEWER_THAN: Final = """
-    SELECT 1 FROM state WHERE namespace = 'dura.schema' AND key = 'version' AND CAST(value AS INTEGER) > ?
-"""
-
-NEWER_OR_MARKED: Final = (
-    f"{NEWER_THAN} UNION ALL SELECT 1 FROM state WHERE namespace = 'dura.copy' AND key = 'mark'"  # noqa: S608 - a constant
-)
+NEWER_OR_MARKED: Final = f"{schema_version.NEWER_THAN} UNION ALL SELECT 1 FROM state WHERE namespace = 'dura.copy' AND key = 'mark'"  # noqa: S608 - a constant
 """A row if the store has a newer version, or the mark of a copy. Every write asks this, because a store that is in use can get either."""
 
 
@@ -97,7 +89,7 @@ def store_version(connection: sqlite3.Connection, path: str) -> int:
     recorded = _recorded_version(connection)
     return recorded or next(
         (version for version, (table, column) in _ADDED.items() if _missing(connection, table, [column])),
-        VERSION,
+        schema_version.VERSION,
     )
 
 
@@ -136,8 +128,8 @@ def refuse_newer(connection: sqlite3.Connection, path: str) -> None:
         StoreTooNew: The store has a newer version.
     """
     version = _recorded_version(connection)
-    if version > VERSION:
-        raise too_new(path, version)
+    if version > schema_version.VERSION:
+        raise schema_version.too_new(path, version)
 
 
 def refuse_write(connection: sqlite3.Connection, path: str, *, ignores_mark: bool = False) -> None:
@@ -149,18 +141,9 @@ def refuse_write(connection: sqlite3.Connection, path: str, *, ignores_mark: boo
         raise mark.refusal(path)
 
 
-def too_new(path: str, version: int) -> StoreTooNew:
-    """The error for a store of a newer version."""
-    return StoreTooNew(
-        f"{path}: the store was written by a newer dura (its schema is version {version}, this dura knows {VERSION}). "
-        "Nothing was written. Upgrade this installation of dura, and restart the programs that still run the old one.",
-        path=path,
-    )
-
-
 def migrate(connection: sqlite3.Connection, version: int) -> None:
     """Run the migrations that follow a version: 0, for a file without tables, or 2 and later."""
-    for number in range(max(version + 1, 2), VERSION + 1):
+    for number in range(max(version + 1, 2), schema_version.VERSION + 1):
         for statement in statements(f"migrations/{number:04}.sql"):
             connection.execute(statement)
 

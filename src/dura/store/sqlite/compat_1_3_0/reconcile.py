@@ -69,12 +69,11 @@ def _latest(runs: list[_Run], state: str) -> _Run | None:
 
 
 def _insert(tx: Transaction, task: int, state: str) -> _Run:
-    row = tx.execute(
+    [(row,)] = tx.execute(
         "INSERT INTO runs (run_id, task_id, attempt, state, available_at) "
-        "SELECT ?, task_id, 1, ?, ? FROM tasks WHERE rowid = ?",
+        "SELECT ?, task_id, 1, ?, ? FROM tasks WHERE rowid = ? RETURNING rowid",
         (new_id(), state, tx.now, task),
-    ).lastrowid
-    assert row is not None
+    )
     return _Run(row, 1, state, completed=False)
 
 

@@ -1,0 +1,56 @@
+"""What shared operations and queries may use of a connection. It is a part of `sqlite3`, which `postgres/connection.py` offers too."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Protocol
+
+Values = Sequence[Any] | Mapping[str, Any]
+"""For the `?` or `:name` in a statement."""
+
+
+class Cursor(Protocol):
+    """The result of a statement. A server is only asked when the result is first used."""
+
+    @property
+    def rowcount(self) -> int:
+        """How many rows were changed."""
+
+    def __iter__(self) -> Iterator[Any]: ...
+
+    def fetchone(self) -> Any:
+        """The next row, or None."""
+
+    def fetchmany(self, count: int, /) -> list[Any]:
+        """The next rows."""
+
+    def fetchall(self) -> list[Any]:
+        """The remaining rows."""
+
+
+class Connection(Protocol):
+    """Takes statements in SQLite's dialect."""
+
+    text_factory: Any
+    """Decodes stored text."""
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+
+    def execute(self, sql: str, values: Values = ..., /) -> Cursor:
+        """Execute a statement."""
+
+    def executemany(self, sql: str, each: Iterable[Values], /) -> Cursor:
+        """Execute a statement once for each set of values."""
+
+
+class Row(Protocol):
+    """A row that the monitor has read. Columns are found by name or by position."""
+
+    def __getitem__(self, key: Any, /) -> Any: ...
+
+    def __iter__(self) -> Iterator[Any]: ...
+
+    def keys(self) -> Sequence[str]:
+        """The names of the columns."""
