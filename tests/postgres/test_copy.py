@@ -22,7 +22,7 @@ import pytest
 
 from cli.shop import Command, run_command, stock
 from conftest import TABLES, claim, dump, rows, started, wait_until
-from dura import ActionRefused, Dura, DurableEngine, LeaseLost, StoreMoved
+from dura import ActionRefused, Dura, DurableEngine, EventTimeout, LeaseLost, StoreMoved
 from dura.address import is_server
 from dura.store.audit import Actor
 from dura.store.backend import Backend
@@ -343,3 +343,20 @@ def test_the_status_of_the_old_store_says_where_it_went(dura: Command, pair: Pai
     dura("copy", source, target)
     assert f"this store has moved to {target}" in dura("status", source).out
     assert "this store" not in dura("status", target).out
+
+
+def test_a_caller_that_waits_for_a_result_is_told_that_the_store_has_moved(pair: Pair) -> None:
+    app = Dura(pair[0])
+
+    @app.task(name="job")
+    def job() -> None: ...
+
+    with ThreadPoolExecutor() as threads, closing(app.engine):
+        handle = job.spawn()
+        waiting = threads.submit(handle.result, 20)
+        assert not copy_until(pair, 3)
+        with pytest.raises(EventTimeout):  # The copy may still be called off.
+            handle.result(0.3)
+        assert copy_until(pair, 0)
+        with pytest.raises(StoreMoved, match="has moved to"):
+            waiting.result()

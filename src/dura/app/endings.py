@@ -100,12 +100,15 @@ class Endings:
     def _look(self) -> None:
         with self._lock:
             task_ids = self._awaited()
-        for task_id in self._engine.database.read(partial(ended, task_ids=task_ids)):
+        found = self._engine.database.read(partial(ended, task_ids=task_ids, path=self._engine.db_path))
+        for task_id, error in found.items():
             with self._lock:
                 futures = self._waiting.pop(task_id, [])
-            for future in futures:
-                if future.set_running_or_notify_cancel():
+            for future in filter(Future.set_running_or_notify_cancel, futures):
+                if error is None:
                     future.set_result(None)
+                else:
+                    future.set_exception(error)
 
     def _awaited(self) -> list[str]:
         """The tasks that somebody waits for. Called with the lock held."""

@@ -54,6 +54,7 @@ class Handle(Generic[R]):
         Raises:
             TaskFailed: It has failed or was cancelled.
             EventTimeout: It has not ended in time. It is a TimeoutError.
+            StoreMoved: `dura copy` has moved the store, so the task will end at the new address.
         """
         seconds = timeout_of(timeout)
         run = current_run.get()

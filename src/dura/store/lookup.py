@@ -10,12 +10,15 @@ from collections.abc import Container, Sequence
 from typing import Any, Final
 
 from dura.codec import decode
-from dura.errors import UNREADABLE, TaskCancelledError, TaskNotFound, raised_by_dura
+from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
 from dura.states import State
 from dura.store.connection import Connection
 from dura.store.counts import counts
 from dura.store.damage import fetch
+
+_MOST_IDS: Final = 500
+"""In one statement."""
 
 OLDEST_LIVE: Final = """
     WITH RECURSIVE names (name) AS (
@@ -73,10 +76,27 @@ def task_end(connection: Connection, task_id: str) -> tuple[str | None, str | No
     return f'{{"state": "{state}", "value": {value}}}', terminal_at, run_id
 
 
-def ended(connection: Connection, task_ids: Sequence[str]) -> list[str]:
-    """Which of these tasks have ended or do not exist."""
-    live = "SELECT 1 FROM tasks WHERE task_id = ? AND terminal_at IS NULL"
-    return [task_id for task_id in task_ids if not connection.execute(live, (task_id,)).fetchone()]
+def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[str, StoreMoved | None]:
+    """Which of these tasks have ended or do not exist; and with an error, those that will end in the store that this one has moved to."""
+    found: dict[str, StoreMoved | None] = dict.fromkeys(task_ids)
+    for start in range(0, len(task_ids), _MOST_IDS):
+        some = task_ids[start : start + _MOST_IDS]
+        live = connection.execute(
+            f"""
+            SELECT task_id, (SELECT value FROM state WHERE namespace = 'dura.copy' AND key = 'mark'
+                             AND json_extract(value, '$.stage') = 'moved')
+            FROM tasks WHERE task_id IN ({", ".join("?" * len(some))}) AND +state IN ('pending', 'running', 'sleeping')
+            """,  # noqa: S608 - placeholders
+            some,
+        )
+        for task_id, mark in live.fetchall():
+            if mark is None:
+                del found[task_id]
+            else:
+                from dura.store.marks import Mark  # Most programs never need it.
+
+                found[task_id] = Mark.parse(mark).refusal(path)
+    return found
 
 
 def has_live_children(connection: Connection, parent_id: str, step: str) -> bool:
