@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
 
@@ -178,6 +179,20 @@ def test_a_function_that_loses_its_connection_keeps_its_attempt_and_books_once(
         finally:
             connection.execute("DROP TABLE public.ledger")
     assert proxy.cuts == 1
+
+
+def test_calls_that_wait_for_the_server_say_so_once_and_again_when_it_is_back(
+    proxy: Proxy, caplog: pytest.LogCaptureFixture
+) -> None:
+    with closing(DurableEngine(proxy.address)) as patient, ThreadPoolExecutor() as threads:
+        proxy.cut("before", "READ ONLY", stays_down=True)
+        reads = [threads.submit(patient.get_state, namespace="n", key="k") for _ in range(3)]
+        wait_until(lambda: caplog.messages, within=20)
+        proxy.is_down = False
+        assert [read.result() for read in reads] == [None] * 3
+    waiting, back = caplog.messages
+    assert "the server cannot be used" in waiting
+    assert "the server is back" in back
 
 
 def test_a_pool_stops_while_the_server_is_down(proxy: Proxy, engine: DurableEngine) -> None:

@@ -12,11 +12,14 @@ from time import monotonic, sleep
 from typing import Final, TypeVar
 
 from dura.errors import CommitUnknown, EngineError, StoreBusy
+from dura.log import logger_of
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import Conflict, Unreachable
 from dura.store.postgres.server import Server
 
 R = TypeVar("R")
+
+logger = logger_of("dura")
 
 LOCK_SECONDS: Final = 0.2
 """How long one attempt waits for a lock. Then others get its connection and its locks, which also ends a deadlock."""
@@ -43,6 +46,8 @@ class ConnectionPool:
     def __init__(self, server: Server) -> None:
         self.broken_at = -math.inf
         """When a connection was last found broken, on the monotonic clock."""
+        self._outage: dict[str, StoreBusy] = {}
+        """The error that was logged, until the server answers again. A dict, so that only one thread adds it."""
         self._server = server
         self._idle: list[ServerConnection] = []
         self._users: set[int] = set()
@@ -61,7 +66,7 @@ class ConnectionPool:
             deadline: On the monotonic clock.
             stopped: Whether the caller no longer wants to wait for a server that is down.
         """
-        pause, on_main = _FIRST_PAUSE, on_main_thread()
+        pause, on_main, began = _FIRST_PAUSE, on_main_thread(), monotonic()
         while True:
             try:
                 with self.connection(None if on_main else deadline) as connection:
@@ -77,6 +82,12 @@ class ConnectionPool:
             except (Conflict, Unreachable) as error:
                 if monotonic() + pause >= deadline or (error.disconnected and stopped()):
                     raise StoreBusy(str(error), path=error.path, disconnected=error.disconnected) from None
+                if (
+                    error.disconnected
+                    and monotonic() - began >= LONGEST_PAUSE
+                    and self._outage.setdefault("error", error) is error
+                ):
+                    logger.warning("%s Still trying.", error)
             sleep(_random.uniform(pause / 2, pause))
             pause = min(2 * pause, LONGEST_PAUSE)
 
@@ -98,6 +109,8 @@ class ConnectionPool:
         try:
             connection = self._idle_connection() or self._server.connect()
             yield connection
+            if self._outage.pop("error", None):
+                logger.warning("%s: the server is back", path)
         except (Unreachable, CommitUnknown):
             self.broken_at = monotonic()
             # If the server's machine has vanished, the others look sound, and each would take its time to fail.
