@@ -353,6 +353,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         store = message.store
         store.snapshot, store.trouble = message.snapshot, None
         store.operator.origin = message.snapshot.file.origin
+        store.operator.server = message.snapshot.file.server
         if store.alarms.look(message.snapshot):
             self._ring()
         if store is self.store:

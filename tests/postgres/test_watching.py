@@ -106,7 +106,7 @@ async def test_the_screen_goes_by_the_clock_of_the_server(
         assert abs(app.now() - began) < timedelta(hours=1)
 
 
-def test_a_role_that_may_only_select_sees_everything_and_cannot_act(path: str, capsys: Capture) -> None:
+async def test_a_role_that_may_only_select_sees_everything_and_cannot_act(path: str, capsys: Capture) -> None:
     shop, schema = stock(path), path.rpartition("=")[2]
     rows(path, "CREATE ROLE viewer LOGIN")
     rows(path, f"GRANT USAGE ON SCHEMA {schema} TO viewer")
@@ -117,6 +117,8 @@ def test_a_role_that_may_only_select_sees_everything_and_cannot_act(path: str, c
     refused = run_command(capsys, "cancel", address, shop.pending)
     assert refused.code == 3
     assert "permission denied" in refused.err
+    async with DuraApp(address).run_test() as pilot:
+        await says(pilot, "READ-ONLY")
 
 
 # --- a server with passwords and a replica ----------------------------------------------------------------------------

@@ -26,6 +26,8 @@ class StoreServer:
     """How many replicas are connected to it."""
     lag_seconds: float | None
     """How far this replica is behind, or the slowest replica of this primary; None if there is none, or it is not known."""
+    may_write: bool
+    """Whether the user of the address has the permission to change tasks."""
     clock_offset: float
     """Seconds by which its clock is ahead of this machine's; 0 if the monitor was given a clock."""
 

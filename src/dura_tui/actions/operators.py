@@ -1,6 +1,6 @@
 """Every write of the monitor goes through this module. It knows who acts and whether actions are allowed, and returns the outcome.
 
-`Operator.why_read_only` covers `--read-only`, a file that this user may not write, and a file of dura 1.3.0. Keys, palette and
+`Operator.why_read_only` covers `--read-only`, a store that this user may not write, and a file of dura 1.3.0. Keys, palette and
 mouse ask `why_not` first, and `carry_out` asks once more.
 """
 
@@ -16,7 +16,7 @@ from dura.address import without_password
 from dura.checks import absolute
 from dura.clock import Clock
 from dura.errors import ActionRefused, AlreadyAnswered, EngineError, InvalidRunState, TaskNotFound
-from dura.records import BulkAction
+from dura.records import BulkAction, StoreServer
 from dura.redaction import MARK, holds_mark
 from dura_tui import format as fmt
 from dura_tui.actions import shell_commands as commands
@@ -44,6 +44,8 @@ class Operator:
         self.actor = actor or present_actor()
         self.origin = "dura"
         """The engine that wrote the file, according to the last read: `dura` or `1.3.0`."""
+        self.server: StoreServer | None = None
+        """According to the last read."""
         self._clock = clock
         self._forbidden: str | None = None
         self.check_permission()
@@ -62,6 +64,8 @@ class Operator:
                 f"a store of dura {self.origin} can only be looked at: stop its programs, then run: "
                 f"dura upgrade {commands.quoted(absolute(self.path))}"
             )
+        if self.server is not None and not self.server.may_write:
+            return "this database user may only read (connect as another one to act)"
         return self._forbidden
 
     def why_not(self, action: Action, subject: Target | Selection | None = None) -> str | None:

@@ -111,11 +111,13 @@ class ServerReader:
         connection.execute("SET LOCAL idle_in_transaction_session_timeout = '1min'")
         connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, _LOCK_MS))
         newer = connection.execute(schema_version.NEWER_THAN, (schema_version.VERSION,))
-        status = connection.execute(f"{_COMMITS}, time_text(clock_timestamp()), * FROM replication()")
+        status = connection.execute(
+            f"{_COMMITS}, time_text(clock_timestamp()), has_table_privilege('tasks', 'UPDATE'), * FROM replication()"
+        )
         size = schema.size(connection)
         if newer.fetchone():
             schema.require_store(connection, self._server)
-        commits, now, is_replica, replicas, lag = status.fetchone()
+        commits, now, may_write, is_replica, replicas, lag = status.fetchone()
         here = self._clock()
         moment = datetime.fromisoformat(now) if self._clock is system_clock else here
         info = connection.driver.info
@@ -126,6 +128,7 @@ class ServerReader:
             is_replica=bool(is_replica),
             replicas=replicas,
             lag_seconds=lag,
+            may_write=bool(may_write),
             clock_offset=(moment - here).total_seconds(),
         )
         result = query(
