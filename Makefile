@@ -31,10 +31,10 @@ demo: $(STAMP) ## Show the monitor on a live demo store
 	@$(BIN)/dura-tui --demo
 
 test: $(STAMP) ## Run the tests
-	$(BIN)/pytest -n 3 --dist loadgroup
+	$(BIN)/pytest -n 4 --dist loadgroup
 
 test-postgres: postgres ## Run them on PostgreSQL, with a server of their own
-	$(BIN)/pytest -n 3 --dist loadgroup --postgres
+	$(BIN)/pytest -n 4 --dist loadgroup --postgres
 
 # The system's PostgreSQL if there is one, else a wheel that needs no root.
 postgres: $(STAMP)
@@ -68,7 +68,7 @@ imports: $(STAMP) ## Check imports
 
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/model tests/interleavings tests/crash tests/soak tests/postgres tests/tui
+	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/model tests/interleavings tests/crash tests/soak tests/postgres
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import signal
@@ -61,25 +62,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return collection_path == Path(__file__).with_name(other) or None
 
 
-_SCREENS_ON_POSTGRES = (
-    "actions",
-    "failures",
-    "families",
-    "numbers",
-    "once",
-    "schedules",
-    "under_fire",
-    "watch",
-)
-"""The modules of `tests/tui` that always run on both. The others spend their time on keys and drawing; `make soak` runs them on both."""
-
-
 def _runs_on_postgres(item: pytest.Item) -> bool:
-    is_left_to_soak = (
-        item.path.parent.name == "tui" and item.path.stem.removeprefix("test_") not in _SCREENS_ON_POSTGRES
-    )
-    if is_left_to_soak and "DURA_TEST_SOAK" not in os.environ:
-        return False
     takes_a_store = "server" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("sqlite")
     return takes_a_store or item.path.parent.name == "postgres"
 
@@ -91,6 +74,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for item in items:
             if item.get_closest_marker("root"):
                 item.add_marker(pytest.mark.skip(reason="only root can become another user"))
+
+
+def pytest_collection_finish() -> None:
+    # The garbage collector would spend a fifteenth of the time, mostly on the collected tests and their modules.
+    gc.freeze()
+    gc.set_threshold(10_000)
 
 
 R = TypeVar("R")
