@@ -10,7 +10,7 @@ from pathlib import Path
 from benchmarks import plot
 from benchmarks.environments import ROOT, cache_folder
 from benchmarks.report import publish, report
-from benchmarks.results import load_results
+from benchmarks.results import Results, load_results
 from benchmarks.row import SCALES, Row
 from benchmarks.rows import ROWS
 from benchmarks.runner import measure
@@ -23,19 +23,7 @@ def main() -> int:
     if options.list:
         print("\n".join(f"{row.id:16} {row.title}" for row in ROWS))
         return 0
-    if options.read:
-        results = load_results(options.read)
-    else:
-        results = measure(
-            [row for row in ROWS if not options.rows or row.id in options.rows],
-            name="benchmarks",
-            scale=options.scale,
-            rounds=options.rounds,
-            systems=options.systems,
-            python=options.python,
-            cache=options.cache,
-            into=options.into,
-        )
+    results = load_results(options.read) if options.read else measure_chosen(options, ROWS, "benchmarks")
     print(report(results))
     if options.publish:
         publish("results", report(results))
@@ -43,6 +31,21 @@ def main() -> int:
         (images / "benchmarks.svg").write_text(plot.bars(results))
         (images / "benchmarks-claims.svg").write_text(plot.lines(results))
     return 1 if any(cell.failed for cell in results.cells) else 0
+
+
+def measure_chosen(options: argparse.Namespace, rows: Sequence[Row], name: str, **facts: str) -> Results:
+    """Measure the rows and systems that the arguments ask for."""
+    return measure(
+        [row for row in rows if not options.rows or row.id in options.rows],
+        name=name,
+        scale=options.scale,
+        rounds=options.rounds,
+        systems=options.systems,
+        python=options.python,
+        cache=options.cache,
+        into=options.into,
+        facts=facts,
+    )
 
 
 def common_arguments(parser: argparse.ArgumentParser, rows: Sequence[Row] = ROWS) -> None:

@@ -14,14 +14,13 @@ from typing import Final
 from tests.postgres.server import LocalServer, programs
 
 from benchmarks import machine
-from benchmarks.__main__ import common_arguments
+from benchmarks.__main__ import common_arguments, measure_chosen
 from benchmarks.report import publish, report
 from benchmarks.results import Results, load_results
 from benchmarks.row import Measure, Row, Target
-from benchmarks.runner import measure
-from benchmarks.systems import ABSURD, ABSURD_CLIENTS, DBOS_ON_SERVER, ON_SERVER, OURS, System
+from benchmarks.systems import ABSURD, ABSURD_CLIENTS, DBOS_LIMITED, DBOS_ON_SERVER, ON_SERVER, OURS, System
 
-_EVERYONE: Final = (ON_SERVER, OURS, DBOS_ON_SERVER, ABSURD, ABSURD_CLIENTS)
+_EVERYONE: Final = (ON_SERVER, OURS, DBOS_ON_SERVER, DBOS_LIMITED, ABSURD, ABSURD_CLIENTS)
 _RATE: Final = Measure("rate", "", "rate", more_is_better=True)
 _ROUNDS: Final = {"quick": 1, "full": 3, "large": 7}
 
@@ -119,16 +118,8 @@ def _measure(options: argparse.Namespace) -> Results:
                 file=sys.stderr,
             )
         os.environ["DURA_BENCH_SERVER"] = server.url
-        return measure(
-            [row for row in ROWS if not options.rows or row.id in options.rows],
-            name="postgres",
-            scale=options.scale,
-            rounds=options.rounds,
-            systems=options.systems,
-            python=options.python,
-            cache=options.cache,
-            into=options.into,
-            facts={"server": f"PostgreSQL {version}, {machine.disk(server.folder)}"},
+        return measure_chosen(
+            options, ROWS, "postgres", server=f"PostgreSQL {version}, {machine.disk(server.folder)}"
         )
 
 

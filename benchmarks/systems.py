@@ -102,6 +102,9 @@ DBOS_ON_SERVER: Final = System(
     promise=DBOS.promise,
     on_server=True,
 )
+DBOS_LIMITED: Final = replace(
+    DBOS_ON_SERVER, id="dbos-limited", title="DBOS 3.8.0, 8 claims", adapter="dbos_limited"
+)
 ABSURD: Final = System(
     "absurd",
     "Absurd 0.5.1",
@@ -116,5 +119,15 @@ ABSURD_CLIENTS: Final = replace(
 )
 
 EVERYONE: Final = (OURS, RELEASE, HUEY, PERSIST_QUEUE, LITEQUEUE, DBOS)
-ALL: Final = (*EVERYONE, FUNCTIONS, UPGRADED, BARE, ON_SERVER, DBOS_ON_SERVER, ABSURD, ABSURD_CLIENTS)
+ALL: Final = (
+    *EVERYONE,
+    FUNCTIONS,
+    UPGRADED,
+    BARE,
+    ON_SERVER,
+    DBOS_ON_SERVER,
+    DBOS_LIMITED,
+    ABSURD,
+    ABSURD_CLIENTS,
+)
 BY_ID: Final = {system.id: system for system in ALL}

@@ -63,8 +63,11 @@ class System:
     @contextmanager
     def pool(self, workers: int, job: Job) -> Iterator[None]:
         _jobs.append(job)
-        DBOS.register_queue(_QUEUE, polling_interval_sec=_POLL_SECONDS)
+        DBOS.register_queue(_QUEUE, **self.queue_options(workers))
         yield
+
+    def queue_options(self, workers: int) -> dict[str, float]:
+        return {"polling_interval_sec": _POLL_SECONDS}
 
     def close(self) -> None:
         DBOS.destroy()
