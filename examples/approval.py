@@ -1,6 +1,6 @@
 """Wait for a person without occupying a worker. One order is approved, the other one times out and is refunded.
 
-Usage: python examples/approval.py [path]
+Usage: python examples/approval.py [path or address]
 """
 
 import sys
@@ -9,7 +9,7 @@ import time
 
 from dura import AlreadyAnswered, Context, Dura, GiveUp, TaskFailed
 
-app = Dura("approval.db")
+app = Dura("approval.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

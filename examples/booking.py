@@ -1,6 +1,6 @@
 """Undo what was done if a later step fails: the flight is cancelled because the hotel is full.
 
-Usage: python examples/booking.py [path]
+Usage: python examples/booking.py [path or address]
 """
 
 import logging
@@ -9,7 +9,7 @@ import tempfile
 
 from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
 
-app = Dura("booking.db")
+app = Dura("booking.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

@@ -1,6 +1,6 @@
 """Kill a worker in the middle of a step. Another one takes over, and does not repeat finished steps.
 
-Usage: python examples/crash_and_resume.py [path]
+Usage: python examples/crash_and_resume.py [path or address]
 """
 
 import subprocess
@@ -10,7 +10,7 @@ import time
 
 from dura import Context, Dura
 
-app = Dura("crash.db")
+app = Dura("crash.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

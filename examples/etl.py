@@ -1,6 +1,6 @@
 """Load pages of data at the same time, in an async task. Only what is new or failed is loaded again.
 
-Usage: python examples/etl.py [path]
+Usage: python examples/etl.py [path or address]
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import tempfile
 
 from dura import AsyncContext, Dura, RetryAfter
 
-app = Dura("etl.db")
+app = Dura("etl.db")  # Replaced below by the argument, or by a temporary file.
 PAGES = {"north": [3, 4], "south": [5], "west": [1, 1, 1]}
 asked: list[str] = []
 

@@ -1,6 +1,6 @@
 """Read a live store without changing it: a tiny dashboard, and the same data as JSON.
 
-Usage: python examples/monitor_json.py [path]
+Usage: python examples/monitor_json.py [path or address]
 """
 
 import json
@@ -14,7 +14,7 @@ from dura import Context, Dura, GiveUp
 from dura.monitor import Monitor
 from dura.records import Want
 
-app = Dura("monitor.db")
+app = Dura("monitor.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

@@ -1,6 +1,6 @@
 """Decide which worker runs which task, and in which order, with queues, priorities and lanes.
 
-Usage: python examples/queues_and_lanes.py [path]
+Usage: python examples/queues_and_lanes.py [path or address]
 """
 
 import sys
@@ -10,7 +10,7 @@ import time
 
 from dura import Dura, run_workers
 
-app = Dura("queues.db")
+app = Dura("queues.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

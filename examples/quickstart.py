@@ -1,6 +1,6 @@
 """Spawn a task with two steps, and run it.
 
-Usage: python examples/quickstart.py [path]
+Usage: python examples/quickstart.py [path or address]
 """
 
 import sys
@@ -8,7 +8,7 @@ import tempfile
 
 from dura import Context, Dura
 
-app = Dura("quickstart.db")
+app = Dura("quickstart.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

@@ -1,6 +1,6 @@
 """Retry what fails. One service recovers at the third attempt, the other one never does.
 
-Usage: python examples/retries.py [path]
+Usage: python examples/retries.py [path or address]
 """
 
 import logging
@@ -10,7 +10,7 @@ from collections import Counter
 
 from dura import Context, Dura, GiveUp, RetryAfter, TaskFailed
 
-app = Dura("retries.db")
+app = Dura("retries.db")  # Replaced below by the argument, or by a temporary file.
 calls: Counter[str] = Counter()
 
 

@@ -1,6 +1,6 @@
 """Wait without occupying a worker: a task that sleeps, and tasks on schedules.
 
-Usage: python examples/sleep_and_schedule.py [path]
+Usage: python examples/sleep_and_schedule.py [path or address]
 """
 
 import sys
@@ -8,7 +8,7 @@ import tempfile
 
 from dura import Context, Cron, Dura
 
-app = Dura("schedule.db")
+app = Dura("schedule.db")  # Replaced below by the argument, or by a temporary file.
 
 
 @app.task

@@ -1,6 +1,6 @@
 """Keep data across tasks: the position in a feed, and counters.
 
-Usage: python examples/state_cursor.py [path]
+Usage: python examples/state_cursor.py [path or address]
 """
 
 import sys
@@ -8,7 +8,7 @@ import tempfile
 
 from dura import Context, Dura
 
-app = Dura("cursor.db")
+app = Dura("cursor.db")  # Replaced below by the argument, or by a temporary file.
 
 FEED = ["v1.0", "v1.1", "v1.2", "v2.0", "v2.1"]
 """Stands for a service that returns new entries."""

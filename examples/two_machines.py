@@ -1,9 +1,9 @@
 """Workers on two machines share a PostgreSQL database. One machine fails, and the other one finishes its task.
 
-Usage: python examples/two_machines.py [path]
+Usage: python examples/two_machines.py [path or address]
 
-Give an address as the path, such as postgresql://shop@db.internal/shop. Two processes stand for the machines here. On real ones, put
-the address into `Dura(...)`, and run `dura worker two_machines:app` on each.
+Give it a store of its own, such as 'postgresql://shop@db.internal/shop?schema=demo'. Two processes stand for the machines here.
+On real ones, put the address into `Dura(...)`, and run `dura worker two_machines:app` on each.
 """
 
 import os
@@ -16,7 +16,7 @@ from contextlib import contextmanager
 
 from dura import Context, Dura
 
-app = Dura("machines.db")
+app = Dura("machines.db")  # Replaced below by the argument, or by a temporary file.
 MACHINE = os.environ.get("MACHINE", socket.gethostname())
 
 

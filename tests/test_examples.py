@@ -167,7 +167,7 @@ def test_monitor_json_prints_a_dashboard_and_json(path: Address) -> None:
 def test_example_is_short_says_how_to_run_it_and_is_tested(name: str) -> None:
     text = (EXAMPLES / f"{name}.py").read_text()
     assert len(text.splitlines()) < 80
-    assert f"Usage: python examples/{name}.py [path]\n" in text
+    assert f"Usage: python examples/{name}.py [path or address]\n" in text
     assert re.search(rf'story\(\s*"{name}"', Path(__file__).read_text())
 
 
