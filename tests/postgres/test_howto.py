@@ -80,7 +80,7 @@ def test_store_is_moved_backed_up_and_restored(tmp_path: Path, administrator: ps
 
 
 def test_granted_permissions_are_enough(
-    administrator: psycopg.Connection, monkeypatch: pytest.MonkeyPatch
+    administrator: psycopg.Connection, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     DurableEngine(ADDRESS).close()
     administrator.execute(block_with("GRANT"))
@@ -89,6 +89,13 @@ def test_granted_permissions_are_enough(
     assert "completed" in shell(f"python examples/quickstart.py {worker}; dura status {viewer}", ROOT)
     with closing(DurableEngine(viewer)) as engine, pytest.raises(StoreError, match="permission"):
         engine.spawn_task(name="one", params=None)
+    with closing(DurableEngine(viewer)) as engine, pytest.raises(StoreError, match="permission"):
+        engine.database.pool_lock()
+    refused = shell(f"! dura copy {viewer} new.db 2>&1", tmp_path)
+    assert "permission" in refused
+    assert "not finished" not in refused
+    assert list(tmp_path.iterdir()) == []
+    assert "PGPASSWORD" in shell(f"! PGPASSWORD=wrong dura status {viewer} 2>&1", tmp_path)
 
     administrator.execute("CREATE SCHEMA given AUTHORIZATION worker")
     DurableEngine(f"{worker}?schema=given").close()

@@ -24,7 +24,7 @@ def _move(args: Namespace) -> Exit:
     from dura.engine import DurableEngine
     from dura.engine.base import actor_of
     from dura.store.copying import Copy
-    from dura.store.marks import mark_of
+    from dura.store.marks import mark_of, require_permission
 
     if not (is_server(args.path) or is_server(args.target)):
         raise CommandFailed(
@@ -37,6 +37,8 @@ def _move(args: Namespace) -> Exit:
     by, timeout = actor_of(args.actor, args.reason), int(args.lock_timeout * 1000)
     with open_engine(args) as source:
         mark = source.database.read(mark_of)
+        if mark is None:
+            source.database.write(require_permission)  # Before the target is created.
         try:
             target = DurableEngine(args.target, busy_timeout_ms=timeout, create=mark is None, upgrade=False)
         except StoreNotFound as error:

@@ -92,8 +92,9 @@ def check_indexable(name: str, what: str) -> None:
 
 def unreachable(path: str, why: str) -> Unreachable:
     """The error for a connection that cannot be made, or that broke before a commit was sent."""
+    advice = "the password, in PGPASSWORD or ~/.pgpass" if "password" in why else "that the server runs"
     return Unreachable(
-        f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. Check the address, and that the server runs.",
+        f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. Check the address, and {advice}.",
         path=path,
         disconnected=True,
     )

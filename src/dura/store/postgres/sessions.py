@@ -17,7 +17,7 @@ from typing import Final
 
 import psycopg
 
-from dura.errors import StoreError
+from dura.errors import StoreBusy, StoreError
 from dura.store.connection import Connection
 from dura.store.holders import new_pool_number
 from dura.store.postgres.connection import ServerConnection
@@ -108,7 +108,8 @@ class SessionLock:
         self._number = new_pool_number()
         self._released = threading.Event()
         self._thread: threading.Thread | None = None
-        if (connection := self._take()) is not None:
+        # A pool that may not write must not start.
+        if (connection := self._take(ignored=StoreBusy)) is not None:
             self.suffix = f"~{self._number}"
             self._thread = threading.Thread(
                 target=self._keep, args=(connection,), name="dura-pool-lock", daemon=True
@@ -121,8 +122,8 @@ class SessionLock:
         if self._thread is not None:
             self._thread.join(LONGEST_PAUSE)
 
-    def _take(self) -> ServerConnection | None:
-        with suppress(StoreError):
+    def _take(self, ignored: type[StoreError] = StoreError) -> ServerConnection | None:
+        with suppress(ignored):
             if (connection := _open_session(self._server)) is not None:
                 # Shared, since the server may not have noticed yet that the last session is gone.
                 connection.execute(
