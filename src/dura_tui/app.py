@@ -352,8 +352,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
             return
         store = message.store
         store.snapshot, store.trouble = message.snapshot, None
-        store.operator.origin = message.snapshot.file.origin
-        store.operator.server = message.snapshot.file.server
+        store.operator.snapshot = message.snapshot
         if store.alarms.look(message.snapshot):
             self._ring()
         if store is self.store:

@@ -165,7 +165,11 @@ class MainScreen(Screen[None]):
             badges.append(("secrets hidden (--reveal)", "bright_black"))
         if app.demo:
             badges.append((" DEMO ", "reverse"))
-        if app.operator.why_read_only:
+        if app.snapshot and app.snapshot.moved:
+            badges.append(
+                (" MOVED " if app.snapshot.moved.startswith("has moved") else " COPYING ", "reverse bold red")
+            )
+        elif app.operator.why_read_only:
             badges.append((" READ-ONLY ", "reverse bold"))
         if app.snapshot and app.snapshot.truncated:
             badges.append(("partial", "yellow"))

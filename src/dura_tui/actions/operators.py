@@ -16,7 +16,7 @@ from dura.address import without_password
 from dura.checks import absolute
 from dura.clock import Clock
 from dura.errors import ActionRefused, AlreadyAnswered, EngineError, InvalidRunState, TaskNotFound
-from dura.records import BulkAction, StoreServer
+from dura.records import BulkAction, Snapshot
 from dura.redaction import MARK, holds_mark
 from dura_tui import format as fmt
 from dura_tui.actions import shell_commands as commands
@@ -42,10 +42,8 @@ class Operator:
         self._address = path
         self.read_only = read_only
         self.actor = actor or present_actor()
-        self.origin = "dura"
-        """The engine that wrote the file, according to the last read: `dura` or `1.3.0`."""
-        self.server: StoreServer | None = None
-        """According to the last read."""
+        self.snapshot: Snapshot | None = None
+        """The last one that was read."""
         self._clock = clock
         self._forbidden: str | None = None
         self.check_permission()
@@ -59,13 +57,17 @@ class Operator:
         """Why no action can be done here; None if actions can."""
         if self.read_only:
             return "read-only (start without --read-only to act)"
-        if self.origin != "dura":
-            return (
-                f"a store of dura {self.origin} can only be looked at: stop its programs, then run: "
-                f"dura upgrade {commands.quoted(absolute(self.path))}"
-            )
-        if self.server is not None and not self.server.may_write:
-            return "this database user may only read (connect as another one to act)"
+        if self.snapshot is not None:
+            file = self.snapshot.file
+            if file.origin != "dura":
+                return (
+                    f"a store of dura {file.origin} can only be looked at: stop its programs, then run: "
+                    f"dura upgrade {commands.quoted(absolute(self.path))}"
+                )
+            if self.snapshot.moved:
+                return f"this store {self.snapshot.moved}"
+            if file.server is not None and not file.server.may_write:
+                return "this database user may only read (connect as another one to act)"
         return self._forbidden
 
     def why_not(self, action: Action, subject: Target | Selection | None = None) -> str | None:
