@@ -27,8 +27,11 @@ from dura.address import is_server
 from dura.store.audit import Actor
 from dura.store.backend import Backend
 from dura.store.copying import Copy
+from dura.workers.executor import run_handler
+from dura_tui.app import DuraApp
 from postgres import moving_app
 from postgres.server import LocalServer
+from tui.harness import says
 
 Pair = tuple[Any, Any]
 
@@ -215,6 +218,17 @@ def test_workers_wait_for_a_copy_and_lose_nothing_if_it_is_called_off(
         assert handle.result(timeout=60) is False
 
 
+def test_a_handler_that_a_copy_refuses_keeps_its_attempt(dura: Command, pair: Pair) -> None:
+    with closing(DurableEngine(pair[0])) as engine:
+        task = started(engine, max_attempts=1)
+        copy_until(pair, 3)
+        settlement = run_handler(engine, lambda *_: engine.emit_event(event_name="go"), task)
+        assert settlement is not None
+        dura("copy", pair[0], "--abort")
+        engine.settle(settlement)
+        assert claim(engine).run_id == task.run_id
+
+
 def test_target_with_other_content_is_refused(dura: Command, pair: Pair) -> None:
     DurableEngine(pair[0]).close()
     with closing(DurableEngine(pair[1])) as target:
@@ -337,12 +351,14 @@ def test_store_moves_under_live_workers_although_the_command_is_killed(
     assert charges == ["charged a", "charged b"]
 
 
-def test_the_status_of_the_old_store_says_where_it_went(dura: Command, pair: Pair) -> None:
+async def test_the_status_of_the_old_store_says_where_it_went(dura: Command, pair: Pair) -> None:
     source, target = pair
     DurableEngine(source).close()
     dura("copy", source, target)
     assert f"this store has moved to {target}" in dura("status", source).out
     assert "this store" not in dura("status", target).out
+    async with DuraApp(source).run_test() as pilot:
+        await says(pilot, "MOVED")
 
 
 def test_a_caller_that_waits_for_a_result_is_told_that_the_store_has_moved(pair: Pair) -> None:

@@ -213,6 +213,7 @@ class TaskRun:
     def keep(self, name: str, value: Any) -> Stored:
         """Store a step's outcome, a JSON value."""
         text = encode(value, f"the result of step {name!r} of task {self.task_id}")
+        logged = ""
         while True:
             try:
                 return self.store.keep_step(name, text)
@@ -220,9 +221,13 @@ class TaskRun:
                 raise self.lose(error) from error
             except StoreError as error:
                 # The step has had its effect. A locked store or a full disk is no reason to repeat that.
-                logger.warning(
-                    "%s: the result of step %r of task %s cannot be stored yet: %s", *self._named(name), error
-                )
+                if str(error) != logged:
+                    logged = str(error)
+                    logger.warning(
+                        "%s: the result of step %r of task %s cannot be stored yet: %s",
+                        *self._named(name),
+                        error,
+                    )
                 time.sleep(_KEEP_PAUSE)
 
     def is_failure(self, error: BaseException) -> bool:
@@ -238,7 +243,7 @@ class TaskRun:
 
         Attempts before `since` do not count.
         """
-        if self.engine.database.was_disconnected(error):
+        if self.engine.database.was_unavailable(error):
             return self.lose(error)
         attempts = ATTEMPTS if step is None else step.attempts
         made = 1 + self.store.failed_attempts(name, since)
@@ -286,7 +291,7 @@ class TaskRun:
         """Stop because the claim has ended, the task is to be cancelled, or the store cannot be used."""
         if not self.stopped:
             logger.info("%s: task %s stopped: %s", self.claim.task.name, self.task_id, error)
-            if self.engine.database.was_disconnected(error):
+            if self.engine.database.was_unavailable(error):
                 return self.stop(Settlement.of(self.claim.task, interrupted=True))
             if isinstance(error, StoreError):
                 return self.stop(self._failure(RetryAfter(_STORE_PAUSE, str(error)), delay=_STORE_PAUSE))
@@ -319,7 +324,7 @@ class TaskRun:
     def failed(self, error: BaseException, attempts: int) -> None:
         """Settle a run whose function has raised an exception outside of its steps."""
         error = _decisive(error)
-        if self.engine.database.was_disconnected(error):
+        if self.engine.database.was_unavailable(error):
             self.lose(error)
             return
         if isinstance(error, _FINAL) or self._misused:

@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 
 from dura.address import without_password
 from dura.clock import Clock, present
-from dura.errors import StoreError
+from dura.errors import StoreError, StoreMoved
 from dura.records import Finding
 from dura.store.connection import Connection
 from dura.store.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
@@ -147,6 +147,10 @@ class Backend(ABC):
     def was_disconnected(self, error: BaseException) -> bool:
         """Whether the error comes from a broken connection to this store."""
         return isinstance(error, StoreError) and error.disconnected and error.path == self.path
+
+    def was_unavailable(self, error: BaseException) -> bool:
+        """Whether the error comes from a broken connection to this store, or from a copy that has closed it."""
+        return self.was_disconnected(error) or (isinstance(error, StoreMoved) and error.path == self.path)
 
     @abstractmethod
     def watcher(self) -> AbstractContextManager[Watcher]:

@@ -121,7 +121,7 @@ class Settlement(NamedTuple):
     undone: bool = False
     """Whether the handler has nothing left to undo, so that the task can end."""
     interrupted: bool = False
-    """Whether the handler has lost its connection to the store. Like a crash, that is no failure: the run keeps its attempt."""
+    """Whether the store was unavailable to the handler. Like a crash, that is no failure: the run keeps its attempt."""
 
     @classmethod
     def of(cls, task: ClaimedTask, **how: Any) -> Settlement:

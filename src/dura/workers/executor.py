@@ -185,7 +185,7 @@ def failed(claim: CurrentClaim, error: BaseException) -> Settlement | None:
     if claim.ended:
         _report_swallowed(claim)
         return None
-    if cast("DurableEngine", claim.engine).database.was_disconnected(error):
+    if cast("DurableEngine", claim.engine).database.was_unavailable(error):
         logger.warning(
             "%s: task %s was interrupted, and keeps its attempt: %s", task.name, task.task_id, error
         )

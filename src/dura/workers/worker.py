@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.engine import DurableEngine
-from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, StoreMoved, shown
+from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.records import ClaimedTask
@@ -169,7 +169,7 @@ class Worker:
         self.replace(self)
 
     def _report(self, error: Exception) -> None:
-        if not isinstance(error, StoreMoved) and not self.engine.database.was_disconnected(error):
+        if not self.engine.database.was_unavailable(error):
             logger.error("worker %s met an error and continues", self.worker_id, exc_info=error)
         elif str(error) != self._refusal:
             self._refusal = str(error)
