@@ -106,19 +106,18 @@ def _oldest_pending(tx: ReadTransaction) -> list[tuple[str, datetime | None]]:
         row = tx.first("SELECT MIN(available_at) FROM runs WHERE state = 'pending'")
         return [("default", moment_of(row[0]))] if row else []
     oldest: list[tuple[str, datetime | None]] = []
-    for queue in distinct(tx, "queue", "runs WHERE state = 'pending'", _MOST_PRIORITIES):
-        priority: float | None = math.inf
-        while priority is not None and len(oldest) < _MOST_PRIORITIES:
-            row = tx.first(
-                """
-                SELECT priority, available_at FROM runs WHERE state = 'pending' AND queue = ? AND priority < ?
-                ORDER BY priority DESC, available_at LIMIT 1
-                """,
-                (queue, priority),
-            )
-            priority = row["priority"] if row else None
-            if row:
-                oldest.append((queue, moment_of(row["available_at"])))
+    below = [
+        (queue, math.inf) for queue in distinct(tx, "queue", "runs WHERE state = 'pending'", _MOST_PRIORITIES)
+    ]
+    while rows := tx.rows_for_each(
+        """
+        SELECT queue, priority, available_at FROM runs WHERE state = 'pending' AND queue = ? AND priority < ?
+        ORDER BY priority DESC, available_at LIMIT 1
+        """,
+        below[: _MOST_PRIORITIES - len(oldest)],
+    ):
+        oldest += [(row["queue"], moment_of(row["available_at"])) for row in rows]
+        below = [(row["queue"], row["priority"]) for row in rows]
     return oldest
 
 

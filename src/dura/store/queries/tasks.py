@@ -103,9 +103,10 @@ class StepTotals:
                 found = latest.get(row["task_name"])
                 if found is not None and len(found) < self._COUNTED:
                     found.append((row["task_id"],))
+            tasks = [task for found in latest.values() for task in found]
+            counts = iter(tx.counts("SELECT COUNT(*) FROM checkpoints WHERE task_id = ?", tasks))
             for name, found in latest.items():
-                counts = tx.counts("SELECT COUNT(*) FROM checkpoints WHERE task_id = ?", found)
-                self._totals[name] = median_high([count or 0 for count in counts] or [0]) or None
+                self._totals[name] = median_high([next(counts) or 0 for _ in found] or [0]) or None
         return self._totals
 
 
