@@ -47,7 +47,8 @@ _PLACEHOLDER: Final = re.compile(r"\?|(?<![:\w]):([A-Za-z_]\w*)")
 @lru_cache(1024)
 def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
     """A shared statement for PostgreSQL, with `%s` for each value; and the names of the values, if they have names."""
-    parts = _QUOTED.split(STATEMENTS.get(sql, sql))
+    # The backslash is the default. With `standard_conforming_strings = off`, it would escape the quote.
+    parts = _QUOTED.split(STATEMENTS.get(sql, sql).replace(r" ESCAPE '\'", ""))
     for pattern, replacement in _SPELLINGS:
         parts[::2] = [pattern.sub(replacement, part) for part in parts[::2]]
     text, names = with_percent_signs("".join(parts))
