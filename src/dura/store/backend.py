@@ -137,7 +137,7 @@ class Backend(ABC):
         """Run an operation in the transaction of a connection of the application, which commits it."""
 
     def reconnecting_until(self, stopped: Callable[[], bool]) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Inside the block, this thread's calls wait for a server that is down only until `stopped`, and then raise `StoreBusy`."""
+        """Inside the block, this thread's calls wait for a server that is down or hangs only until `stopped`, and then raise."""
         return nullcontext()
 
     def storable_step(self, name: str) -> str:

@@ -97,7 +97,8 @@ def run_threads(
         if async_runs is not None:
             async_runs.close()
         logging.getLogger().removeHandler(run_log)
-        write_journals(engine)
+        with engine.database.reconnecting_until(options.stop_event.is_set):
+            write_journals(engine)
         if not any(thread.is_alive() for thread in threads) and not (async_runs and async_runs.tasks()):
             lock.release()
         engine.close()
@@ -205,6 +206,7 @@ def give_back(workers: list[Worker], process: int, patience: float = GIVE_BACK_S
                 worker.claim_lock.release()
         tasks = [task for worker in workers if (task := worker.task) is not None]
         if tasks:
-            give_back_runs(workers[0].engine, tasks, max(deadline - time.monotonic(), 0))
+            with workers[0].engine.database.reconnecting_until(lambda: time.monotonic() >= deadline):
+                give_back_runs(workers[0].engine, tasks, max(deadline - time.monotonic(), 0))
     finally:
         signal.signal(signal.SIGINT, signal.SIG_DFL if before is None else before)

@@ -7,7 +7,7 @@ one by one needs one exchange with the server, not 500. Values are quoted by lib
 from __future__ import annotations
 
 import select
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from time import monotonic
 from typing import Any, Final
@@ -27,6 +27,9 @@ ANSWER_SECONDS: Final = 30.0
 
 LONG_ANSWER_SECONDS: Final = 6 * 3600.0
 """The same for statements that read or write the whole store."""
+
+_STOPPED_SECONDS: Final = 2.0
+"""How long a server may stay silent when the caller wants to stop. One attempt waits less than that for a lock."""
 
 
 class _AsInteger(Loader):
@@ -91,6 +94,8 @@ class ServerConnection:
         self.path = path
         self.answer_seconds = ANSWER_SECONDS
         """How long to wait for an answer before the connection counts as broken."""
+        self.stopped: Callable[[], bool] = bool
+        """Whether the caller no longer wants to wait that long."""
         self._libpq = driver.pgconn
         self._quote = pq.Escaping(self._libpq).escape_literal
         self._transformer = Transformer(_ADAPTERS)
@@ -219,6 +224,7 @@ class ServerConnection:
             results.append(result)
 
     def _receive(self, deadline: float, events: int) -> None:
-        if not self.wait(deadline - monotonic(), events):
-            raise psycopg.OperationalError(f"no answer within {self.answer_seconds:.0f} s")
+        while not self.wait(min(deadline - monotonic(), _STOPPED_SECONDS), events):
+            if (late := monotonic() - deadline) >= 0 or self.stopped():
+                raise psycopg.OperationalError(f"no answer within {self.answer_seconds + late:.0f} s")
         self._libpq.consume_input()

@@ -64,12 +64,12 @@ class ConnectionPool:
         Args:
             attempt: Is given a connection, and how many seconds it may wait for a lock.
             deadline: On the monotonic clock.
-            stopped: Whether the caller no longer wants to wait for a server that is down.
+            stopped: Whether the caller no longer wants to wait for a server that is down or hangs.
         """
         pause, on_main, began = _FIRST_PAUSE, on_main_thread(), monotonic()
         while True:
             try:
-                with self.connection(None if on_main else deadline) as connection:
+                with self.connection(None if on_main else deadline, stopped) as connection:
                     try:
                         return attempt(connection, min(max(deadline - monotonic(), 0), LOCK_SECONDS + pause))
                     except EngineError:
@@ -92,7 +92,9 @@ class ConnectionPool:
             pause = min(2 * pause, LONGEST_PAUSE)
 
     @contextmanager
-    def connection(self, deadline: float | None = None) -> Iterator[ServerConnection]:
+    def connection(
+        self, deadline: float | None = None, stopped: Callable[[], bool] = bool
+    ) -> Iterator[ServerConnection]:
         """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
         path, connection, began = self._server.path, None, monotonic()
         self._users.add(threading.get_ident())
@@ -107,14 +109,17 @@ class ConnectionPool:
                     disconnected=self.broken_at >= began,
                 ) from None
         try:
-            connection = self._idle_connection() or self._server.connect()
+            connection = self._idle_connection() or self._server.connect(stopped)
+            connection.stopped = stopped
             yield connection
             if self._outage.pop("error", None):
                 logger.warning("%s: the server is back", path)
         except (Unreachable, CommitUnknown):
             self.broken_at = monotonic()
-            # If the server's machine has vanished, the others look sound, and each would take its time to fail.
-            self._close_idle(keep=0)
+            # If the server's machine has vanished, the others look sound, and each would take its time to fail. But a server that
+            # refuses a new connection may only be full, and would give these to other processes.
+            if connection is not None:
+                self._close_idle(keep=0)
             raise
         finally:
             if connection is not None:
@@ -144,6 +149,7 @@ class ConnectionPool:
         if connection.in_transaction:
             with suppress(EngineError):
                 connection.execute_script("ROLLBACK")
+        connection.stopped = bool
         if connection.driver.closed or len(self._idle) > _SHARED_CONNECTIONS:
             connection.close()
         else:

@@ -39,7 +39,7 @@ def server_error(path: str, code: str, message: str) -> EngineError:
     if code in ("40001", "40P01", "55P03", "23505"):
         return Conflict(
             f"{path} is locked: another transaction was in the way ({message}). Nothing was written. Try again; if it stays locked, "
-            "look in pg_stat_activity for a transaction that stays open.",
+            "look in pg_stat_activity for a transaction that stays open, or waits for a replica.",
             path=path,
         )
     if code == "25006":

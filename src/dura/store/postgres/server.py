@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import unquote
@@ -26,6 +27,13 @@ _DEFAULTS: Final = {
     "keepalives_count": "5",
     "tcp_user_timeout": "15000",
 }
+
+_KEEPALIVES: Final = """
+    SELECT set_config('tcp_keepalives_idle', :keepalives_idle, false), set_config('tcp_keepalives_interval', :keepalives_interval, false),
+           set_config('tcp_keepalives_count', :keepalives_count, false), set_config('tcp_user_timeout', :tcp_user_timeout, false)
+    WHERE pg_backend_pid() = :process
+"""
+"""The same for the server's end, which would keep the locks and connections of a vanished machine for two hours. Not behind a pooler."""
 
 _OLDEST_SERVER: Final = 14
 
@@ -72,8 +80,8 @@ class Server:
             given.setdefault("target_session_attrs", "primary")
         self._options: dict[str, Any] = _DEFAULTS | given | {"client_encoding": "UTF8"}
 
-    def connect(self) -> ServerConnection:
-        """Open a connection in autocommit mode.
+    def connect(self, stopped: Callable[[], bool] = bool) -> ServerConnection:
+        """Open a connection in autocommit mode. `stopped` is that of `ServerConnection`.
 
         Raises:
             StoreError: The server cannot be used (`Unreachable`), or is too old.
@@ -95,6 +103,9 @@ class Server:
                 f"{self.path}: dura needs PostgreSQL {_OLDEST_SERVER} or later, and a database in UTF8.",
                 path=self.path,
             )
+        connection.stopped = stopped
+        connection.execute(_KEEPALIVES, self._options | {"process": driver.info.backend_pid})
+        connection.send()
         return connection
 
 

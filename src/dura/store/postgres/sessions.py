@@ -46,9 +46,7 @@ def _open_session(server: Server) -> ServerConnection | None:
     if connection.execute("SELECT pg_backend_pid()").fetchone()[0] != connection.driver.info.backend_pid:
         connection.close()
         return None
-    connection.execute_script(
-        "SET idle_session_timeout = 0; SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 5"
-    )
+    connection.execute_script("SET idle_session_timeout = 0")
     return connection
 
 
