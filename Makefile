@@ -66,14 +66,16 @@ type: $(STAMP) ## Check types
 imports: $(STAMP) ## Check imports
 	$(BIN)/lint-imports
 
+SEARCHES := tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
+    tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
+
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile
+	DURA_TEST_SOAK=1 $(BIN)/pytest -rP $(SEARCHES)
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/model tests/interleavings tests/crash tests/soak tests/postgres
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json
-	$(BIN)/pytest -n 2 --dist loadgroup --counts .pytest_cache/counts.json \
-	    tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile
+	$(BIN)/pytest -n 2 --dist loadgroup --counts .pytest_cache/counts.json $(SEARCHES)
 	$(BIN)/python docs/counts.py .pytest_cache/counts.json
 
 compat: $(STAMP) ## Run the tests of dura 1.3.0 against this engine

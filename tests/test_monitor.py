@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import re
 import socket
-import sqlite3
 import subprocess
 import sys
 import threading
@@ -21,7 +19,7 @@ import pytest
 
 from conftest import Address, ManualClock, claim, plain, started, wait_until
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
-from dura.errors import NotADuraStore, StoreNotFound, StoreTooNew
+from dura.errors import StoreNotFound, StoreTooNew
 from dura.monitor import Monitor
 from dura.records import ClaimedTask, Snapshot, TaskQuery, Want
 
@@ -455,45 +453,12 @@ def test_unchanged_store_needs_no_new_look(engine: DurableEngine, monitor: Monit
     assert not monitor.changed()
 
 
-@pytest.mark.sqlite
-def test_look_that_fails_half_way_holds_nothing(engine: DurableEngine, monitor: Monitor, path: Path) -> None:
-    engine.spawn_task(name="job", params=None)
-    with pytest.raises(ValueError, match="sort must be one of"):
-        monitor.snapshot(Want(tasks=TaskQuery(sort="sideways")))
-    with plain(path) as connection:
-        assert connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone() == (0, 0, 0)
-    assert monitor.snapshot().totals() == {"pending": 1}
-
-
-@pytest.mark.sqlite
-def test_monitor_leaves_a_closed_store_as_it_was(path: Path, clock: ManualClock) -> None:
-    engine = DurableEngine(path, clock=clock)
-    engine.spawn_task(name="job", params=None)
-    engine.close()
-    before = hashlib.sha256(path.read_bytes()).digest()
-    with Monitor(path, clock=clock) as monitor:
-        assert monitor.snapshot(EVERYTHING).file.reading == "still"
-        assert [file.name for file in path.parent.iterdir()] == [path.name]
-    assert [file.name for file in path.parent.iterdir()] == [path.name]
-    assert hashlib.sha256(path.read_bytes()).digest() == before
-
-
 def test_closed_monitor_opens_again(engine: DurableEngine, monitor: Monitor) -> None:
     engine.spawn_task(name="job", params=None)
     monitor.snapshot()
     monitor.close()
     assert monitor.changed()
     assert monitor.snapshot().totals() == {"pending": 1}
-
-
-@pytest.mark.sqlite
-def test_path_may_be_relative_and_stays_the_same_file(
-    path: Path, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(path.parent)
-    with Monitor(path.name) as monitor:
-        monkeypatch.chdir("/")
-        assert monitor.snapshot().file.path == str(path)
 
 
 def test_child_of_a_fork_looks_for_itself(engine: DurableEngine, monitor: Monitor) -> None:
@@ -519,25 +484,6 @@ def test_missing_file_is_never_made(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.sqlite
-def test_other_sqlite_file_is_told_by_what_it_lacks(path: Path) -> None:
-    with plain(path) as connection:
-        connection.execute("CREATE TABLE tasks (id INTEGER PRIMARY KEY)")
-    with pytest.raises(NotADuraStore, match=r"store\.db.*no such column: task_id"):
-        Monitor(path).snapshot()
-
-
-@pytest.mark.sqlite
-def test_empty_file_is_not_a_store_until_it_is_one(path: Path, clock: ManualClock) -> None:
-    path.touch()
-    with Monitor(path) as monitor:
-        with pytest.raises(NotADuraStore, match="has no tables"):
-            monitor.snapshot()
-        engine = DurableEngine(path, clock=clock)
-        assert monitor.snapshot().counts == ()
-        engine.close()
-
-
 def test_newer_store_is_refused_by_name(path: Address, clock: ManualClock) -> None:
     DurableEngine(path, clock=clock).close()
     with plain(path) as connection:
@@ -546,71 +492,4 @@ def test_newer_store_is_refused_by_name(path: Address, clock: ManualClock) -> No
         Monitor(path).snapshot()
 
 
-@pytest.mark.sqlite
-def test_store_inside_an_applications_database_is_read(path: Path, clock: ManualClock) -> None:
-    with plain(path) as connection:
-        connection.execute("PRAGMA user_version=57")
-        connection.execute("CREATE TABLE customers (id INTEGER PRIMARY KEY)")
-        for statement in make_tables():
-            connection.execute(statement)
-    with Monitor(path) as monitor:
-        assert monitor.snapshot(EVERYTHING).file.origin == "1.3.0"
-
-
-def make_tables() -> list[str]:
-    fixture = Path(__file__).parent / "fixtures" / "store-1.3.0.db"
-    with sqlite3.connect(f"file:{fixture}?immutable=1", uri=True) as connection:
-        found = [row[0] for row in connection.execute("SELECT sql FROM sqlite_master WHERE sql IS NOT NULL")]
-    connection.close()
-    return found
-
-
 # --- odd data ---------------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.sqlite
-def test_odd_data_crashes_no_look(path: Path, clock: ManualClock) -> None:
-    engine = DurableEngine(path, clock=clock)
-    waiting = started(engine, name="waits")
-    park(engine, waiting, "approved", timeout=50)
-    held = started(engine, name="held", steps=["a", "b"])
-    engine.checkpoint(task_id=held.task_id, step_name="a", fn=lambda: 1)
-    failing = started(engine, name="fails", max_attempts=1)
-    engine.fail_run(run_id=failing.run_id, reason={"type": "Oops"}, claim_token=failing.claim_token)
-    engine.emit_event(event_name="other", payload=1)
-    engine.set_state(namespace="poller", key="k", value=1)
-    engine.close()
-    with plain(path) as connection:
-        connection.execute("PRAGMA ignore_check_constraints=1")
-        for statement in (
-            "UPDATE tasks SET enqueue_at = 'yesterday', first_started_at = '', steps = '{', retry_strategy = '['",
-            "UPDATE tasks SET params = CAST(x'ff22' AS TEXT), terminal_at = '2026-13-45' WHERE task_name = 'fails'",
-            "UPDATE runs SET failure_reason = 'not json' WHERE state = 'failed'",
-            "UPDATE runs SET failed_at = NULL WHERE state = 'failed'",
-            "UPDATE runs SET claim_expires_at = NULL, started_at = '2026-01-01 00:00', claimed_by = NULL WHERE state = 'running'",
-            "UPDATE runs SET available_at = 'soon', sleep_cause = NULL WHERE state = 'sleeping'",
-            "UPDATE waits SET timeout_at = '0000'",
-            "UPDATE events SET emitted_at = '24:00', payload = '{'",
-            "UPDATE checkpoints SET updated_at = 'x'",
-            "UPDATE state SET updated_at = '' WHERE namespace = 'poller'",
-            "UPDATE state SET key = key || '?' WHERE namespace = 'dura.counts' AND key LIKE '%fails%'",
-        ):
-            assert connection.execute(statement).rowcount > 0, statement
-    with Monitor(path, clock=clock) as monitor:
-        snapshot = monitor.snapshot(EVERYTHING)
-        assert not snapshot.counts_exact
-        assert snapshot.leases[0].expires_at is None
-        assert snapshot.leases[0].worker_id == ""
-        assert snapshot.sleepers[0].due_at is None
-        assert snapshot.events[0].emitted_at is None
-        assert snapshot.state[0].updated_at is None
-        assert snapshot.tasks is not None
-        assert {task.enqueued_at for task in snapshot.tasks.tasks} == {None}
-        assert {task.error for task in snapshot.tasks.tasks} == {None, "not json"}
-        for sort in ("newest", "oldest", "due", "priority", "attempts", "name"):
-            for state in (None, "running", "sleeping", "failed"):
-                monitor.snapshot(Want(tasks=TaskQuery(sort=sort, state=state)))
-        for task in (waiting, held, failing):
-            detail = monitor.snapshot(Want(task_id=task.task_id)).task
-            assert detail is not None
-            assert all(checkpoint.finished_at is None for checkpoint in detail.checkpoints)

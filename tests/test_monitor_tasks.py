@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -15,11 +15,6 @@ from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
-from dura.store.queries.read_transaction import ReadStatus
-from dura.store.queries.task_list import task_page
-from dura.store.queries.tasks import StepTotals
-from dura.store.sqlite.read_transaction import FileReadTransaction
-from dura.store.sqlite.reading import Reader
 
 STATES = (None, "pending", "running", "sleeping", "completed", "failed", "cancelled")
 
@@ -260,42 +255,6 @@ def large(path: Address, clock: ManualClock) -> Address:
     engine.check(repair=True)
     engine.close()
     return path
-
-
-class Impatient(FileReadTransaction):
-    """A look whose time is over after a few thousand of SQLite's instructions."""
-
-    _asked = 0
-
-    def restart_clock(self) -> None:
-        self._asked = 0
-        super().restart_clock()
-
-    def _out_of_time(self) -> bool:
-        self._asked += 1
-        return self._asked > 10
-
-
-def look_briefly(path: Address, now: datetime, query: TaskQuery) -> TaskPage:
-    def view(connection: Any, source: ReadStatus) -> TaskPage:
-        with closing(Impatient(connection, str(path), now)) as look:
-            return task_page(look, query, StepTotals())
-
-    with closing(Reader(str(path))) as reader:
-        return reader.read(view)
-
-
-@pytest.mark.sqlite
-def test_search_that_runs_out_of_time_goes_on_with_the_next_page(large: Path, clock: ManualClock) -> None:
-    found = look_briefly(large, clock(), TaskQuery(name="needle"))
-    assert (found.tasks, found.truncated) == ((), True)
-    pages = 1
-    while not found.tasks:
-        assert found.next_page is not None
-        found = look_briefly(large, clock(), TaskQuery(name="needle", after=found.next_page))
-        pages += 1
-    assert [task.name for task in found.tasks] == ["needle"]
-    assert 2 < pages < MANY / 256
 
 
 def test_sorting_without_an_index_is_bounded_and_says_so(large: Path, clock: ManualClock) -> None:

@@ -7,20 +7,15 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from conftest import Address, own_connection, plain, rows, wait_until
+from conftest import Address, own_connection, rows, wait_until
 from dura import (
     Dura,
-    DurableEngine,
     InvalidValue,
     KeyConflict,
-    NotADuraStore,
-    StoreBusy,
-    TransactionError,
     run_workers,
 )
 from dura.address import is_server
@@ -146,45 +141,6 @@ def test_an_idle_worker_notices_the_commit_without_polling(shop: Dura, atomic: A
             stop.set()
 
 
-@pytest.mark.sqlite
-def test_a_write_that_would_wait_for_its_own_thread_names_the_remedy(
-    shop: Dura, path: Path, atomic: Atomic
-) -> None:
-    with atomic() as (_connection, execute):
-        execute(INSERT)
-        with pytest.raises(TransactionError, match=r"app\.using\(connection\)"):
-            shop.tasks["ship"].spawn()
-    assert counts(path) == [1, 0, 0]
-
-
-@pytest.mark.sqlite
-def test_only_the_thread_with_the_lock_is_refused_if_several_wait(shop: Dura, path: Path) -> None:
-    with ThreadPoolExecutor() as pool, plain(path) as connection:
-        connection.execute("BEGIN IMMEDIATE")
-        other = pool.submit(lambda _: shop.emit("paid"), connection)
-        wait_until(lambda: len(shop.engine.database._queue))
-        with pytest.raises(TransactionError):
-            shop.tasks["ship"].spawn()
-    other.result()
-    assert counts(path) == [0, 0, 1]
-
-
-@pytest.mark.sqlite
-def test_a_thread_that_only_reads_waits_for_the_lock_of_another(
-    shop: Dura, path: Path, atomic: Atomic
-) -> None:
-    with (
-        closing(DurableEngine(path, busy_timeout_ms=150)) as engine,
-        closing(sqlite3.connect(path, check_same_thread=False)) as shared,
-        atomic() as (_connection, execute),
-    ):
-        shared.execute("BEGIN IMMEDIATE")
-        execute("SAVEPOINT reading")
-        execute("SELECT * FROM orders").fetchall()
-        with pytest.raises(StoreBusy):
-            engine.emit_event(event_name="paid")
-
-
 def test_in_autocommit_mode_each_call_is_a_transaction(shop: Dura, path: Address) -> None:
     other = shop.task(name="other")(lambda: None)
     autocommit = {"autocommit": True} if is_server(shop.path) else {"isolation_level": None}
@@ -196,28 +152,9 @@ def test_in_autocommit_mode_each_call_is_a_transaction(shop: Dura, path: Address
     assert counts(path) == [0, 1, 1]
 
 
-@pytest.mark.sqlite
-def test_a_transaction_that_has_read_an_old_state_is_told_how_to_begin(shop: Dura, path: Path) -> None:
-    with plain(path) as connection:
-        connection.executescript("BEGIN; SELECT * FROM orders")
-        shop.emit("meanwhile")
-        with pytest.raises(StoreBusy, match="BEGIN IMMEDIATE"):
-            shop.using(connection).emit("paid")
-
-
 def test_only_a_connection_to_the_store_is_accepted(shop: Dura) -> None:
     elsewhere = shop.path.replace("/postgres?", "/template1?") if is_server(shop.path) else ":memory:"
     with closing(own_connection(elsewhere)) as other, pytest.raises(InvalidValue, match="another database"):
         shop.using(other).emit("paid")
     with pytest.raises(InvalidValue, match="takes a connection"):
         shop.using("shop.db").emit("paid")
-
-
-@pytest.mark.sqlite
-def test_a_database_is_adopted_only_on_request_and_outside_of_transactions(path: Path) -> None:
-    with plain(path) as connection:
-        connection.executescript(f"CREATE TABLE orders (id TEXT); BEGIN; {INSERT}")
-        with pytest.raises(NotADuraStore, match="adopt=True"):
-            Dura(path).using(connection)
-        with pytest.raises(TransactionError, match="upgrade --adopt"):
-            Dura(path, adopt=True).using(connection)

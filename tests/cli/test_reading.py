@@ -15,18 +15,6 @@ from dura import DurableEngine
 LOOKS = ("status", "tasks", "leases", "sleeping", "events", "state", "audit")
 
 
-@pytest.mark.parametrize("look", LOOKS)
-@pytest.mark.sqlite
-def test_a_look_changes_no_byte_and_leaves_nothing_beside_the_file(
-    dura: Command, shop: Shop, look: str
-) -> None:
-    before = shop.path.read_bytes()
-    for form in ([], ["--json"]):
-        assert dura(look, shop.path, *form).code == 0
-    assert shop.path.read_bytes() == before
-    assert os.listdir(shop.path.parent) == [shop.path.name]
-
-
 @pytest.mark.parametrize("look", [*LOOKS, "task"])
 def test_a_missing_path_stays_missing(dura: Command, tmp_path: Path, look: str) -> None:
     missing = tmp_path / "missing.db"

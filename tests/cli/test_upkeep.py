@@ -102,16 +102,6 @@ def test_wrong_counters_are_found_and_repaired(dura: Command, shop: Shop) -> Non
     assert dura("status", shop.path, "--json").json["totals"]["failed"] == 1
 
 
-@pytest.mark.sqlite
-def test_a_damaged_file_causes_no_traceback(dura: Command, shop: Shop) -> None:
-    whole = shop.path.read_bytes()
-    shop.path.write_bytes(whole[:8192] + b"\x5a" * 40_000 + whole[48_192:])
-    for command in ("check", "status", "tasks"):
-        done = dura(command, shop.path)
-        assert (done.code, done.out) == (3, "")
-        assert f"{shop.path} is damaged" in done.err
-
-
 def test_an_upgrade_with_nothing_to_do_says_so(dura: Command, shop: Shop) -> None:
     done = dura("upgrade", shop.path)
     assert (done.code, done.err) == (0, "")
@@ -119,38 +109,6 @@ def test_an_upgrade_with_nothing_to_do_says_so(dura: Command, shop: Shop) -> Non
     assert dura("upgrade", shop.path, "--json").json == {
         "path": str(shop.path), "report": [], "compacted": None,
     }  # fmt: skip
-
-
-@pytest.mark.sqlite
-def test_an_applications_database_becomes_a_store_when_asked(dura: Command, path: Path) -> None:
-    with plain(path) as application:
-        application.executescript("CREATE TABLE users (name); INSERT INTO users VALUES ('ana')")
-    for command in ("status", "check", "upgrade"):
-        done = dura(command, path)
-        assert (done.code, done.out) == (3, "")
-        assert f"dura upgrade --adopt {shlex.quote(str(path))}" in done.err
-    assert "added dura's tables" in dura("upgrade", path, "--adopt").out
-    assert "nothing to upgrade" in dura("upgrade", path, "--adopt").out
-    assert "sound" in dura("check", path).out
-    assert dura("status", path).code == 0
-    assert rows(path, "SELECT * FROM users") == [("ana",)]
-
-
-@pytest.mark.sqlite
-def test_compacting_gives_back_what_cleanup_freed(dura: Command, shop: Shop) -> None:
-    with plain(shop.path) as connection:
-        connection.execute("PRAGMA auto_vacuum=NONE")
-        connection.execute("VACUUM")
-        connection.execute(
-            "UPDATE tasks SET params = json_array(hex(zeroblob(400000))) WHERE state = 'completed'"
-        )
-    assert dura("cleanup", shop.path, "--older-than", "0").code == 0
-    before = dump(shop.path)
-    sizes = dura("upgrade", shop.path, "--compact", "--json").json["compacted"]
-    assert sizes["size_after"] < sizes["size_before"]
-    assert sizes["size_after"] == shop.path.stat().st_size
-    assert dump(shop.path) == before
-    assert "compacted" in dura("upgrade", shop.path, "--compact").out
 
 
 def test_cleanup_finds_the_file_as_old_as_its_tasks_say(dura: Command, shop: Shop) -> None:

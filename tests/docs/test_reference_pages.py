@@ -6,8 +6,6 @@ import ast
 import dataclasses
 import inspect
 import re
-import shutil
-import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,17 +17,14 @@ import dura.errors
 import dura.records
 import dura.workers
 from conftest import plain
-from docs.pages import DOCS, ROOT, Block, blocks
+from docs.pages import DOCS
 from dura import DurableEngine
 from dura.app.questions import NO_DEFAULT
 from dura.app.steps import NO_TYPE
 from dura.app.task import Task
 from dura.monitor import Monitor
 from dura.redaction import Redaction, holds_mark
-from dura.store.schema_version import VERSION
 from dura.store.sqlite.compat_1_3_0 import upgrade
-from dura.store.sqlite.schema import APPLICATION_ID
-from dura.store.sqlite.versions import COLUMNS_1_3_0
 from dura.testing import Sandbox
 from dura_tui.arguments import make_parser
 
@@ -216,33 +211,6 @@ def test_schema_page_has_every_table_with_its_columns(engine: DurableEngine, pat
             assert described == columns, table
 
 
-@pytest.mark.sqlite
-def test_schema_page_has_every_index_and_trigger(engine: DurableEngine, path: Path) -> None:
-    page = text_of(SCHEMA)
-    with plain(path) as connection:
-        names = [
-            row[0]
-            for row in connection.execute(
-                "SELECT name FROM sqlite_master WHERE type IN ('index', 'trigger') AND sql IS NOT NULL"
-            )
-        ]
-        assert [name for name in names if f"`{name}`" not in page] == []
-        assert connection.execute("PRAGMA application_id").fetchone()[0] == APPLICATION_ID
-    assert f"| {APPLICATION_ID} (`dura` in ASCII)" in page
-    assert f"`dura.schema`/`version` | {VERSION} | {VERSION} |" in page
-
-
-@pytest.mark.parametrize("block", blocks(SCHEMA, "sql"), ids=lambda block: block.name)
-@pytest.mark.sqlite
-def test_queries_of_the_schema_page_run(block: Block, engine: DurableEngine, path: Path) -> None:
-    engine.spawn_task(name="job", params={})
-    with plain(path) as connection:
-        queries = [query for query in block.text.split(";\n") if query.strip()]
-        found = [connection.execute(query).fetchall() for query in queries]
-    assert found[0][0][2] == "job"
-    assert found[-1] == [("default", "job", "pending", 1)]
-
-
 # --- moving from 1.3.0 -----------------------------------------------------------------------------------------------
 
 
@@ -258,36 +226,6 @@ def test_moving_page_names_every_repair() -> None:
     for line in lines:
         start = line.replace("{n}", "…").split(":")[0].split(",")[0]
         assert any(row.startswith(f"| {start}") for row in table), line
-
-
-def test_an_upgraded_store_can_go_back_as_the_page_says(tmp_path: Path) -> None:
-    path = tmp_path / "store.db"
-    shutil.copy(ROOT / "tests" / "fixtures" / "store-1.3.0.db", path)
-    engine = DurableEngine(path)
-    assert engine.upgrade_report
-    engine.close()
-    [script] = blocks(MOVING, "sql")
-    with plain(path) as connection:
-        connection.executescript(script.text)
-        for table, columns in COLUMNS_1_3_0.items():
-            assert [row[1] for row in connection.execute(f"PRAGMA table_info({table})")] == columns.split()
-        triggers = connection.execute("SELECT count(*) FROM sqlite_master WHERE type = 'trigger'").fetchone()
-        assert triggers == (0,)
-    with Monitor(path) as monitor:
-        assert monitor.snapshot().file.origin == "1.3.0"
-    engine = DurableEngine(path)
-    assert engine.upgrade_report[0] == "upgraded the store from dura 1.3.0"
-    assert engine.check() == ()
-    engine.close()
-
-
-@pytest.mark.sqlite
-def test_a_store_made_here_cannot_go_back_that_way(engine: DurableEngine, path: Path) -> None:
-    [script] = blocks(MOVING, "sql")
-    with plain(path) as connection:
-        with pytest.raises(sqlite3.OperationalError):
-            connection.executescript(script.text)
-        connection.execute("ROLLBACK")
 
 
 # --- the terminal monitor --------------------------------------------------------------------------------------------

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -112,21 +111,6 @@ def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
     assert either.task_counts_by_name_and_state() == {name: {"completed": 2} for name in names}
     assert seen(path) == {(name, name, "completed"): 2 for name in names}
     assert either.check() == ()
-
-
-@pytest.mark.sqlite
-def test_a_task_whose_name_is_not_utf_8_is_counted_by_what_can_be_read_of_it(
-    either: DurableEngine, path: Path
-) -> None:
-    started(either, name="a", queue="x")
-    with plain(path) as other:
-        other.execute("UPDATE tasks SET task_name = CAST(x'61ff0062' AS TEXT)")
-    either.check(repair=True)
-    assert either.task_counts_by_name_and_state() == {"a\\xff\x00b": {"running": 1}}
-    assert seen(path) == {("x", "a\\xff\x00b", "running"): 1}
-    with plain(path) as other:
-        other.execute("UPDATE tasks SET task_name = 'a'")
-    either.check(repair=True)
 
 
 def test_the_engine_reads_its_counters(engine: DurableEngine) -> None:

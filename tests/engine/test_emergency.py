@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable
-from contextlib import closing
 from datetime import timedelta
-from itertools import count
-from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, claim, commits, file_of, started
+from conftest import ManualClock, claim, commits, started
 from dura import ActionRefused, DurableEngine, LeaseLost, RetryStrategy
-
-RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 
 def test_a_paused_queue_hands_out_nothing_and_others_go_on(engine: DurableEngine) -> None:
@@ -64,48 +57,12 @@ def test_priorities_and_lanes_apply_to_the_queues_that_are_not_paused(engine: Du
     assert claim(engine, queue=["mail", "b"]).name == "mail"
 
 
-@pytest.mark.parametrize("queue", [None, "mail", ["a", "mail"]])
-@pytest.mark.sqlite
-def test_a_claim_reads_no_run_of_a_paused_queue(engine: DurableEngine, queue: str | list[str] | None) -> None:
-    engine.pause_queue("mail")
-    costs = []
-    for more in (10, 3_000):
-        engine.spawn_many([{"name": "send", "params": None, "queue": "mail"}] * more)
-        costs.append(instructions(engine, lambda: engine.claim_task(worker_id="w", queue=queue)))
-    assert costs[1] <= costs[0] + 20
-
-
-def instructions(engine: DurableEngine, call: Callable[[], object]) -> int:
-    """How many instructions of SQLite's virtual machine the reads of a call take."""
-    done = count()
-
-    def note() -> int:
-        next(done)
-        return 0
-
-    file_of(engine).read(lambda connection: connection.set_progress_handler(note, 1))
-    call()
-    file_of(engine).read(lambda connection: connection.set_progress_handler(None, 1))
-    return next(done)
-
-
 def test_a_released_task_comes_before_those_that_wait(engine: DurableEngine, clock: ManualClock) -> None:
     task = started(engine)
     engine.spawn_task(name="other", params=None)
     clock.advance(5)
     engine.release_task(task.task_id)
     assert claim(engine).task_id == task.task_id
-
-
-@pytest.mark.sqlite
-def test_a_store_of_1_3_0_that_was_upgraded_can_be_paused(path: Path, clock: ManualClock) -> None:
-    shutil.copy(RELEASE_1_3_0, path)
-    with closing(DurableEngine(path, clock=clock)) as engine:
-        engine.spawn_task(name="new", params=None)
-        engine.pause_queue("default")
-        assert engine.claim_task(worker_id="w") is None
-        engine.resume_queue("default")
-        assert engine.claim_task(worker_id="w") is not None
 
 
 def test_a_released_task_goes_to_another_worker_and_the_old_one_stores_nothing(

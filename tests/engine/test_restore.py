@@ -19,22 +19,6 @@ def copy(source: Path, target: Path) -> None:
         one.backup(other)
 
 
-@pytest.mark.sqlite
-def test_a_holder_from_before_a_restore_cannot_settle_the_claim_of_another(
-    engine: DurableEngine, path: Path, tmp_path: Path
-) -> None:
-    ref = engine.spawn_task(name="job", params=None)
-    copy(path, tmp_path / "backup.db")
-    before = claim(engine, worker_id="a")
-    copy(tmp_path / "backup.db", path)
-    after = claim(engine, worker_id="b")
-    assert before.run_id == after.run_id == ref.run_id
-    with pytest.raises(EngineError, match="under another claim"):
-        engine.complete_run(run_id=ref.run_id, result="a", claim_token=before.claim_token)
-    engine.complete_run(run_id=ref.run_id, result="b", claim_token=after.claim_token)
-    assert engine.get_task(ref.task_id).result == "b"
-
-
 class Play:
     """Backups, restores, claims and endings of one task's runs, in an order that chance chooses."""
 

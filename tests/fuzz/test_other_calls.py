@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sqlite3
 import threading
 from collections import Counter
 from collections.abc import Callable
@@ -240,27 +239,6 @@ def test_values_of_twenty_megabytes_are_kept_and_come_back(engine: DurableEngine
     assert claim(engine, queue="default").params in (None, value)
     with Monitor(path) as monitor:
         assert monitor.snapshot().totals()["completed"] == 1
-
-
-@pytest.mark.parametrize("batched", [False, True])
-@pytest.mark.sqlite
-def test_values_beyond_what_sqlite_keeps_are_refused_and_nothing_is_written(
-    engine: DurableEngine, path: Path, batched: bool
-) -> None:
-    calls = storing(engine, "x" * 60_000)
-    for read_or_write in (engine.database.read, engine.database.write):
-        read_or_write(lambda given: _connection(given).setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 50_000))
-    before = dump(path)
-    for name, call in calls.items():
-        with pytest.raises(StoreError, match="limit is 1 GB"):
-            call()
-        assert dump(path) == before, name
-    engine.spawn_task(name="small", params=None, available_after=timedelta(days=1))
-
-
-def _connection(given: Any) -> sqlite3.Connection:
-    found: sqlite3.Connection = getattr(given, "connection", given)
-    return found
 
 
 def test_the_last_moment_of_the_calendar_is_a_time(path: Path) -> None:

@@ -10,12 +10,10 @@ import sys
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
 from conftest import Address, ManualClock, claim
-from conftest import plain as plain_connection
 from dura import DurableEngine, RetryStrategy
 from dura.cli import main as dura
 from dura.display import short_id
@@ -24,7 +22,6 @@ from dura.lists.changes import AUDIT, Change, changes
 from dura.lists.verdict import Problem, problems, verdict, with_verdict
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
-from dura.store.sqlite.versions import statements
 from dura_tui.cli import main as dura_tui
 from dura_tui.view_filters import VIEW_FILTERS
 from tui.harness import ask
@@ -123,21 +120,6 @@ def test_attempts_that_are_tried_again_are_a_problem_only_in_numbers(
     assert lines(look()) == [
         "sync: 10 attempts failed in 2m and are tried again, all TimeoutError: no answer"
     ]
-
-
-@pytest.mark.sqlite
-def test_a_count_that_was_cut_says_at_least(
-    engine: DurableEngine, look: Look, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A store that was upgraded from 1.3.0 does not count its failures."""
-    engine.close()
-    with plain_connection(path) as other:
-        for statement in statements("compat_1_3_0/triggers.sql"):
-            other.execute(statement)
-    for _ in range(6):
-        fail(engine, "imports", "KeyError", "'day'")
-    monkeypatch.setattr("dura.store.queries.failure_groups._SAMPLE", 4)
-    assert lines(look()) == ["imports: at least 4 failed in 1s, all KeyError: 'day'"]
 
 
 def test_a_queue_falls_behind_stands_still_or_is_busy(

@@ -15,9 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import plain, started, wait_until
-from dura import DurableEngine, StoreBusy, run_workers
+from conftest import claim, plain, started, wait_until
+from dura import DurableEngine, EngineError, StoreBusy, run_workers
 from dura.monitor import Monitor
+from engine.test_restore import copy
 from sqlite.openers import spawn_at
 
 PROCESSES, THREADS, EACH = 3, 3, 15
@@ -220,3 +221,18 @@ def test_every_connection_asks_macos_for_what_survives_a_power_cut(path: Path) -
         written = engine.database.write(lambda tx, pragma=pragma: tx.execute(f"PRAGMA {pragma}").fetchone())  # type: ignore[misc]
         assert (asked, written) == ((1,), (1,))
     engine.close()
+
+
+def test_a_holder_from_before_a_restore_cannot_settle_the_claim_of_another(
+    engine: DurableEngine, path: Path, tmp_path: Path
+) -> None:
+    ref = engine.spawn_task(name="job", params=None)
+    copy(path, tmp_path / "backup.db")
+    before = claim(engine, worker_id="a")
+    copy(tmp_path / "backup.db", path)
+    after = claim(engine, worker_id="b")
+    assert before.run_id == after.run_id == ref.run_id
+    with pytest.raises(EngineError, match="under another claim"):
+        engine.complete_run(run_id=ref.run_id, result="a", claim_token=before.claim_token)
+    engine.complete_run(run_id=ref.run_id, result="b", claim_token=after.claim_token)
+    assert engine.get_task(ref.task_id).result == "b"

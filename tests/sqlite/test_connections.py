@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, plain, rows, wait_until
+from conftest import ManualClock, file_of, plain, rows, wait_until
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.store.sqlite import connections, forks
 
@@ -239,3 +239,34 @@ def test_an_error_that_is_kept_with_its_traceback_keeps_no_file_open(path: Path)
     assert open_files(path) == 0
     assert os.listdir(path.parent) == [path.name]
     assert len(kept) == len(calls)
+
+
+def test_a_lane_that_looks_while_queues_are_emptied_ends_its_look(engine: DurableEngine, path: Path) -> None:
+    """The look is no transaction: the queue that was last may be empty when the ones before it have been seen."""
+    for queue in ("a", "b"):
+        engine.spawn_task(name="job", params=None, queue=queue, priority=9)
+
+    steps: list[str] = []
+
+    def watch(connection: sqlite3.Connection) -> None:
+        def note(statement: str) -> None:
+            if "queue > " in statement:
+                steps.append(statement)
+                with plain(path) as other:
+                    other.execute(
+                        "UPDATE runs SET state = 'failed', failed_at = '', failure_reason = '1' WHERE queue = 'b'"
+                    )
+                if len(steps) > 50:
+                    connection.interrupt()
+
+        connection.set_trace_callback(note)
+
+    file_of(engine).read(watch)
+    try:
+        assert engine.claim_task(worker_id="w", max_priority=1) is None
+    finally:
+        file_of(engine).read(lambda connection: connection.set_trace_callback(None))
+    assert len(steps) == 1
+    engine.database.write(lambda tx: tx.execute("DELETE FROM runs WHERE queue = 'b'"))
+    engine.database.write(lambda tx: tx.execute("DELETE FROM tasks WHERE queue = 'b'"))
+    engine.check(repair=True)

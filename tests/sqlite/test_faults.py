@@ -8,13 +8,18 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from conftest import dump
+from dura import DurableEngine
 from dura.codec import decode
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
 from dura.store.sqlite.faults import translate, translating_errors
+from fuzz.test_other_calls import storing
 
 
 def locked(path: Path) -> None:
@@ -192,3 +197,23 @@ def test_a_process_without_descriptors_is_told_so_and_not_of_permissions(path: P
     assert counts == "{}"
     assert len(refusals) >= 5
     assert all("cannot be opened: this process, or the system, has too many" in line for line in refusals)
+
+
+@pytest.mark.parametrize("batched", [False, True])
+def test_values_beyond_what_sqlite_keeps_are_refused_and_nothing_is_written(
+    engine: DurableEngine, path: Path, batched: bool
+) -> None:
+    calls = storing(engine, "x" * 60_000)
+    for read_or_write in (engine.database.read, engine.database.write):
+        read_or_write(lambda given: _connection(given).setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 50_000))
+    before = dump(path)
+    for name, call in calls.items():
+        with pytest.raises(StoreError, match="limit is 1 GB"):
+            call()
+        assert dump(path) == before, name
+    engine.spawn_task(name="small", params=None, available_after=timedelta(days=1))
+
+
+def _connection(given: Any) -> sqlite3.Connection:
+    found: sqlite3.Connection = getattr(given, "connection", given)
+    return found

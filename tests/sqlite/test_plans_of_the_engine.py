@@ -8,11 +8,13 @@ from __future__ import annotations
 import re
 import shutil
 import sqlite3
+from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, plain, trace
+from conftest import ManualClock, file_of, plain, trace
 from dura import DurableEngine
 from every_call import everything
 
@@ -88,3 +90,27 @@ def test_ranges_of_the_claim_use_the_index_that_was_made_for_them(path: Path, cl
         ("waits_step", "task_id=?"),
     ):
         assert re.search(rf"SEARCH \w+ USING (COVERING )?INDEX {index} \({re.escape(bound)}\)", plans), index
+
+
+@pytest.mark.parametrize("queue", [None, "mail", ["a", "mail"]])
+def test_a_claim_reads_no_run_of_a_paused_queue(engine: DurableEngine, queue: str | list[str] | None) -> None:
+    engine.pause_queue("mail")
+    costs = []
+    for more in (10, 3_000):
+        engine.spawn_many([{"name": "send", "params": None, "queue": "mail"}] * more)
+        costs.append(instructions(engine, lambda: engine.claim_task(worker_id="w", queue=queue)))
+    assert costs[1] <= costs[0] + 20
+
+
+def instructions(engine: DurableEngine, call: Callable[[], object]) -> int:
+    """How many instructions of SQLite's virtual machine the reads of a call take."""
+    done = count()
+
+    def note() -> int:
+        next(done)
+        return 0
+
+    file_of(engine).read(lambda connection: connection.set_progress_handler(note, 1))
+    call()
+    file_of(engine).read(lambda connection: connection.set_progress_handler(None, 1))
+    return next(done)

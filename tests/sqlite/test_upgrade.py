@@ -6,9 +6,11 @@ import logging
 import multiprocessing
 import re
 import shlex
+import shutil
 import sqlite3
 import time
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -18,7 +20,7 @@ import pytest
 from conftest import ManualClock, dump, plain, rows
 from dura import ActionRefused, DurableEngine, StoreNeedsUpgrade
 from dura.store.schema_version import VERSION
-from sqlite.conftest import runs_of, task_of
+from sqlite.conftest import RELEASE_1_3_0, runs_of, task_of
 from sqlite.openers import open_at
 
 UPGRADED = "upgraded the store from dura 1.3.0"
@@ -368,3 +370,13 @@ def test_cleanup_of_an_upgraded_store_works_without_giving_pages_back(old: Path,
     with plain(old) as other:
         assert other.execute("PRAGMA auto_vacuum").fetchone() == (2,)
     engine.close()
+
+
+def test_a_store_of_1_3_0_that_was_upgraded_can_be_paused(path: Path, clock: ManualClock) -> None:
+    shutil.copy(RELEASE_1_3_0, path)
+    with closing(DurableEngine(path, clock=clock)) as engine:
+        engine.spawn_task(name="new", params=None)
+        engine.pause_queue("default")
+        assert engine.claim_task(worker_id="w") is None
+        engine.resume_queue("default")
+        assert engine.claim_task(worker_id="w") is not None

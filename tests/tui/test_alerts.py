@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
@@ -102,15 +101,6 @@ def test_failures_count_as_a_rate_over_five_minutes(
     clock.advance(600)
     alarms.look(look(path, clock))
     assert not alarms.loud
-
-
-@pytest.mark.sqlite
-def test_the_size_of_the_log_counts(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
-    engine.spawn_task(name="a", params=None)
-    alarms = Alarms([parse_alert("wal-size>1kb"), parse_alert("wal-size>1b")])
-    assert alarms.look(look(path, clock))
-    assert len(alarms.lines) == 1
-    assert "limit 1 B" in alarms.lines[0]
 
 
 async def test_the_monitor_shows_rings_and_quiets(

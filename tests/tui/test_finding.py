@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
@@ -37,8 +36,6 @@ from tui.harness import (
     until,
     view,
 )
-
-FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 
 @pytest.fixture
@@ -617,21 +614,3 @@ def test_a_command_is_quoted_for_the_shell() -> None:
 
 
 # --- a store of 1.3.0 -------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.sqlite
-async def test_an_old_store_is_filtered_and_sorted_too(tmp_path: Path, clock: ManualClock) -> None:
-    path = tmp_path / "old.db"
-    shutil.copyfile(FIXTURE, path)
-    async with running(path, clock, size=(160, 40)) as pilot:
-        await pilot.press("4")
-        await until(pilot, lambda: len(names(pilot)) > 5)
-        everything = len(names(pilot))
-        await type_filter(pilot, "state:completed")
-        await until(pilot, lambda: 0 < len(names(pilot)) < everything)
-        view(pilot).set_sort("-name")
-        await until(pilot, lambda: names(pilot) == sorted(names(pilot), reverse=True))
-        for key in ("2", "3", "7", "8"):
-            await pilot.press(key)
-            await type_filter(pilot, "name:*o* age>1s")
-            await says(pilot, "filter name:*o* age>1s")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,16 +12,12 @@ from textual.geometry import Region
 
 from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
-from dura.monitor import Monitor
 from dura_tui.keys import VIEW_KEYS
-from dura_tui.views.all_views import make_views
 from dura_tui.widgets.live_table import LiveTable
 from tui.far_end import Terminal
 from tui.harness import fill, go_to, monitor, running, table, text, tick
 
 LOOKS = 12
-STATEMENTS, OF_THE_OVERVIEW = 40, 175
-"""That a look at a view may ask; the overview counts two outcomes in each of sixty buckets of time."""
 
 PROGRAM = """
 import sys
@@ -141,33 +136,6 @@ def test_a_terminal_that_changes_its_size_all_the_time_shows_the_last_one(path: 
         assert terminal.process.poll() is None
     finally:
         terminal.end()
-
-
-@pytest.mark.sqlite
-def test_a_look_costs_few_statements_and_one_when_nothing_changed(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    engine = DurableEngine(path)
-    fill(engine)
-    asked: list[str] = []
-    connect = sqlite3.connect
-
-    def traced(*arguments: Any, **options: Any) -> sqlite3.Connection:
-        connection: sqlite3.Connection = connect(*arguments, **options)
-        connection.set_trace_callback(asked.append)
-        return connection
-
-    monkeypatch.setattr(sqlite3, "connect", traced)
-    for name, view in make_views().items():
-        with Monitor(path) as looking:
-            looking.snapshot()
-            asked.clear()
-            looking.snapshot(view.want())
-            assert len(asked) <= (OF_THE_OVERVIEW if name == "overview" else STATEMENTS), name
-            asked.clear()
-            assert not looking.changed()
-            assert asked == ["PRAGMA data_version"]
-    engine.close()
 
 
 async def test_a_tick_draws_the_countdowns_and_no_other_word(

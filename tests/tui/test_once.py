@@ -130,13 +130,6 @@ def test_what_a_printed_view_cannot_do_is_refused(
     assert words in done.stderr
 
 
-@pytest.mark.sqlite
-def test_a_look_leaves_the_file_as_it_was(path: Path, shop: Shop) -> None:
-    before = {file.name: file.read_bytes() for file in path.parent.iterdir()}
-    run(str(path), "--once")
-    assert {file.name: file.read_bytes() for file in path.parent.iterdir()} == before
-
-
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import shutil
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
@@ -13,8 +11,6 @@ from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import QueueRow, Want
 from tui.harness import go_to, running, says, table, tick, until
-
-FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 
 def found(path: Address, clock: ManualClock) -> dict[str, QueueRow]:
@@ -73,13 +69,6 @@ def test_the_time_to_drain_is_told_by_what_comes_and_what_goes(
     assert full.out_per_minute == pytest.approx(2)
     assert full.drain_seconds == pytest.approx(25 * 60)
     assert (stuck.in_per_minute, stuck.drain_seconds) == (0, None)
-
-
-@pytest.mark.sqlite
-def test_a_file_of_1_3_0_is_one_queue(tmp_path: Path, clock: ManualClock) -> None:
-    path = tmp_path / "old.db"
-    shutil.copyfile(FIXTURE, path)
-    assert list(found(path, clock)) == ["default"]
 
 
 async def test_queues_say_what_grows_what_stands_and_since_when(

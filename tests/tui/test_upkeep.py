@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import shutil
-from pathlib import Path
-
 import pytest
 from textual.widgets import TextArea
 
-from conftest import Address, ManualClock, dump, rows
+from conftest import Address, ManualClock, rows
 from dura import DurableEngine
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
 from dura_tui.actions.operators import Operator
-from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest
 from tui.harness import Screen, fill, go_to, gone, monitor, running, says, table, text, until
 from tui.test_actions import audit, type_over
-
-FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 
 @pytest.fixture
@@ -133,24 +127,6 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
     assert left == {shop.pending, shop.running, shop.waiting, shop.backed_off, shop.delayed}
     [entry] = [entry for entry in audit(path) if entry["action"] == "cleanup"]
     assert entry["after"] == "removed 3"
-
-
-@pytest.mark.sqlite
-async def test_on_a_store_of_1_3_0_every_action_is_refused_before_its_dialog_with_the_remedy(
-    path: Path, clock: ManualClock
-) -> None:
-    shutil.copyfile(FIXTURE, path)
-    before = dump(path)
-    async with running(path, clock) as pilot:
-        await pilot.press("4")
-        await until(pilot, lambda: table(pilot).row_count > 0)
-        for action in ACTIONS.values():
-            monitor(pilot).main.action_act(action.name)
-            assert len(pilot.app.screen_stack) == 1
-            await says(pilot, f"✗ {action.label} is refused: a store of dura 1.3.0", "dura upgrade")
-        hints = text(pilot).splitlines()[-1]
-        assert all(action.label not in hints for action in ACTIONS.values())
-    assert dump(path) == before
 
 
 @pytest.mark.parametrize(

@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, plain, rows, wait_until
-from dura import DurableEngine, Heartbeat, InvalidValue, PoolFailed, StoreNotFound, run_workers
+from conftest import Address, plain, rows, wait_until
+from dura import DurableEngine, Heartbeat, InvalidValue, PoolFailed, run_workers
 from dura.clock import system_clock
 from dura.workers import processes
 from dura.workers.processes import BEAT, READY, ProcessSlot, _obey, partition, run_child
@@ -83,29 +83,6 @@ def test_workers_of_each_lane_are_divided_evenly(
 ) -> None:
     parts = partition(options_of(store, {"pid": pid}), priorities, 3, 1.0)
     assert [pickle.loads(part).priorities for part in parts] == shares
-
-
-@pytest.mark.sqlite
-def test_a_process_opens_the_store_with_the_engines_options_and_creates_none(path: Path) -> None:
-    engine = DurableEngine(path, clock=clock_of_this_module, busy_timeout_ms=77, synchronous="NORMAL")
-    open_engine = pickle.loads(partition(options_of(engine, {"pid": pid}), [None], 1, 1.0)[0]).open_engine
-    engine.close()
-    opened = open_engine()
-    assert opened.db_path == engine.db_path
-    assert opened.now() == clock_of_this_module()
-    pragmas = [
-        opened.database.read(lambda connection, name=name: connection.execute(f"PRAGMA {name}").fetchone()[0])
-        for name in ("busy_timeout", "synchronous")
-    ]
-    assert pragmas == [77, 1]
-    opened.close()
-    path.unlink()
-    with pytest.raises(StoreNotFound):
-        open_engine()
-
-
-def clock_of_this_module() -> Any:
-    return ManualClock()()
 
 
 def test_what_cannot_be_sent_to_another_process_is_refused_by_name(

@@ -35,43 +35,8 @@ def test_parent_and_forked_children_go_on_with_the_engine_and_lose_nothing(path:
     assert files_beside(path) == []
 
 
-@pytest.mark.parametrize(
-    "what",
-    [
-        pytest.param("opening", id="opens its first connection"),
-        pytest.param("looking", id="looks without writing"),
-    ],
-)
-@pytest.mark.sqlite
-def test_a_fork_waits_for_a_thread_that(path: Path, what: str) -> None:
-    run(what, path)
-
-
-@pytest.mark.parametrize(
-    "what",
-    [
-        pytest.param("closing", id="closes a connection of another"),
-        pytest.param("another", id="opens an engine"),
-    ],
-)
-@pytest.mark.sqlite
-def test_a_fork_waits_too_for_a_thread_that(path: Path, what: str) -> None:
-    run(what, path)
-
-
-@pytest.mark.sqlite
-def test_a_child_of_a_fork_amid_a_long_call_is_refused_the_store_by_name(path: Path) -> None:
-    run("busy", path)
-
-
 def test_an_update_that_forks_is_its_parents_to_finish(path: Address) -> None:
     run("inside", path)
-
-
-@pytest.mark.sqlite
-def test_descriptors_do_not_grow_over_opens_threads_forks_and_pools(path: Path) -> None:
-    sys.stdout.write(run("descriptors", path))
-    assert files_beside(path) == []
 
 
 def run(what: str, path: Address) -> str:

@@ -19,8 +19,6 @@ from dura.clock import FOREVER
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.holders import LeaseHolder
-from dura.store.sqlite import liveness
-from dura.store.sqlite.liveness import PoolLock, living
 from dura.workers import takeover
 from workers.program import Ledger, Program
 
@@ -254,51 +252,3 @@ def test_looks_go_through_any_number_of_leases(
     assert after == ""
     found = rows(engine.db_path, "SELECT claimed_by FROM runs ORDER BY claim_expires_at LIMIT 1")
     assert found == [(DEAD,)]
-
-
-@pytest.mark.parametrize("damage", ["NULL", "''", "CAST(x'ff' AS TEXT)"])
-@pytest.mark.sqlite
-def test_a_damaged_worker_id_does_not_hide_others(engine: DurableEngine, damage: str) -> None:
-    for seconds, worker in enumerate(("damaged", DEAD)):
-        engine.spawn_task(name="job", params=None)
-        engine.claim_task(worker_id=worker, timeout_secs=HOUR + seconds)
-    with plain(engine.db_path) as other:
-        other.execute("PRAGMA ignore_check_constraints=ON")
-        other.execute(f"UPDATE runs SET claimed_by = {damage} WHERE claimed_by = 'damaged'")
-        takeover.end_leases_of_dead_pools(engine)
-        other.execute("UPDATE runs SET claimed_by = 'repaired' WHERE claimed_by IS NOT ?", (DEAD,))
-    found = rows(engine.db_path, "SELECT claimed_by FROM runs ORDER BY claim_expires_at")
-    assert found == [(DEAD,), ("repaired",)]
-
-
-@pytest.mark.sqlite
-def test_where_the_folder_cannot_be_locked_workers_rely_on_their_leases(
-    engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(path: str) -> int:
-        raise OSError(f"{path}: no locks available")
-
-    monkeypatch.setattr(liveness, "_open_directory", refuse)
-    assert PoolLock(engine.db_path).suffix == ""
-    engine.spawn_task(name="job", params=None)
-    engine.claim_task(worker_id=DEAD, timeout_secs=HOUR)
-    takeover.end_leases_of_dead_pools(engine)
-    assert left(engine) == HOUR
-
-
-@pytest.mark.sqlite
-def test_asking_for_a_lock_takes_none_from_an_engine_of_the_same_process(
-    engine: DurableEngine, path: Path
-) -> None:
-    """A process that closes any descriptor of a file loses all its POSIX locks on it, and SQLite's are such."""
-    script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN IMMEDIATE')"
-
-    def look(_: object) -> int:
-        lock = PoolLock(engine.db_path)
-        living(engine.db_path, {lock.suffix[1:]})
-        lock.release()
-        return subprocess.run(
-            [sys.executable, "-c", script, path], capture_output=True, check=False
-        ).returncode
-
-    assert engine.update_state(namespace="test", key="exit code", fn=look) == 1

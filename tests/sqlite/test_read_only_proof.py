@@ -30,7 +30,6 @@ DRIVEN: Final = VIEWS if SOAK else ("4",)
 
 
 @pytest.mark.parametrize("number", DRIVEN)
-@pytest.mark.sqlite
 async def test_read_only_no_key_or_button_changes_the_store(
     number: str, path: Path, clock: ManualClock, count: Count
 ) -> None:
@@ -82,7 +81,7 @@ def test_without_write_permission_no_key_changes_the_store(
             file.chmod(0o444)
         before = files(path)
         done = subprocess.run(
-            [sys.executable, str(Path(__file__).with_name("press_as_other_user.py")), str(path), str(NOBODY), clock().isoformat(),
+            [sys.executable, str(Path(__file__).parents[1] / "hostile" / "press_as_other_user.py"), str(path), str(NOBODY), clock().isoformat(),
              ",".join(VIEWS if SOAK else ("4",)), *(getattr(shop, name) for name in shop.__dataclass_fields__)],
             check=False, capture_output=True, text=True, timeout=180,
         )  # fmt: skip

@@ -18,17 +18,20 @@ from dura import ActionRefused, DamagedValue, DurableEngine, process_task, run_w
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store import checkpoints
+from engine import test_counts
+from engine.test_counts import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command
+from sqlite.conftest import RELEASE_1_3_0
 
-RELEASE_1_3_0: Final = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
+# Fixtures of the shared tests.
+either = test_counts.either
 
 EVERY: Final = 1 if os.environ.get("DURA_TEST_SOAK") else 19
 """Every how many-th value is damaged."""
 
 
 @pytest.mark.parametrize("kind", ["new", "upgraded"])
-@pytest.mark.sqlite
 def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) -> None:
     kept = stock(path, ManualClock())
     if kind == "upgraded":
@@ -46,7 +49,6 @@ def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) 
             scene.path.unlink()
 
 
-@pytest.mark.sqlite
 def test_a_damaged_store_of_1_3_0_is_upgraded_anyway(path: Path, clock: ManualClock, count: Count) -> None:
     for table, column, damage in list(cells(RELEASE_1_3_0))[::EVERY]:
         shutil.copy(RELEASE_1_3_0, path)
@@ -108,7 +110,6 @@ def look(scene: Scene, number: int) -> None:
     assert not entry(scene.path, scene.sound[0]).startswith("exit 3"), entry
 
 
-@pytest.mark.sqlite
 def test_a_pool_goes_on_past_rows_that_cannot_be_read(path: Path) -> None:
     engine = DurableEngine(path)
     tasks = [engine.spawn_task(name="job", params=n, priority=n % 3).task_id for n in range(60)]
@@ -145,7 +146,6 @@ def test_a_pool_goes_on_past_rows_that_cannot_be_read(path: Path) -> None:
     assert kept == [(b'"\xff"',)], "what cannot be read is not written anew"
 
 
-@pytest.mark.sqlite
 def test_an_error_does_not_keep_the_store_as_it_was(engine: DurableEngine, path: Path) -> None:
     task = started(engine)
     engine.checkpoint(task_id=task.task_id, step_name="a", fn=lambda: 1)
@@ -178,3 +178,17 @@ def is_wrong(column: str, damage: str) -> bool:
     if name.endswith("_at"):
         return damage != "nothing"
     return damage == "a large number" or (damage == "a number" and name not in numbers)
+
+
+def test_a_task_whose_name_is_not_utf_8_is_counted_by_what_can_be_read_of_it(
+    either: DurableEngine, path: Path
+) -> None:
+    started(either, name="a", queue="x")
+    with plain(path) as other:
+        other.execute("UPDATE tasks SET task_name = CAST(x'61ff0062' AS TEXT)")
+    either.check(repair=True)
+    assert either.task_counts_by_name_and_state() == {"a\\xff\x00b": {"running": 1}}
+    assert seen(path) == {("x", "a\\xff\x00b", "running"): 1}
+    with plain(path) as other:
+        other.execute("UPDATE tasks SET task_name = 'a'")
+    either.check(repair=True)

@@ -1,0 +1,125 @@
+"""What the documentation says about files is true: the path of a task, the schema, and the way back to 1.3.0."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import sqlite3
+import sys
+import threading
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+
+import dura
+from conftest import plain
+from docs.pages import DOCS, ROOT, Block, blocks
+from docs.test_reference_pages import MOVING, SCHEMA, text_of
+from dura import ClaimedTask, DurableEngine, run_workers
+from dura.monitor import Monitor
+from dura.records import TaskQuery, Want
+from dura.store.schema_version import VERSION
+from dura.store.sqlite.schema import APPLICATION_ID
+from dura.store.sqlite.versions import COLUMNS_1_3_0
+
+SOURCE = Path(dura.__file__).parents[1]
+
+
+def test_every_function_of_the_path_is_called(path: Path) -> None:
+    section = (
+        (DOCS / "architecture.md").read_text("utf-8").split("## The path of a task")[1].split("\n## ")[0]
+    )
+    named = re.findall(r"`(dura/[\w/]+\.py::[\w.]+)`", section)
+    called: set[str] = set()
+
+    def note(frame: FrameType, event: str, _: Any) -> None:
+        if event == "call" and frame.f_code.co_filename.startswith(str(SOURCE)):
+            file = Path(frame.f_code.co_filename).relative_to(SOURCE)
+            called.add(f"{file}::{frame.f_code.co_qualname}")
+
+    sys.setprofile(note)
+    threading.setprofile(note)
+    try:
+        run_tasks(path)
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)
+    assert len(named) > 10
+    assert [name for name in named if name not in called] == []
+
+
+def run_tasks(path: Path) -> None:
+    """Run a task that waits for an event, and one that fails; then look at the store."""
+    engine, stop = DurableEngine(path), threading.Event()
+
+    def wait(engine: DurableEngine, task: ClaimedTask) -> None:
+        engine.checkpoint(task_id=task.task_id, step_name="first", fn=lambda: 1)
+        engine.wait_for_event(run_id=task.run_id, task_id=task.task_id, step_name="wait", event_name="go")
+        stop.set()
+
+    def fail(engine: DurableEngine, task: ClaimedTask) -> None:
+        engine.emit_event(event_name="go")
+        raise ValueError("as it should")
+
+    engine.spawn_task(name="wait", params=None)
+    engine.spawn_task(name="fail", params=None, max_attempts=1)
+    handlers = {"wait": wait, "fail": fail}
+    run_workers(engine, handlers=handlers, worker_count=1, handle_signals=False, stop_event=stop)
+    with Monitor(path) as monitor:
+        monitor.snapshot(Want(tasks=TaskQuery()))
+
+
+def test_schema_page_has_every_index_and_trigger(engine: DurableEngine, path: Path) -> None:
+    page = text_of(SCHEMA)
+    with plain(path) as connection:
+        names = [
+            row[0]
+            for row in connection.execute(
+                "SELECT name FROM sqlite_master WHERE type IN ('index', 'trigger') AND sql IS NOT NULL"
+            )
+        ]
+        assert [name for name in names if f"`{name}`" not in page] == []
+        assert connection.execute("PRAGMA application_id").fetchone()[0] == APPLICATION_ID
+    assert f"| {APPLICATION_ID} (`dura` in ASCII)" in page
+    assert f"`dura.schema`/`version` | {VERSION} | {VERSION} |" in page
+
+
+@pytest.mark.parametrize("block", blocks(SCHEMA, "sql"), ids=lambda block: block.name)
+def test_queries_of_the_schema_page_run(block: Block, engine: DurableEngine, path: Path) -> None:
+    engine.spawn_task(name="job", params={})
+    with plain(path) as connection:
+        queries = [query for query in block.text.split(";\n") if query.strip()]
+        found = [connection.execute(query).fetchall() for query in queries]
+    assert found[0][0][2] == "job"
+    assert found[-1] == [("default", "job", "pending", 1)]
+
+
+def test_an_upgraded_store_can_go_back_as_the_page_says(tmp_path: Path) -> None:
+    path = tmp_path / "store.db"
+    shutil.copy(ROOT / "tests" / "fixtures" / "store-1.3.0.db", path)
+    engine = DurableEngine(path)
+    assert engine.upgrade_report
+    engine.close()
+    [script] = blocks(MOVING, "sql")
+    with plain(path) as connection:
+        connection.executescript(script.text)
+        for table, columns in COLUMNS_1_3_0.items():
+            assert [row[1] for row in connection.execute(f"PRAGMA table_info({table})")] == columns.split()
+        triggers = connection.execute("SELECT count(*) FROM sqlite_master WHERE type = 'trigger'").fetchone()
+        assert triggers == (0,)
+    with Monitor(path) as monitor:
+        assert monitor.snapshot().file.origin == "1.3.0"
+    engine = DurableEngine(path)
+    assert engine.upgrade_report[0] == "upgraded the store from dura 1.3.0"
+    assert engine.check() == ()
+    engine.close()
+
+
+def test_a_store_made_here_cannot_go_back_that_way(engine: DurableEngine, path: Path) -> None:
+    [script] = blocks(MOVING, "sql")
+    with plain(path) as connection:
+        with pytest.raises(sqlite3.OperationalError):
+            connection.executescript(script.text)
+        connection.execute("ROLLBACK")
