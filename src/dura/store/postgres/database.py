@@ -216,10 +216,10 @@ class ServerDatabase(Backend):
         return declined
 
     def _run(self, tx: ServerTransaction, group: Group) -> None:
-        operation = group[0].operation
+        operation, arguments = group[0].operation, [each.argument for each in group]
         with nullcontext() if group[0].alone else reporting_damage(self.path):
             if group[0].together:
-                results = hot_path.REPLACED.get(operation, operation)(tx, [each.argument for each in group])
+                results = hot_path.REPLACED.get(operation, operation)(tx, arguments)
             else:
                 tx.invalidates_claims = True
                 results = [operation(tx)]
