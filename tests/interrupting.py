@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import gc
 import signal
 import sys
 from _thread import interrupt_main
@@ -61,6 +62,9 @@ class Interrupted:
         self.points_left = [*points]
         """Those that the call did not come to."""
         self._raised = error
+        # Python only reports what is raised in functions that the garbage collector calls, for the objects of any test.
+        collects = gc.isenabled()
+        gc.disable()
         before = signal.signal(signal.SIGINT, self._handle)
         try:
             sys.settrace(self._trace)
@@ -72,6 +76,8 @@ class Interrupted:
             self.error = raised
         finally:
             signal.signal(signal.SIGINT, before)
+            if collects:
+                gc.enable()
 
     def _trace(self, frame: FrameType, event: str, argument: object) -> Callable[..., Any] | None:
         if event == "call":

@@ -57,10 +57,11 @@ def _find(function: Any) -> Codec:
 
 
 def _keep(function: Any, codec: Codec) -> None:
-    key, forget = id(function), _kept.pop
+    key = id(function)
     with suppress(TypeError):  # Some functions written in C have no weak references.
-        # The entry is removed with the function, before another function can get its id.
-        _kept[key] = codec, ref(function, lambda _: forget(key, None))
+        # The entry is removed with the function, before another function can get its id. Not by Python code, which
+        # would swallow a Ctrl-C.
+        _kept[key] = codec, ref(function, partial(_kept.pop, key))
 
 
 class Parameters:

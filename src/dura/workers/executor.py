@@ -4,7 +4,7 @@
     waits or sleeps                      ──▶ the run is parked, and claimed again when it is due
     raises anything, SystemExit too      ──▶ the attempt fails, with the exception's type, message and traceback
     returns a value that is not JSON     ──▶ the task fails: a retry would only repeat what the handler did
-    loses its connection to the server   ──▶ the run is given back without using up an attempt
+    loses the server, or meets a copy    ──▶ the run is given back without using up an attempt
     Ctrl-C on the main thread            ──▶ the run is given back without using up an attempt; KeyboardInterrupt is raised
     a child that it forked leaves it     ──▶ the child exits; its parent settles the run
 
