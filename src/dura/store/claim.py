@@ -380,8 +380,14 @@ def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
     key = claim.run_id, claim.claim_token
     cache = StepCache(set(), version, monotonic() + _CACHE_SECONDS) if claim.fresh else None
     forget = partial(_notes.pop, key)
-    _notes[key] = notes = ClaimNotes(claim.lease_seconds, claim.expires_at, claim.deadline_at, claim.ending)
-    notes.cache, notes.claimed_task = cache, ref(task, forget)
+    _notes[key] = ClaimNotes(
+        claim.lease_seconds,
+        claim.expires_at,
+        claim.deadline_at,
+        claim.ending,
+        cache=cache,
+        claimed_task=ref(task, forget),
+    )
 
 
 def give_back_unreceived(tx: Transaction, worker_id: str) -> None:

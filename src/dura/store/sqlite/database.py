@@ -428,8 +428,8 @@ def _run(transaction: Transaction, group: Sequence[WriteRequest[Any]]) -> None:
     first = group[0]
     if first.together:
         results = first.operation(transaction, list(map(_argument, group)))
-        for number, request in enumerate(group):
-            request.result = results[number]
+        for request, result in zip(group, results, strict=True):
+            request.result = result
     else:
         # Most of these operations may end a claim or use a step, so each is taken to do so.
         transaction.invalidates_claims = True
