@@ -96,6 +96,8 @@ class ServerConnection:
         """How long to wait for an answer before the connection counts as broken."""
         self.stopped: Callable[[], bool] = bool
         """Whether the caller no longer wants to wait that long."""
+        self.keeps_session = False
+        """Whether it is known to lead to the server itself, not to a pooler."""
         self._libpq = driver.pgconn
         self._quote = pq.Escaping(self._libpq).escape_literal
         self._transformer = Transformer(_ADAPTERS)

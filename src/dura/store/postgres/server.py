@@ -33,7 +33,10 @@ _KEEPALIVES: Final = """
            set_config('tcp_keepalives_count', :keepalives_count, false), set_config('tcp_user_timeout', :tcp_user_timeout, false)
     WHERE pg_backend_pid() = :process
 """
-"""The same for the server's end, which would keep the locks and connections of a vanished machine for two hours. Not behind a pooler."""
+"""The same for the server's end, which would keep the locks and connections of a vanished machine for two hours.
+
+It returns no row, and sets nothing, behind a pooler, which tells its clients process ids of its own.
+"""
 
 _OLDEST_SERVER: Final = 14
 
@@ -104,8 +107,8 @@ class Server:
                 path=self.path,
             )
         connection.stopped = stopped
-        connection.execute(_KEEPALIVES, self._options | {"process": driver.info.backend_pid})
-        connection.send()
+        kept_alive = connection.execute(_KEEPALIVES, self._options | {"process": driver.info.backend_pid})
+        connection.keeps_session = kept_alive.fetchone() is not None
         return connection
 
 

@@ -41,9 +41,9 @@ _ALL_HAD_TIME: Final = f"EXISTS (SELECT FROM {_SINCE_START} AND taken_at < now()
 
 
 def _open_session(server: Server) -> ServerConnection | None:
-    """A connection that keeps its session; None behind a pooler, which tells its clients process ids of its own."""
+    """A connection that keeps its session; None behind a pooler."""
     connection = server.connect()
-    if connection.execute("SELECT pg_backend_pid()").fetchone()[0] != connection.driver.info.backend_pid:
+    if not connection.keeps_session:
         connection.close()
         return None
     connection.execute_script("SET idle_session_timeout = 0")
