@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import gc
 import os
 import random
 import signal
@@ -262,15 +261,6 @@ def run_steps(engine: DurableEngine, number: int) -> object:
     return found
 
 
-@pytest.fixture
-def without_garbage_collection() -> Iterator[None]:
-    """Python only reports what is raised in functions that the garbage collector calls."""
-    gc.disable()
-    yield
-    gc.enable()
-
-
-@pytest.mark.usefixtures("without_garbage_collection")
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("call", [read, run_steps])
 def test_what_a_signals_handler_raises_reaches_the_caller_as_it_is(

@@ -53,24 +53,13 @@ def clock_of_this_module() -> Any:
     [
         pytest.param("opening", id="opens its first connection"),
         pytest.param("looking", id="looks without writing"),
-    ],
-)
-@pytest.mark.crash
-@forks
-def test_a_fork_waits_for_a_thread_that(path: Path, what: str) -> None:
-    run(what, path)
-
-
-@pytest.mark.parametrize(
-    "what",
-    [
         pytest.param("closing", id="closes a connection of another"),
         pytest.param("another", id="opens an engine"),
     ],
 )
 @pytest.mark.crash
 @forks
-def test_a_fork_waits_too_for_a_thread_that(path: Path, what: str) -> None:
+def test_a_fork_waits_for_a_thread_that(path: Path, what: str) -> None:
     run(what, path)
 
 
