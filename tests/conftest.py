@@ -311,7 +311,7 @@ def rows(path: Address, sql: str, *values: object) -> list[tuple[Any, ...]]:
         return connection.execute(sql, values).fetchall()
 
 
-TABLES = ("tasks", "runs", "checkpoints", "events", "waits", "state")
+TABLES = ("tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts")
 
 
 def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:

@@ -50,3 +50,34 @@ class SleepCause(StrEnum):
 
 WAKEABLE: Final = (SleepCause.DELAY, SleepCause.BACKOFF, SleepCause.DEFERRED)
 """Sleeps that an operator may end early; the other two belong to a step's own deadline."""
+
+
+class OutcomeKind(StrEnum):
+    """What a step's stored outcome is. A plain value has no kind."""
+
+    FAILURE = "failure"
+    """The step has failed for good."""
+    UNDO_FAILURE = "undo_failure"
+    """An undo step has failed for good."""
+    TIMEOUT = "timeout"
+    """A wait has reached its deadline."""
+    ANSWER = "answer"
+    """The answer to a question."""
+    SPAWN = "spawn"
+    """The id of a task that the function has spawned."""
+    STEP_SPAWN = "step_spawn"
+    """The id of a task that was spawned inside a step."""
+    RESULT = "result"
+    """The end of another task that has completed, or was removed."""
+    FAILED_RESULT = "failed_result"
+    """The end of another task that has failed or was cancelled."""
+    GROUP = "group"
+    """`map` has begun to spawn its tasks."""
+    GROUP_RESULT = "group_result"
+    """All of them have completed."""
+    FAILED_GROUP = "failed_group"
+    """All of them have ended, and some did not complete."""
+    CANCELLED = "cancelled"
+    """An async function has cancelled the call."""
+    TIMER = "timer"
+    """A timer of asyncio has fired between the steps of an async function."""

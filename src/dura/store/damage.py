@@ -20,16 +20,16 @@ from dura.store.connection import Connection
 Stream = Callable[[str], Iterable[Any]]
 """Yields the rows of a query without holding them all in memory."""
 
-TABLES: Final = ("tasks", "runs", "checkpoints", "events", "waits", "state")
+TABLES: Final = ("tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts")
 
 _JSON: Final = frozenset({
     "tasks.params", "tasks.completed_payload", "tasks.retry_strategy", "tasks.steps", "runs.result", "runs.failure_reason",
-    "checkpoints.state", "events.payload", "state.value",
+    "checkpoints.state", "events.payload", "state.value", "tasks.first_params", "tasks.owed",
 })  # fmt: skip
 
 _KEYS: Final = frozenset({
     "tasks.task_id", "runs.run_id", "checkpoints.task_id", "checkpoints.checkpoint_name", "events.event_name", "waits.task_id",
-    "waits.step_name", "state.namespace", "state.key",
+    "waits.step_name", "state.namespace", "state.key", "step_attempts.task_id", "step_attempts.step_name",
 })  # fmt: skip
 """Columns that identify a row to people."""
 

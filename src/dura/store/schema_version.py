@@ -6,7 +6,7 @@ from typing import Final
 
 from dura.errors import StoreTooNew
 
-VERSION: Final = 7
+VERSION: Final = 8
 """The newest version, which is the number of the last migration."""
 
 NEWER_THAN: Final = """

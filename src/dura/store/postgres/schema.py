@@ -63,7 +63,7 @@ def require_store(
             f"{path}: this database has no store in the schema {schema!r}. Check the address, or start the application that creates it.",
             path=path,
         )
-    if not tables >= {*TABLES, "task_count_shards"}:
+    if not tables >= {*TABLES, "task_count_shards"} - {"step_attempts"}:  # Version 8 has added that one.
         raise NotADuraStore(
             f"{path}: the schema {schema!r} has tables that are not a dura store. Nothing was written. Name another one: ?schema=NAME",
             path=path,

@@ -54,6 +54,7 @@ _ADDED: Final = {
     4: ("runs", "lost"),
     5: ("failure_counts", "period"),
     6: ("tasks", "parent_id"),
+    7: ("checkpoints", "kind"),
 }
 """By version: a table and a column of it that the next version has added."""
 
@@ -102,7 +103,7 @@ def own_tables(connection: sqlite3.Connection) -> set[str]:
 def has_application_tables(connection: sqlite3.Connection) -> bool:
     """Whether the file has other tables than those of a store."""
     views = {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'view'")}
-    return bool(own_tables(connection) - views - {*COLUMNS_1_3_0, "failure_counts"})
+    return bool(own_tables(connection) - views - {*COLUMNS_1_3_0, "failure_counts", "step_attempts"})
 
 
 def _missing(connection: sqlite3.Connection, table: str, columns: list[str]) -> str | None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from dura.store.damage import TABLES
 from dura.store.damaged_runs import correct_types, corrected_values
 from dura.store.sqlite.compat_1_3_0.reconcile import reconcile
-from dura.store.sqlite.versions import statements
+from dura.store.sqlite.versions import COLUMNS_1_3_0, statements
 from dura.store.transaction import Transaction
 
 _NEW_COLUMNS: Final = (
@@ -151,7 +150,7 @@ def upgrade_1_3_0(tx: Transaction) -> tuple[str, ...]:
 def _correct_types(tx: Transaction) -> int:
     """Give all values the types of their columns, so that the rows can be changed. Returns the number of damaged rows."""
     count = 0
-    for table in TABLES:
+    for table in COLUMNS_1_3_0:
         wrong = " OR ".join(
             f"typeof({name}) != typeof({value})" for name, value in corrected_values(tx, table).items()
         )
