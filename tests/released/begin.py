@@ -1,0 +1,61 @@
+"""Run by record.py under a release: leaves tasks halfway in a store, prints the world as JSON, and dies."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import sys
+from contextlib import ExitStack
+from unittest.mock import patch
+
+import dura
+from released import handlers
+from released.world import World, until
+
+
+def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStack) -> None:
+    from released.cases import CASES
+    from released.program import act, application, work
+
+    app = application(engine, world, CASES)
+
+    def spawn(when: str) -> int:
+        chosen = {name: case for name, case in CASES.items() if case.spawned == when}
+        for name, case in chosen.items():
+            if case.by_name:
+                world.ids[name] = engine.spawn_task(name=name, params={"case": name}).task_id
+            else:
+                world.ids[name] = app.tasks[name].spawn(name).task_id
+        return len(chosen)
+
+    spawn("first")
+    work(app)
+    world.seconds += 2
+    act(app, world, CASES, "early")
+    work(app, lambda: "nightly" in world.ledger)
+
+    # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
+    never_closed.enter_context(patch("dura.app.children.BATCH", 2))
+    never_closed.enter_context(
+        patch("dura.app.run_store.RunStore.continue_group", lambda *_: world.hang("map"))
+    )
+    killed = spawn("killed")
+    never_closed.enter_context(app.workers(killed, queues=["killed"]))
+    until(lambda: len(world.hanging) == killed)
+    world.seconds += 0.5
+    act(app, world, CASES, "unseen")
+    spawn("last")
+
+
+if __name__ == "__main__":
+    socket.gethostname = lambda: "host"
+    world, stack = World(recording=True), ExitStack()
+    engine = dura.DurableEngine(sys.argv[1], clock=world.now)
+    if hasattr(dura, "Dura"):
+        begin_cases(engine, world, stack)
+    handlers.begin(engine, world)
+    assert engine.check() == ()
+    json.dump({"seconds": world.seconds, "ids": world.ids, "ledger": world.ledger}, sys.stdout)
+    sys.stdout.flush()
+    os._exit(0)

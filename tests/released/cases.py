@@ -1,0 +1,370 @@
+"""Tasks that a release leaves halfway. After a change here, record the stores again (record.py).
+
+Three events divide their time. The release emits `early` two seconds after they began, and goes on working. It emits `unseen` when its
+workers have gone. Today's code emits `go` five minutes later, and then lets a day pass.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
+from typing import Any
+
+from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
+from released.program import Calls, Case
+from released.world import HOUR, MIDNIGHT, VALUE
+
+CASES: dict[str, Case] = {}
+
+
+def case(before: str, after: str, *, only_async: bool = False, **more: Any) -> Callable[[Any], None]:
+    def add(body: Any) -> None:
+        for is_async in (True,) if only_async else (False, True):
+            name = "async_" * is_async + body.__name__
+            CASES[name] = Case(body=body, is_async=is_async, before=before, after=after, **more)
+
+    return add
+
+
+@dataclass
+class Invoice:
+    total: Decimal
+    due: datetime
+
+
+# --- steps and waits ----------------------------------------------------------------------------------------------------
+
+
+@case("invoice none plain", "send", result=[True, None, VALUE])
+async def sleeping(c: Calls) -> Any:
+    def write() -> Invoice:
+        c.effect("invoice")
+        return Invoice(Decimal("9.90"), MIDNIGHT)
+
+    invoice = await c.step("invoice", write)
+    nothing = await c.step("none", c.world.do, c.case, "none")
+    value = await c.transaction("plain", lambda _: c.world.do(c.case, "plain", VALUE))
+    await c.sleep("short", 1)
+    await c.sleep("long", HOUR)
+    await c.do("send")
+    return [invoice == Invoice(Decimal("9.90"), MIDNIGHT), nothing, value]
+
+
+@case("a b", "b c", spawned="killed")
+async def killed_in_a_step(c: Calls) -> None:
+    await c.do("a")
+    await c.step("b", c.hang, "b")
+    await c.do("c")
+
+
+@case("", "", result=["late", "early", "unseen", "late"])
+async def events(c: Calls) -> Any:
+    waits = {"go": 1, "early": HOUR, "unseen": 60, "never": HOUR}
+    return [await c.wait_for_event(name, str, timeout=waits[name], default="late") for name in waits]
+
+
+@case("", "", result=["legal at early", "boss at go"], actions={"early": "answer legal", "go": "answer boss"})
+async def half_answered(c: Calls) -> Any:
+    return await c.ask_all(Question("legal", "Allowed?", str), Question("boss", "Wanted?", str, VALUE))
+
+
+@case("", "", result=["nobody", "boss at unseen"], actions={"unseen": "answer boss"})
+async def answered(c: Calls) -> Any:
+    return [
+        await c.ask("clerk", "Wanted?", str, timeout=1, default="nobody"),
+        await c.ask("boss", "Wanted?", str),
+    ]
+
+
+@case("ready look", "look", result=["ready", "late", "shipped"])
+async def polling(c: Calls) -> Any:
+    def look() -> str | None:
+        c.effect("look")
+        return None if c.world.recording else "shipped"
+
+    return [
+        await c.poll("ready", c.effect, "ready", every=1),
+        await c.poll("given up", lambda: not c.world.recording, every=1, timeout=1, default="late"),
+        await c.poll("look", look, every=HOUR),
+    ]
+
+
+@case("charge mail1 charge mail2", "charge mail3", result="MAIL3")
+async def restarted(c: Calls) -> Any:
+    await c.do("charge")
+    mail = await c.result(await c.spawn(c.tasks["child"], *c.items(f"mail{c.round}")))
+    if c.round == 2:
+        await c.upgrade()
+    return mail if c.round == 3 else await c.restart(c.case, c.round + 1)
+
+
+@case("old removed a b", "inserted", result="old", options={"renamed": True})
+async def changed_code(c: Calls) -> Any:
+    first = await (c.do("old") if c.world.recording else c.do("new", was="old"))
+    for name in ("removed", "a", "b") if c.world.recording else ("b", "inserted", "a"):
+        await c.do(name)
+    await c.upgrade()
+    return first
+
+
+@case("a", "b", by_name=True, options={"deadline": 60})
+async def spawned_by_name_gains_no_deadline(c: Calls) -> None:
+    await c.do("a")
+    await c.upgrade()
+    await c.do("b")
+
+
+@case("", "a", by_name=True, spawned="last", options={"deadline": 60})
+async def spawned_by_name_and_not_begun(c: Calls) -> None:
+    await c.do("a")
+
+
+# --- failures -----------------------------------------------------------------------------------------------------------
+
+
+@case("a b b", "b", state="failed", result="OSError")
+async def two_of_three_attempts(c: Calls) -> None:
+    await c.do("a")
+    await c.do("b", OSError("down"), attempts=3)
+
+
+@case("a a b", "b b", result="b")
+async def attempts_of_two_steps(c: Calls) -> Any:
+    await c.do("a", OSError("down"), times=1)
+    return await c.do("b", OSError("down"), times=2, attempts=3)
+
+
+@case("body body", "body", state="failed", result="OSError", options={"attempts": 3})
+async def attempts_outside_steps(c: Calls) -> None:
+    c.effect("body", OSError("down"))
+
+
+@case("call", "call call", result="call")
+async def retry_after(c: Calls) -> Any:
+    return await c.do("call", RetryAfter(HOUR) if c.world.recording else OSError("down"), times=2, attempts=2)
+
+
+@case("card invoice", "", result=["OSError", "declined"])
+async def caught_failure(c: Calls) -> Any:
+    try:
+        return await c.do("card", OSError("declined"), times=1, attempts=1)
+    except StepFailed as failure:
+        await c.do("invoice")
+        await c.upgrade()
+        return [failure.kind, failure.message]
+
+
+@case("caught a b b", "b b", result="b", actions={"go": "requeue"})
+async def requeued_today(c: Calls) -> Any:
+    with suppress(StepFailed):
+        await c.do("caught", GiveUp("no"))
+    await c.do("a")
+    return await c.do("b", OSError("down"), times=3, attempts=2)
+
+
+@case("b b", "b b", result="b", actions={"unseen": "requeue"})
+async def requeued_by_the_release(c: Calls) -> Any:
+    return await c.do("b", OSError("down"), times=3, attempts=2)
+
+
+@case("z y x", "y x", actions={"go": "requeue y"})
+async def requeued_from_a_step(c: Calls) -> None:
+    await c.do("z")
+    await c.do("y")
+    await c.do("x", GiveUp("no"), times=1)
+
+
+# --- undo steps ---------------------------------------------------------------------------------------------------------
+
+
+@case("ship unpack refund", "refund release", state="failed", result="GiveUp", spawned="killed")
+async def killed_in_an_undo(c: Calls) -> None:
+    await c.undo("release")
+    await c.on_failure("refund", c.hang, "refund")
+    await c.undo("unpack")
+    await c.do("ship", GiveUp("no"))
+
+
+@case("charge unpack refund", "refund", state="cancelled", actions={"early": "cancel"})
+async def undo_between_attempts(c: Calls) -> None:
+    await c.do("charge")
+    await c.undo("refund", OSError("down"), times=1)
+    await c.undo("unpack")
+    await c.upgrade()
+
+
+@case("ship refund release", "refund", state="failed", result="GiveUp", actions={"go": "requeue"})
+async def failed_undo(c: Calls) -> None:
+    await c.undo("release")
+    await c.undo("refund", GiveUp("closed"), times=1)
+    await c.do("ship", GiveUp("no"))
+
+
+async def _charge_and_wait(c: Calls) -> None:
+    await c.do("charge")
+    await c.undo("refund")
+    await c.wait_for_event("never")
+
+
+@case("charge", "refund", state="cancelled", actions={"unseen": "cancel"})
+async def cancelled_by_the_release(c: Calls) -> None:
+    await _charge_and_wait(c)
+
+
+@case("charge endless", "refund", state="cancelled", actions={"go": "cancel"}, in_order=False)
+async def cancelled_today(c: Calls) -> None:
+    await c.spawn(c.tasks["child"], *c.items("endless"))
+    await _charge_and_wait(c)
+
+
+@case("charge", "refund", state="failed", result="DeadlineExceeded", options={"deadline": HOUR})
+async def deadline(c: Calls) -> None:
+    await _charge_and_wait(c)
+
+
+# --- children -----------------------------------------------------------------------------------------------------------
+
+
+@case("a", "", result="A")
+async def lone_spawn_with_changed_arguments(c: Calls) -> Any:
+    child = await c.spawn(c.tasks["child"], *c.items("a" if c.world.recording else "b"))
+    await c.upgrade()
+    return await c.result(child)
+
+
+@case("a slow b", "", result=["A", "SLOW", "B"], in_order=False)
+async def keyed_and_scoped_spawns(c: Calls) -> Any:
+    children = [await c.spawn(c.tasks["child"].options(key=item), item) for item in c.items("a slow")]
+    c.ctx = c.ctx.scope("extra")
+    return list(await c.gather(*children, await c.spawn(c.tasks["child"], *c.items("b"))))
+
+
+@case("slow remind", "", result=["remind", "SLOW"])
+async def result_after_a_timeout(c: Calls) -> Any:
+    child = await c.spawn(c.tasks["child"], *c.items("slow"))
+    try:
+        return await c.result(child, 1)
+    except EventTimeout:
+        return [await c.do("remind"), await c.result(child)]
+
+
+@case("bad", "", result="out of stock")
+async def failed_child(c: Calls) -> Any:
+    try:
+        return await c.result(await c.spawn(c.tasks["child"], *c.items("bad")))
+    except TaskFailed as failure:
+        await c.upgrade()
+        return failure.message
+
+
+@case("slow a", "", result=["SLOW", "A"], in_order=False)
+async def waiting_map(c: Calls) -> Any:
+    return list(await c.map("all", c.tasks["child"], c.items("slow a")))
+
+
+@case("", "b a b c", result=["B", "A", "B", "C"], in_order=False, spawned="killed")
+async def half_spawned_map(c: Calls) -> Any:
+    return list(await c.map("all", c.tasks["child"], c.items("b a b c")))
+
+
+@case("bad a", "", result=[["A"], [0]], in_order=False)
+async def ended_map_with_a_changed_item(c: Calls) -> Any:
+    outcomes = await c.try_map("all", c.tasks["child"], c.items("bad a" if c.world.recording else "bad b"))
+    await c.upgrade()
+    return [list(outcomes.results), [failure.index for failure in outcomes.failures]]
+
+
+@case("enter", "leave enter leave")
+async def limit(c: Calls) -> None:
+    await c.map("all", c.tasks["limited"], [c.case, c.case])
+
+
+# --- branches of async functions ----------------------------------------------------------------------------------------
+
+
+async def _race(c: Calls, **calls: Any) -> Any:
+    """Cancel the losers, and act on the winner before and after the upgrade."""
+    branches = {asyncio.ensure_future(call): name for name, call in calls.items()}
+    done, losers = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+    for loser in losers:
+        loser.cancel()
+    winner = next(name for branch, name in branches.items() if branch in done)
+    await c.do(f"{winner}-won")
+    await c.sleep("rest", HOUR)
+    return winner
+
+
+async def _slowly(c: Calls, name: str, seconds: float) -> str:
+    """Takes time only under the release, so it would win if it ran again."""
+    c.effect(name)
+    await asyncio.sleep(seconds * c.world.recording)
+    return name
+
+
+@case("event-won", "", result="event", only_async=True)
+async def event_beat_sleep(c: Calls) -> Any:
+    return await _race(c, sleep=c.sleep("patience", 60), event=c.wait_for_event("early"))
+
+
+@case("sleep-won", "", result="sleep", only_async=True)
+async def sleep_beat_event(c: Calls) -> Any:
+    return await _race(c, event=c.wait_for_event("unseen"), sleep=c.sleep("patience", 1))
+
+
+@case("", "event-won", result="event", only_async=True)
+async def race_that_no_worker_saw(c: Calls) -> Any:
+    return await _race(c, sleep=c.sleep("patience", 60), event=c.wait_for_event("unseen"))
+
+
+@case("a b b-won", "", result="b", only_async=True, in_order=False)
+async def step_beat_cancelled_step(c: Calls) -> Any:
+    return await _race(c, a=c.step("a", _slowly, c, "a", HOUR), b=c.step("b", _slowly, c, "b", 0.5))
+
+
+@case("b b-won a", "", result="b", only_async=True)
+async def step_beat_thread_that_finished(c: Calls) -> Any:
+    def block() -> None:
+        time.sleep(2 * c.world.recording)
+        c.effect("a")
+
+    return await _race(c, a=c.step("a", block), b=c.step("b", _slowly, c, "b", 0.5))
+
+
+@case("a b c", "", result=["c", "a", "b"], only_async=True, in_order=False)
+async def as_completed(c: Calls) -> Any:
+    steps = [c.step(name, _slowly, c, name, seconds) for name, seconds in {"a": 1, "b": 2, "c": 0}.items()]
+    order = [await step for step in asyncio.as_completed(steps)]
+    await c.upgrade()
+    return order
+
+
+@case("a b b", "b", result=["a", "b", "go"], only_async=True, in_order=False)
+async def gather(c: Calls) -> Any:
+    return await asyncio.gather(c.do("a"), c.do("b", OSError("down"), times=2), c.wait_for_event("go"))
+
+
+@case("a1 b1 a2", "b2", result=["a2", "b2"], only_async=True, in_order=False)
+async def task_group(c: Calls) -> Any:
+    async def branch(name: str, event: str) -> Any:
+        await c.do(f"{name}1")
+        await c.wait_for_event(event)
+        return await c.do(f"{name}2")
+
+    async with asyncio.TaskGroup() as group:
+        branches = [group.create_task(branch("a", "early")), group.create_task(branch("b", "go"))]
+    return [each.result() for each in branches]
+
+
+@case("a b", "undo-a undo-b", state="cancelled", actions={"go": "cancel"}, only_async=True, in_order=False)
+async def undo_of_branches(c: Calls) -> None:
+    async def branch(name: str) -> None:
+        await c.do(name)
+        await c.undo(f"undo-{name}")
+        await c.wait_for_event(f"never {name}")
+
+    await asyncio.gather(branch("a"), branch("b"))

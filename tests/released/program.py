@@ -1,0 +1,148 @@
+"""The application that a release begins and today's code finishes. It uses only the public API. Its tasks are in cases.py."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from typing import Any
+
+from dura import AsyncContext, Context, Dura, DurableEngine, Every, GiveUp, Handle, Limit, Step
+from released.world import HOUR, World, until
+
+
+@dataclass(frozen=True, kw_only=True)
+class Case:
+    """A task, and what must become of it."""
+
+    body: Callable[[Calls], Coroutine[Any, Any, Any]]
+    is_async: bool
+    before: str
+    """Its effects under the release, separated by spaces."""
+    after: str
+    """Its effects under today's code."""
+    in_order: bool = True
+    """Whether the order of the effects is certain."""
+    state: str = "completed"
+    result: Any = None
+    """If it fails, the type of the error."""
+    spawned: str = "first"
+    """`first`; `killed`, if it is running when the release ends; or `last`, if the release never runs it."""
+    by_name: bool = False
+    actions: dict[str, str] = field(default_factory=dict)
+    """By the name of an event: what an operator does when it is emitted (see `act`)."""
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+class Calls:
+    """Either kind of context, with calls that are awaited. So one body serves as an ordinary and as an async task."""
+
+    def __init__(self, ctx: Any, app: Dura, world: World, case: str, round_: int) -> None:
+        self.ctx, self.tasks, self.world, self.case, self.round = ctx, app.tasks, world, case, round_
+
+    def __getattr__(self, name: str) -> Any:
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            return getattr(self.ctx, name)(*args, **kwargs)
+
+        return getattr(self.ctx, name) if isinstance(self.ctx, AsyncContext) else call
+
+    async def result(self, handle: Handle[Any], timeout: float | None = None) -> Any:
+        return await handle.aresult(timeout) if isinstance(self.ctx, AsyncContext) else handle.result(timeout)
+
+    def effect(self, name: str, error: Exception | None = None, times: int = 100) -> str:
+        """Write to the ledger. The first `times` calls with this name raise the error."""
+        self.world.do(self.case, name)
+        if error is not None and self.world.ledger[self.case].count(name) <= times:
+            raise error
+        return name
+
+    def hang(self, name: str) -> None:
+        self.effect(name)
+        self.world.hang(self.case)
+
+    async def do(self, name: str, error: Exception | None = None, times: int = 100, **options: Any) -> Any:
+        """A step with an effect of the same name."""
+        return await self.step(Step(name, **options), self.effect, name, error, times)
+
+    async def undo(self, name: str, error: Exception | None = None, times: int = 100) -> None:
+        await self.on_failure(name, self.effect, name, error, times)
+
+    async def upgrade(self) -> None:
+        """Wait until today's code has taken over."""
+        await self.wait_for_event("go")
+
+    def items(self, names: str) -> list[str]:
+        """Arguments for the task `child`."""
+        return [f"{self.case}:{name}" for name in names.split()]
+
+
+def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> Dura:
+    app = Dura("released.db", name="released")
+    app.use(engine)
+
+    @app.task
+    def child(ctx: Context, item: str) -> str:
+        case, name = item.split(":")
+        ctx.step("work", world.do, case, name)
+        if name == "bad":
+            raise GiveUp("out of stock")
+        if name in ("slow", "endless"):
+            ctx.wait_for_event("go" if name == "slow" else "never")
+        return name.upper()
+
+    @app.task(limit=Limit("account:{case}", 1))
+    def limited(ctx: Context, case: str) -> None:
+        ctx.step("enter", world.do, case, "enter")
+        ctx.wait_for_event("go")
+        ctx.step("leave", world.do, case, "leave")
+
+    @app.task
+    def nightly(ctx: Context) -> None:
+        ctx.step("begin", world.do, "nightly", f"begin {ctx.scheduled_for}")
+        ctx.wait_for_event("go")
+        ctx.step("end", world.do, "nightly", f"end {ctx.scheduled_for}")
+
+    def ordinary(ctx: Context, case: str, round_: int = 1) -> Any:
+        try:
+            cases[case].body(Calls(ctx, app, world, case, round_)).send(None)
+        except StopIteration as end:
+            return end.value
+        raise AssertionError("this case needs an event loop")
+
+    async def awaited(ctx: AsyncContext, case: str, round_: int = 1) -> Any:
+        return await cases[case].body(Calls(ctx, app, world, case, round_))
+
+    for name, case in cases.items():
+        options = {"name": name, "queue": "killed" if case.spawned == "killed" else "default", **case.options}
+        if options.pop("renamed", False) and not world.recording:
+            options |= {"name": f"{name}_today", "was": name}
+        app.task(**options)(awaited if case.is_async else ordinary)
+    app.schedule("nightly", Every(24 * HOUR), nightly)
+    return app
+
+
+def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
+    """Emit an event, and do what the cases ask of an operator at that time."""
+    for name, case in cases.items():
+        match case.actions.get(event, "").split():
+            case ["cancel"]:
+                app.engine.cancel_task(world.ids[name])
+            case ["requeue", *step]:
+                app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
+            case ["answer", question]:
+                app.answer(world.ids[name], f"{question} at {event}", question=question, by="ada")
+    app.emit(event, event)
+
+
+def work(app: Dura, also: Callable[[], object] = lambda: True) -> None:
+    """Run workers until nothing is due, and `also` is true."""
+
+    def is_done() -> bool:
+        if not also() or ((due := app.engine.seconds_until_due()) is not None and due <= 0):
+            return False
+        counts = app.engine.task_counts_by_state()
+        return not counts.get("running") and not counts.get("pending")
+
+    # Only without workers do the reads of `is_done` see the same state.
+    while not is_done():
+        with app.workers(2, queues=["default", "killed"]):
+            until(is_done)

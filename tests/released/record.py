@@ -1,0 +1,75 @@
+"""Records the fixtures of this folder's tests. Run it in `tests`: `python -m released.record --help`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from released import dumps
+from released.world import FIXTURES
+
+TESTS = FIXTURES.parent
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Record what a release has written or offers.")
+    commands = parser.add_subparsers(dest="what", required=True)
+    commands.add_parser("stores", help="stores with unfinished tasks").add_argument("commit")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder:
+        archive = subprocess.check_output(["git", "archive", arguments.commit], cwd=TESTS.parent)
+        subprocess.run(["tar", "x", "-C", folder], input=archive, check=True)
+        _record_stores(Path(folder), arguments.commit)
+
+
+def _record_stores(release: Path, commit: str) -> None:
+    file = release / "store.db"
+    _write_store(f"store-{commit}", _run(release, "begin", str(file)), dumps.dump_file(file))
+    if (release / "src/dura/store/postgres").exists():
+        from postgres.server import LocalServer
+
+        with LocalServer(fsync="off") as server:
+            world = _run(release, "begin", f"{server.url}&schema={dumps.SCHEMA}")
+            _write_store(f"store-{commit}-postgres", world, dumps.dump_server(server.url))
+
+
+def _run(release: Path, module: str, *arguments: str) -> Any:
+    """Run a module of this folder with the release's code. Returns the JSON that it prints."""
+    done = subprocess.run(
+        [sys.executable, "-m", f"released.{module}", *arguments],
+        env=os.environ | {"PYTHONPATH": f"{release / 'src'}{os.pathsep}{TESTS}"},
+        cwd=release, capture_output=True, text=True, check=False, timeout=300,
+    )  # fmt: skip
+    if done.returncode:
+        sys.exit(done.stderr)
+    return json.loads(done.stdout)
+
+
+def _write_store(name: str, world: dict[str, Any], script: str) -> None:
+    without_folders = re.sub(r'(File \\*")[^"]*/', r"\1", script)  # In tracebacks.
+    (FIXTURES / f"{name}.sql").write_text(without_folders, "utf-8")
+    _write_json(name, world)
+
+
+def _write_json(name: str, document: dict[str, Any]) -> None:
+    """Write one line for each entry of the second level."""
+
+    def section(value: Any) -> str:
+        if not isinstance(value, dict):
+            return json.dumps(value)
+        entries = ",\n".join(f"  {json.dumps(key)}: {json.dumps(value[key])}" for key in sorted(value))
+        return f"{{\n{entries}\n}}"
+
+    sections = ",\n".join(f'"{key}": {section(value)}' for key, value in document.items())
+    (FIXTURES / f"{name}.json").write_text(f"{{\n{sections}\n}}\n", "utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,56 @@
+"""What is outside the store: the clock, and a ledger of everything that tasks have done."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+FIXTURES = Path(__file__).parents[1] / "fixtures"
+
+HOUR = 3600
+MIDNIGHT = datetime(2026, 3, 1, tzinfo=UTC)
+VALUE = {"name": "Zoë 🚲", "number": 2**62, "items": [0.5, None, False]}
+
+
+@dataclass
+class World:
+    recording: bool = False
+    """Whether the release is running, not today's code."""
+    seconds: float = -1
+    """Since `MIDNIGHT`."""
+    ids: dict[str, str] = field(default_factory=dict)
+    """The task of each case."""
+    ledger: dict[str, list[str]] = field(default_factory=dict)
+    """The effects of each case, in order."""
+    hanging: list[str] = field(default_factory=list)
+
+    @classmethod
+    def load(cls, store: str) -> World:
+        """As it was when a store was recorded."""
+        return cls(**json.loads((FIXTURES / f"{store}.json").read_text("utf-8")))
+
+    def now(self) -> datetime:
+        return MIDNIGHT + timedelta(seconds=self.seconds)
+
+    def do(self, case: str, effect: str, result: Any = None) -> Any:
+        self.ledger.setdefault(case, []).append(effect)
+        return result
+
+    def hang(self, case: str) -> None:
+        """The release is killed here. Today's code passes."""
+        if self.recording:
+            self.hanging.append(case)
+            time.sleep(HOUR)
+
+
+def until(condition: Callable[[], object]) -> None:
+    """Like `wait_until` of conftest.py, which a release cannot import."""
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "the condition did not come true in time"
+        time.sleep(0.01)
