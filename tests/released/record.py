@@ -1,4 +1,4 @@
-"""Records the fixtures of this folder's tests. Run it in `tests`: `python -m released.record --help`."""
+"""Records the fixtures of this folder's tests. See `PYTHONPATH=src:tests python -m released.record --help`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from released import dumps
+from dura.store.schema_version import VERSION
+from released import checksums, dumps
 from released.world import FIXTURES
 
 TESTS = FIXTURES.parent
@@ -22,11 +23,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Record what a release has written or offers.")
     commands = parser.add_subparsers(dest="what", required=True)
     commands.add_parser("stores", help="stores with unfinished tasks").add_argument("commit")
+    commands.add_parser("surface", help="names, flags, output and settings").add_argument("commit")
+    newest = commands.add_parser("checksums", help="the SQL of the newest version, until it has landed")
+    newest.add_argument("version", choices=[str(VERSION)])
     arguments = parser.parse_args()
+    if arguments.what == "checksums":
+        _write_json("checksums", checksums.recorded() | {str(VERSION): checksums.present()[str(VERSION)]})
+        return
     with tempfile.TemporaryDirectory() as folder:
         archive = subprocess.check_output(["git", "archive", arguments.commit], cwd=TESTS.parent)
         subprocess.run(["tar", "x", "-C", folder], input=archive, check=True)
-        _record_stores(Path(folder), arguments.commit)
+        if arguments.what == "stores":
+            _record_stores(Path(folder), arguments.commit)
+        else:
+            _write_json(f"surface-{arguments.commit}", _run(Path(folder), "surface"))
 
 
 def _record_stores(release: Path, commit: str) -> None:

@@ -1,0 +1,30 @@
+"""Checksums of the SQL that ends up in stores."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from pathlib import Path
+
+import dura.store
+from dura.store.schema_version import VERSION
+from released.world import FIXTURES
+
+_STORE = Path(dura.store.__file__).parent
+
+
+def recorded() -> dict[str, dict[str, str]]:
+    """By version and script."""
+    found: dict[str, dict[str, str]] = json.loads((FIXTURES / "checksums.json").read_text("utf-8"))
+    return found
+
+
+def present() -> dict[str, dict[str, str]]:
+    """The same for today's scripts. The server's functions belong to the newest version, since each upgrade replaces them."""
+    found: dict[str, dict[str, str]] = {}
+    for script in sorted(_STORE.rglob("*.sql")):
+        folder = script.parent.name
+        version = int(script.stem) if folder == "migrations" else 2 if folder == "compat_1_3_0" else VERSION
+        checksum = hashlib.sha256(script.read_text("utf-8").encode()).hexdigest()
+        found.setdefault(str(version), {})[script.relative_to(_STORE).as_posix()] = checksum
+    return found

@@ -1,0 +1,174 @@
+"""What scripts rely on: commands, flags, exit codes, the fields of `--json`, and settings."""
+
+from __future__ import annotations
+
+import argparse
+import io
+import json
+import os
+import re
+from collections.abc import Iterator
+from contextlib import redirect_stderr, redirect_stdout
+from datetime import datetime
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+import dura.cli
+import dura_tui.cli
+from dura import DurableEngine
+from dura.cli.commands import COMMANDS
+from dura_tui.arguments import make_parser
+from released.dumps import restore
+from released.world import World
+
+_SCRIPT = """
+    dura status STORE --limit 100 --json
+    dura tasks STORE --limit 200 --json
+    dura task STORE @failed --json
+    dura task STORE @completed --json
+    dura task STORE @half_answered --json
+    dura task STORE @waiting_map --json
+    dura task STORE @killed_in_an_undo --json
+    dura task STORE @two_of_three_attempts --json
+    dura task STORE @polling --json
+    dura leases STORE --json
+    dura sleeping STORE --limit 200 --json
+    dura events STORE --json
+    dura questions STORE --json
+    dura schedules STORE --json
+    dura state STORE --json
+    dura state STORE shop --json
+    dura state STORE shop stock --json
+    dura-tui STORE --json
+    dura-tui STORE --json --view tasks
+    dura-tui STORE --json --view failures
+    dura-tui STORE --json --view leases
+    dura-tui STORE --json --view sleeping
+    dura-tui STORE --json --view events
+    dura-tui STORE --json --view workers
+    dura-tui STORE --json --view queues
+    dura-tui STORE --json --view schedules
+    dura-tui STORE --json --view state
+    dura-tui STORE --json --view audit
+    dura-tui STORE --json --view approvals
+    dura-tui STORE --json --view overview
+    dura-tui STORE --watch @completed
+    dura-tui STORE --watch @failed
+    dura-tui STORE --watch @cancelled
+    dura-tui STORE --watch @waiting --timeout 0.01
+    dura-tui STORE --watch unknown
+    dura-tui OTHER --once
+    dura-tui --unknown
+    dura --version
+    dura --help
+    dura unknown
+    dura status OTHER
+    dura status STORE --unknown
+    dura task STORE unknown
+    dura emit STORE proceed --payload 1 --json
+    dura emit STORE proceed --json
+    dura answer STORE @half_answered --json
+    dura answer STORE @half_answered "fine" --json
+    dura answer STORE @half_answered "again"
+    dura extend STORE @running --by 1h --json
+    dura release STORE @running --json
+    dura requeue STORE @failed --json
+    dura requeue STORE @completed --json
+    dura cancel STORE @waiting_map --yes --json
+    dura wake STORE @delayed --json
+    dura pause STORE handlers --reason repairs --json
+    dura pause STORE handlers --json
+    dura status STORE --json
+    dura resume STORE handlers --json
+    dura schedule STORE pause nightly --json
+    dura schedule STORE resume nightly --json
+    dura schedule STORE run nightly --json
+    dura schedule STORE delete nightly --json
+    dura set-state STORE shop open --value true --json
+    dura delete-state STORE shop open --json
+    dura audit STORE --json
+    dura cleanup STORE --dry-run --json
+    dura cleanup STORE --json
+    dura check STORE --json
+    dura check STORE --repair --json
+    dura upgrade STORE --compact --json
+    dura copy STORE OTHER
+"""
+"""Run in this order on the store of 11dd368. `@case` is the id of a task, and OTHER a file that does not exist."""
+
+
+def flags() -> dict[str, list[str]]:
+    """The arguments of each command."""
+    parsers = {f"dura {name}": command.parser() for name, command in COMMANDS.items()}
+    return {
+        name: list(_arguments(parser)) for name, parser in (parsers | {"dura-tui": make_parser()}).items()
+    }
+
+
+def outputs(folder: Path) -> dict[str, list[str]]:
+    """The exit code of each line of the script, and the fields that it prints with their types."""
+    store, world, found = folder / "store.db", World.load("store-11dd368"), {}
+    restore("store-11dd368", store)
+    world.seconds += 1
+    DurableEngine(store, clock=world.now).close()
+    meanings = {f"@{case}": task_id for case, task_id in world.ids.items()}
+    meanings |= {"STORE": str(store), "OTHER": str(folder / "other.db")}
+
+    class Stopped(datetime):
+        @classmethod
+        def now(cls, tz: Any = None) -> Any:
+            return world.now()
+
+    stopped = SimpleNamespace(time_ns=lambda: int(world.now().timestamp()) * 10**9)
+    with (
+        patch.multiple("dura.clock", datetime=Stopped, time=stopped),
+        patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
+    ):
+        for line in map(str.strip, _SCRIPT.strip().splitlines()):
+            code, printed = run(*(meanings.get(word, word) for word in line.split()))
+            fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
+            found[line] = [f"exit {code}", *sorted(set(fields))]
+    return found
+
+
+def settings() -> list[str]:
+    """The lines of a file with every setting of the monitor."""
+    return re.findall(r"(?m)^#?([\w\[].*)", run("dura-tui", "--print-config")[1])
+
+
+def run(program: str, *words: str) -> tuple[int, str]:
+    """Run a command in this process. Returns its exit code and output."""
+    with redirect_stdout(io.StringIO()) as printed, redirect_stderr(io.StringIO()):
+        try:
+            code = (dura.cli.main if program == "dura" else dura_tui.cli.main)(words)
+        except SystemExit as end:
+            code = int(end.code or 0)
+    return int(code), printed.getvalue()
+
+
+def _arguments(parser: argparse.ArgumentParser) -> Iterator[str]:
+    places = (f"argument {place}" for place in count(1))
+    for action in parser._actions:
+        for name in action.option_strings or [next(places)]:
+            yield f"{name} VALUE" if action.option_strings and action.nargs != 0 else name
+            yield from (f"{name} {choice}" for choice in action.choices or ())
+            if action.nargs in ("*", "+") or isinstance(action, argparse._AppendAction):
+                yield f"{name} repeats"
+            if action.required and action.nargs != "*":
+                yield f"needs {name}"
+
+
+def _fields(value: Any, path: str) -> Iterator[str]:
+    """Each path, and also each path with the type of its value unless that is null."""
+    yield path
+    if isinstance(value, dict):
+        for key in value:
+            yield from _fields(value[key], f"{path}.{key}")
+    elif isinstance(value, list):
+        for item in value:
+            yield from _fields(item, f"{path}[]")
+    elif value is not None:
+        yield f"{path}:{'number' if type(value) in (int, float) else type(value).__name__}"

@@ -1,0 +1,31 @@
+"""Run by record.py in the tree of a release: prints what the release offers, as JSON."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+from released import command_lines, python_api
+
+
+def _without_repeats(outputs: dict[str, list[str]]) -> dict[str, list[str]]:
+    """Leave out the fields that an earlier line of the same command has, and paths that longer ones imply."""
+    seen: dict[str, set[str]] = {}
+    kept = {}
+    for line, (code, *fields) in outputs.items():
+        known = seen.setdefault(line.partition("STORE")[0], set())
+        implied = {field[:end] for field in fields for end, mark in enumerate(field) if mark in ".[:"}
+        kept[line] = [code, *sorted(set(fields) - known - implied)]
+        known.update(fields)
+    return kept
+
+
+if __name__ == "__main__":
+    surface = {
+        "names": {name: python_api.describe(name) for name in python_api.public_names(Path.cwd())},
+        "flags": command_lines.flags(),
+        "outputs": _without_repeats(command_lines.outputs(Path.cwd())),
+        "settings": command_lines.settings(),
+    }
+    json.dump(surface, sys.stdout)

@@ -1,0 +1,66 @@
+"""Programs, scripts and settings that were written for a release keep working. Additions are always allowed."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dura_tui import config
+from released import command_lines, python_api
+from released.dumps import restore
+from released.world import FIXTURES
+
+
+@pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
+def released(request: pytest.FixtureRequest) -> Any:
+    return json.loads(request.param.read_text("utf-8"))
+
+
+def assert_kept(before: dict[str, list[str]], now: Any) -> None:
+    broken = [f"{name} {how}" for name in before for how in python_api.breaks(before[name], now(name))]
+    assert not broken, "\n".join(broken)
+
+
+def test_names_and_parameters_are_kept(released: Any) -> None:
+    assert_kept(released["names"], python_api.describe)
+
+
+def test_commands_and_flags_are_kept(released: Any) -> None:
+    assert_kept(released["flags"], command_lines.flags().get)
+
+
+def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path) -> None:
+    assert_kept(released["outputs"], command_lines.outputs(tmp_path).get)
+
+
+def test_a_file_with_every_setting_is_accepted(released: Any) -> None:
+    assert config.parse("\n".join(released["settings"]), "config.toml").alerts
+
+
+def test_environment_variables_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    restore("store-f67ff24", tmp_path / "store.db")
+    for variable, shown in (("DURA_HIDE", False), ("DURA_SHOW", True)):
+        monkeypatch.setenv(variable, "items")
+        code, printed = command_lines.run("dura", "state", str(tmp_path / "store.db"), "shop", "stock")
+        assert (code, "0.5" in printed) == (0, shown)
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_kept"),
+    [
+        (lambda a, b=1, c=2: None, True),
+        (lambda a=0, b=1: None, True),
+        (lambda a: None, False),
+        (lambda a, b=2: None, False),
+        (lambda a, c=2, b=1: None, False),
+        (lambda a, /, b=1: None, False),
+        (lambda a, b=1, *, c: None, False),
+    ],
+    ids=range(7),
+)
+def test_only_a_change_that_stops_callers_is_reported(changed: Any, is_kept: bool) -> None:
+    before, now = (list(python_api._parameters(each)) for each in (lambda a, b=1: None, changed))
+    assert (python_api.breaks(before, now) == []) is is_kept
