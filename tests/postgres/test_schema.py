@@ -6,16 +6,26 @@ import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from conftest import TABLES, plain, rows
-from dura import DamagedValue, DurableEngine, NotADuraStore, StoreNeedsUpgrade, StoreNotFound, StoreTooNew
+from conftest import TABLES, plain, rows, wait_until
+from dura import (
+    DamagedValue,
+    DurableEngine,
+    NotADuraStore,
+    StoreBusy,
+    StoreNeedsUpgrade,
+    StoreNotFound,
+    StoreTooNew,
+)
 from dura.store import schema_version
 from dura.store.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
+from released.dumps import restore
 
 
 def test_the_tables_have_the_columns_of_a_file(engine: DurableEngine, path: str, empty_store: Path) -> None:
@@ -76,6 +86,25 @@ def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path
         old.claim_task(worker_id="old")
     with pytest.raises(StoreTooNew, match=Server(path).schema):
         DurableEngine(path)
+
+
+def test_an_upgrade_that_deadlocks_with_a_reader_is_repeated(path: str) -> None:
+    restore("store-11dd368-postgres", path)
+    with ThreadPoolExecutor(1) as pool, plain(path) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SET LOCAL deadlock_timeout = '10s'")
+        reader.execute("SELECT count(*) FROM checkpoints")
+        upgraded = pool.submit(DurableEngine, path, busy_timeout_ms=60_000)
+        wait_until(
+            lambda: reader.execute(
+                "SELECT 1 FROM pg_locks WHERE relation = 'checkpoints'::regclass AND NOT granted"
+            ).fetchall()
+        )
+        with suppress(StoreBusy):  # On a very slow machine, the server ends this transaction instead.
+            reader.execute("SELECT count(*) FROM tasks")
+        reader.execute("ROLLBACK")
+        assert upgraded.result().upgrade_report
+        upgraded.result().close()
 
 
 def test_a_program_without_psycopg_is_told_what_to_install() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from contextlib import closing
 from pathlib import Path
+from time import monotonic, sleep
 from typing import Final
 
 from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
@@ -12,12 +13,15 @@ from dura.store import schema_version
 from dura.store.connection import Connection
 from dura.store.damage import TABLES
 from dura.store.postgres.connection import ServerConnection
+from dura.store.postgres.faults import Conflict
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
 
 SCRIPTS: Final = Path(__file__).parent
 
 _FIRST_VERSION: Final = 7
+
+_RETRY_SECONDS: Final = 0.1
 
 _FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql", "reading.sql")
 """They are replaced by each upgrade, so a change to one of them needs a new version."""
@@ -28,14 +32,18 @@ def prepare(server: Server, busy_timeout_ms: int, *, create: bool, upgrade: bool
     with closing(server.connect()) as connection:
         if require_store(connection, server, create=create, upgrade=upgrade) == schema_version.VERSION:
             return ()
-        connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
-        connection.execute("SELECT set_config('lock_timeout', ?, true)", (str(max(busy_timeout_ms, 1)),))
-        lock_store(connection, server.schema)
-        # Another process may have been first.
-        version = require_store(connection, server, create=create, upgrade=upgrade)
-        if version < schema_version.VERSION:
-            _migrate(connection, server.schema, version)
-        connection.commit()
+        deadline = monotonic() + busy_timeout_ms / 1000
+        version = None
+        while version is None:
+            try:
+                version = _upgrade(connection, server, deadline, create=create, upgrade=upgrade)
+            except Conflict:
+                # Readers do not lock the store, and may lock its tables in another order than a migration: a deadlock.
+                if monotonic() + _RETRY_SECONDS >= deadline:
+                    raise
+                connection.discard()
+                connection.execute_script("ROLLBACK")
+                sleep(_RETRY_SECONDS)
     return (
         (f"upgraded the store from version {version} to {schema_version.VERSION}",)
         if 0 < version < schema_version.VERSION
@@ -87,6 +95,23 @@ def size(connection: Connection) -> int:
         "SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE relnamespace = to_regnamespace(current_schema()) AND relkind = 'r'"
     )
     return int(found.fetchone()[0])
+
+
+def _upgrade(
+    connection: ServerConnection, server: Server, deadline: float, *, create: bool, upgrade: bool
+) -> int:
+    """Create or upgrade the store in one transaction. Returns the version that it had."""
+    connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+    connection.execute(
+        "SELECT set_config('lock_timeout', ?, true)", (str(max(int((deadline - monotonic()) * 1000), 1)),)
+    )
+    lock_store(connection, server.schema)
+    # Another process may have been first.
+    version = require_store(connection, server, create=create, upgrade=upgrade)
+    if version < schema_version.VERSION:
+        _migrate(connection, server.schema, version)
+    connection.commit()
+    return version
 
 
 def _migrate(connection: ServerConnection, schema: str, version: int) -> None:
