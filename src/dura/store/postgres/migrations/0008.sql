@@ -79,3 +79,47 @@ DO $$ BEGIN IF EXISTS (SELECT FROM runs) THEN
     AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.task_id = s.task_id AND w.step_name = s.step AND w.asked_at >= s.failed_at)
     GROUP BY task_id, step;
 END IF; END $$;
+
+-- Some stores of version 7 lack the following parts of 0007.sql, which explains them, or have functions with other arguments.
+
+DROP FUNCTION IF EXISTS begin_writing(integer, boolean), lock_best_runs(text[], bigint, integer);
+
+DO $$ BEGIN
+    IF pg_get_indexdef('tasks_live'::regclass) NOT LIKE '%||%' THEN
+        DROP INDEX tasks_live;
+        CREATE INDEX tasks_live ON tasks (task_name, enqueue_at) WHERE terminal_at || '' IS NULL;
+    END IF;
+    IF to_regclass('pool_locks') IS NULL THEN
+        CREATE UNLOGGED TABLE pool_locks (
+            number            integer,
+            taken_at          timestamptz NOT NULL DEFAULT now(),
+            server_started_at timestamptz NOT NULL DEFAULT pg_postmaster_start_time()
+        );
+        INSERT INTO pool_locks (taken_at) VALUES ('epoch');
+    END IF;
+END $$;
+
+ALTER INDEX tasks_pkey SET (fillfactor = 60, deduplicate_items = off);
+ALTER INDEX tasks_rowid_key SET (fillfactor = 60, deduplicate_items = off);
+ALTER INDEX tasks_live SET (fillfactor = 60, deduplicate_items = off);
+ALTER INDEX runs_pkey SET (fillfactor = 60, deduplicate_items = off);
+ALTER INDEX runs_rowid_key SET (fillfactor = 60, deduplicate_items = off);
+ALTER INDEX runs_task_id_attempt_key SET (fillfactor = 60, deduplicate_items = off);
+
+CREATE OR REPLACE FUNCTION merge_counts() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE unused text := set_config('search_path', quote_ident(TG_TABLE_SCHEMA) || ', pg_temp', true);
+BEGIN
+    PERFORM FROM task_count_shards WHERE (queue, task_name, state, shard) = (NEW.queue, NEW.task_name, NEW.state, NEW.shard);
+    IF FOUND THEN
+        WITH calls AS (
+            DELETE FROM task_count_shards WHERE (queue, task_name, state) = (NEW.queue, NEW.task_name, NEW.state) AND shard < 0
+            RETURNING tasks)
+        INSERT INTO task_count_shards AS c SELECT NEW.queue, NEW.task_name, NEW.state, sum(tasks) FROM calls
+        ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks;
+    END IF;
+    RETURN NULL;
+END $$ SET search_path = '' SET enable_seqscan = off SET enable_bitmapscan = off;
+
+DROP TRIGGER IF EXISTS merge_counts ON task_count_shards;
+CREATE CONSTRAINT TRIGGER merge_counts AFTER INSERT ON task_count_shards INITIALLY DEFERRED
+FOR EACH ROW WHEN (NEW.shard < 0) EXECUTE FUNCTION merge_counts();

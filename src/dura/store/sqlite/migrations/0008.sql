@@ -81,3 +81,7 @@ SELECT task_id, step, count(*) FROM steps s
 WHERE typeof(step) = 'text' AND pause IS NULL AND attempt > last_end
 AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.task_id = s.task_id AND w.step_name = s.step AND w.asked_at >= s.failed_at)
 GROUP BY task_id, step;
+
+-- Some stores of version 7 have this index with its columns in another order.
+DROP INDEX tasks_children;
+CREATE INDEX tasks_children ON tasks (parent_id, parent_step, terminal_at) WHERE parent_id IS NOT NULL;

@@ -1,0 +1,70 @@
+"""An upgraded store has the schema of a new one, whichever variant of version 7 it had."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from conftest import Address, plain, rows
+from dura import DurableEngine
+from released.dumps import restore
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+EARLIEST_FILE = (
+    "DROP INDEX tasks_children",
+    "CREATE INDEX tasks_children ON tasks (parent_id, terminal_at, parent_step) WHERE parent_id IS NOT NULL",
+)
+EARLIEST_SERVER = (
+    "DROP TABLE pool_locks",
+    "DROP FUNCTION merge_counts, glob_as_like, fetch_rows, replication, are_last_children, begin_writing, lock_best_runs CASCADE",
+    "CREATE FUNCTION begin_writing(integer, boolean) RETURNS text RETURN ''",
+    "CREATE FUNCTION lock_best_runs(text[], bigint, integer) RETURNS text[] RETURN ARRAY['']",
+    "DROP INDEX tasks_live",
+    "CREATE INDEX tasks_live ON tasks (task_name, enqueue_at) WHERE terminal_at IS NULL",
+    *(
+        f"ALTER INDEX {index} RESET (fillfactor, deduplicate_items)"
+        for index in (
+            "tasks_pkey",
+            "tasks_rowid_key",
+            "runs_pkey",
+            "runs_rowid_key",
+            "runs_task_id_attempt_key",
+        )
+    ),
+)
+"""These take the last variant of version 7 back to the first."""
+
+_CATALOG = """
+    WITH own AS (SELECT * FROM pg_class WHERE relnamespace = to_regnamespace(current_schema()))
+    SELECT concat_ws(' ', relname, relpersistence, reloptions, pg_get_indexdef(oid), pg_get_viewdef(oid)) FROM own
+    UNION ALL SELECT concat_ws(' ', table_name, column_name, data_type, collation_name, is_nullable, column_default)
+        FROM information_schema.columns WHERE table_schema = current_schema()
+    UNION ALL SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid IN (SELECT oid FROM own)
+    UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid IN (SELECT oid FROM own)
+    UNION ALL SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = to_regnamespace(current_schema())
+"""
+
+
+def schema_after_opening(address: Address) -> set[Any]:
+    DurableEngine(address).close()
+    if isinstance(address, Path):
+        return set(rows(address, "SELECT name, sql FROM sqlite_master"))
+    return {re.sub(r"store_\d+\.", "", text) for (text,) in rows(address, _CATALOG)}
+
+
+@pytest.mark.parametrize("variant", ["first", "last"])
+def test_upgraded_store_equals_a_new_one(
+    path: Address, tmp_path: Path, server: LocalServer | None, variant: str
+) -> None:
+    restore("store-11dd368" if server is None else "store-11dd368-postgres", path)
+    if variant == "first":
+        with plain(path) as store:
+            for statement in EARLIEST_FILE if server is None else EARLIEST_SERVER:
+                store.execute(statement)
+    new = tmp_path / "new.db" if server is None else server.new_address()
+    assert schema_after_opening(path) == schema_after_opening(new)
