@@ -12,6 +12,9 @@ from released.world import FIXTURES
 
 _STORE = Path(dura.store.__file__).parent
 
+_VERSIONS = {"compat_1_3_0": 2, "fences": 8}
+"""By folder, for scripts that only some files get."""
+
 
 def recorded() -> dict[str, dict[str, str]]:
     """By version and script."""
@@ -24,7 +27,7 @@ def present() -> dict[str, dict[str, str]]:
     found: dict[str, dict[str, str]] = {}
     for script in sorted(_STORE.rglob("*.sql")):
         folder = script.parent.name
-        version = int(script.stem) if folder == "migrations" else 2 if folder == "compat_1_3_0" else VERSION
+        version = int(script.stem) if folder == "migrations" else _VERSIONS.get(folder, VERSION)
         checksum = hashlib.sha256(script.read_text("utf-8").encode()).hexdigest()
         found.setdefault(str(version), {})[script.relative_to(_STORE).as_posix()] = checksum
     return found

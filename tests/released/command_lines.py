@@ -71,8 +71,8 @@ _SCRIPT = """
     dura emit STORE proceed --payload 1 --json
     dura emit STORE proceed --json
     dura answer STORE @half_answered --json
-    dura answer STORE @half_answered "fine" --json
-    dura answer STORE @half_answered "again"
+    dura answer STORE @half_answered fine --step boss --json
+    dura answer STORE @half_answered again --step boss
     dura extend STORE @running --by 1h --json
     dura release STORE @running --json
     dura requeue STORE @failed --json

@@ -130,6 +130,8 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
             case ["answer", question]:
                 app.answer(world.ids[name], f"{question} at {event}", question=question, by="ada")
+            case other:
+                assert not other
     app.emit(event, event)
 
 

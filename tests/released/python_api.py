@@ -81,8 +81,8 @@ def _members(thing: Any) -> set[str]:
     for base in thing.__mro__ if inspect.isclass(thing) else ():
         if base.__module__.startswith("dura"):
             found |= {*vars(base), *inspect.get_annotations(base)}
-            with suppress(AttributeError):
-                found |= _assigned(base.__init__.__code__)
+            with suppress(AttributeError, KeyError):
+                found |= _assigned(vars(base)["__init__"].__code__)
     return found
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -12,6 +12,9 @@ from dura_tui import config
 from released import command_lines, python_api
 from released.dumps import restore
 from released.world import FIXTURES
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
 
 
 @pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
@@ -34,6 +37,15 @@ def test_commands_and_flags_are_kept(released: Any) -> None:
 
 def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path) -> None:
     assert_kept(released["outputs"], command_lines.outputs(tmp_path).get)
+
+
+def test_json_fields_of_a_copy_are_kept(tmp_path: Path, server: LocalServer | None) -> None:
+    restore("store-f67ff24", file := tmp_path / "store.db")
+    command_lines.run("dura", "upgrade", str(file))
+    target = "--abort" if server is None else server.new_address()
+    code, printed = command_lines.run("dura", "copy", str(file), target, "--json")
+    assert code == 0
+    assert json.loads(printed).keys() >= {"path", "target", "rows"}
 
 
 def test_a_file_with_every_setting_is_accepted(released: Any) -> None:

@@ -38,6 +38,11 @@ ADDED = {
         *(("tasks", "parent_id"), ("tasks", "parent_step"), ("waits", "gives_up_at")),
         *(("tasks", "limit_key"), ("tasks", "limit_count"), ("tasks", "has_place")),
     ),
+    8: (
+        *(("tasks", "scheduled_for"), ("tasks", "restarts"), ("tasks", "first_params")),
+        *(("tasks", "by_name"), ("tasks", "kept_for"), ("tasks", "owed"), ("waits", "unreached")),
+        *(("checkpoints", "kind"), ("checkpoints", "was"), ("checkpoints", "child_id")),
+    ),
 }
 """Columns by the version that has added them."""
 
@@ -99,6 +104,9 @@ def take_back(path: Path, version: int) -> None:
         if version < 7:
             store.execute("DROP INDEX tasks_children")
             store.execute("DROP INDEX tasks_with_place")
+        if version < 8:
+            store.execute("DROP INDEX checkpoints_child")
+            store.execute("DROP TABLE step_attempts")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")
         store.execute(
@@ -155,6 +163,11 @@ def test_a_store_of_every_version_is_upgraded_with_its_data(
         assert {name for name, _ in new["index"] - upgraded["index"]} == {"tasks_key"}
         upgraded["trigger"] &= new["trigger"]
         upgraded["index"] = new["index"]
+    if version == 2:
+        fences = {name for name, _ in upgraded["trigger"] - new["trigger"]}
+        assert fences == {"runs_fence_2", "checkpoints_kind_given", "counters_fence"}
+        upgraded["trigger"] &= new["trigger"]
+        del upgraded["dura_fence"]
     assert upgraded == new
 
 
@@ -162,10 +175,11 @@ def test_an_upgrade_happens_whole_or_not_at_all(path: Path, newer: Callable[[], 
     make(path, 2)
     with plain(path) as other:
         other.execute("CREATE TABLE schedules (a)")
-    before, kept = dump(path), schema(path)
+        before = list(other.iterdump())
     with newer(), pytest.raises(Exception, match="schedules"):
         DurableEngine(path)
-    assert (dump(path), schema(path)) == (before, kept)
+    with plain(path) as other:
+        assert list(other.iterdump()) == before
 
 
 def test_an_older_store_is_upgraded_only_if_that_is_allowed(path: Path, newer: Callable[[], Any]) -> None:

@@ -83,7 +83,7 @@ def test_every_task_is_in_the_state_that_its_story_says(old: Path, story: Manual
 
 def test_nothing_that_was_stored_is_lost(old: Path, story: ManualClock) -> None:
     kept = {
-        "checkpoints": "SELECT * FROM checkpoints ORDER BY rowid",
+        "checkpoints": "SELECT task_id, checkpoint_name, state, owner_run_id, updated_at FROM checkpoints ORDER BY rowid",
         "events": "SELECT event_name, payload, emitted_at FROM events ORDER BY rowid",
         "state": "SELECT * FROM state WHERE namespace NOT LIKE 'dura.%' ORDER BY rowid",
         "tasks": "SELECT task_id, task_name, params, attempts, max_attempts, retry_strategy, enqueue_at, "
@@ -196,10 +196,11 @@ def test_an_upgrade_that_fails_leaves_the_store_as_it_was(old: Path, story: Manu
             "BEGIN SELECT RAISE(ABORT, 'the last step of the upgrade fails'); END"
         )
         schema = other.execute("SELECT type, name, sql FROM sqlite_master ORDER BY name").fetchall()
-    before = dump(old)
+        before = list(other.iterdump())
     with pytest.raises(Exception, match="the last step"):
         DurableEngine(old, clock=story)
-    assert dump(old) == before
+    with plain(old) as other:
+        assert list(other.iterdump()) == before
     assert rows(old, "SELECT type, name, sql FROM sqlite_master ORDER BY name") == schema
 
 

@@ -17,7 +17,7 @@ from dura.errors import (
     raised_by_dura,
 )
 from dura.store import schema_version
-from dura.store.counts import rebuild
+from dura.store.counts import has_triggers, rebuild
 from dura.store.sqlite import versions
 from dura.store.sqlite.compat_1_3_0.upgrade import upgrade_1_3_0
 from dura.store.sqlite.connections import execute_when_free, use_wal
@@ -134,6 +134,7 @@ def _migrate(connection: sqlite3.Connection, tx: Transaction, path: str, *, adop
     version = _usable_version(connection, path, adopt=adopt)
     if version == schema_version.VERSION:
         return ()
+    fences = _fences(connection, version)
     report: tuple[str, ...] = ()
     if version == 1:
         report = upgrade_1_3_0(tx)
@@ -145,8 +146,18 @@ def _migrate(connection: sqlite3.Connection, tx: Transaction, path: str, *, adop
     versions.migrate(connection, version)
     if version < versions.FIRST_WITH_ALL_COUNTERS:
         rebuild(tx)
+    for script in fences:
+        for statement in versions.statements(f"fences/{script}.sql"):
+            connection.execute(statement)
     _record_version(connection, tx, version)
     return report
+
+
+def _fences(connection: sqlite3.Connection, version: int) -> tuple[str, ...]:
+    """The scripts for programs of a version that may still have the file open. From version 3 on, each write checks the version."""
+    if version == 2:
+        return ("timeouts", "claims") if has_triggers(connection) else ("timeouts", "claims", "counters")
+    return ("timeouts",) if version == 1 else ()
 
 
 def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int) -> None:
@@ -164,7 +175,7 @@ def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int
 
 def _holds_only_a_store(connection: sqlite3.Connection) -> bool:
     with closing(versions.newest_schema()) as newest:
-        return versions.own_tables(connection) <= versions.own_tables(newest)
+        return versions.own_tables(connection) <= {*versions.own_tables(newest), versions.FENCE_TABLE}
 
 
 def _check_library(path: str) -> None:

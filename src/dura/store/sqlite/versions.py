@@ -21,6 +21,9 @@ from dura.store import schema_version
 FIRST_WITH_ALL_COUNTERS: Final = 6
 """Older ones did not keep all numbers that are in `counts`."""
 
+FENCE_TABLE: Final = "dura_fence"
+"""Only in files of dura 2.0.0; see fences/counters.sql."""
+
 SCRIPTS: Final = Path(__file__).parent
 """The folder that holds `migrations` and the other SQL scripts."""
 
@@ -103,7 +106,9 @@ def own_tables(connection: sqlite3.Connection) -> set[str]:
 def has_application_tables(connection: sqlite3.Connection) -> bool:
     """Whether the file has other tables than those of a store."""
     views = {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'view'")}
-    return bool(own_tables(connection) - views - {*COLUMNS_1_3_0, "failure_counts", "step_attempts"})
+    return bool(
+        own_tables(connection) - views - {*COLUMNS_1_3_0, "failure_counts", "step_attempts", FENCE_TABLE}
+    )
 
 
 def _missing(connection: sqlite3.Connection, table: str, columns: list[str]) -> str | None:
