@@ -60,8 +60,8 @@ _random: Final = random.SystemRandom()
 
 
 def token_step() -> int:
-    """By how much a fencing token is raised: a random number from 1 to 1,048,576."""
-    return 1 + _random.getrandbits(20)
+    """By how much a fencing token is raised: a random number from 2 to 1,048,577. By 1, a file recognises dura 2.0.0."""
+    return 2 + _random.getrandbits(20)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -48,8 +48,10 @@ _counter_keys: Final[dict[tuple[str, str, str], str]] = {}
 _MOST_COUNTER_KEYS: Final = 4096
 
 _ADD_TO_COUNTER: Final = (
-    "UPDATE state SET value = CAST(value + ? AS TEXT) WHERE namespace = 'dura.counts' AND key = ?"
+    "UPDATE OR IGNORE state SET value = CAST(value + ? AS TEXT) WHERE namespace = 'dura.counts' AND key = ?"
 )
+"""`OR IGNORE` passes the trigger that stops dura 2.0.0 (sqlite/fences/counters.sql)."""
+
 _NEW_COUNTER: Final = "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.counts', ?, ?, ?) ON CONFLICT DO NOTHING"
 
 
