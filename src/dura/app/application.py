@@ -20,7 +20,7 @@ from dura.app.definition import Definition
 from dura.app.endings import Endings
 from dura.app.handle import Handle
 from dura.app.handler import Handler
-from dura.app.steps import ATTEMPTS, Duration
+from dura.app.steps import ATTEMPTS, Duration, seconds_of
 from dura.app.task import Task, TaskOptions, main_module_of
 from dura.checks import check_integer, check_name, check_optional_name
 from dura.engine import DurableEngine
@@ -45,7 +45,7 @@ R = TypeVar("R")
 logger = logger_of("dura.app")
 
 GRACE_SECONDS: Final = 10.0
-"""How long workers may take to finish what they have begun."""
+"""How long workers may take to finish what they have begun, by default."""
 
 CONCURRENCY: Final = 100
 """How many async tasks of a pool run at the same time by default."""
@@ -316,22 +316,24 @@ class Dura:
         concurrency: int = CONCURRENCY,
         queues: Sequence[str] | None = None,
         heartbeat: Heartbeat | None = None,
+        grace: Duration = GRACE_SECONDS,
     ) -> Iterator[None]:
         """Run workers in the background while the block runs, for example in a web application or in a test.
 
-        At the end, they finish what they have begun, for up to ten seconds.
+        At the end, they finish what they have begun, within the grace period.
 
         Args:
             count: How many tasks run at the same time, each on a thread.
             concurrency: How many async tasks run at the same time, in addition.
             queues: Only take tasks of these queues; by default of any.
             heartbeat: Shows whether the workers are alive.
+            grace: How long running tasks may take to finish when the workers stop, in seconds or as a timedelta.
         """
         from dura.workers.pool import prepare_pool
 
         stop, failure = threading.Event(), []
         options = self._options(stop_event=stop, concurrency=concurrency, queues=queues, heartbeat=heartbeat)
-        run = prepare_pool(options, count, handle_signals=False, shutdown_grace_secs=GRACE_SECONDS)
+        run = prepare_pool(options, count, handle_signals=False, shutdown_grace_secs=_grace_seconds(grace))
         run = self._with_scheduler(run)
 
         def work() -> None:
@@ -360,8 +362,11 @@ class Dura:
         processes: int = 1,
         lease: float = DEFAULT_LEASE_SECONDS,
         heartbeat: Heartbeat | None = None,
+        grace: Duration = GRACE_SECONDS,
     ) -> None:
         """Run workers until Ctrl-C or SIGTERM, which let them finish what they have begun.
+
+        After the grace period it returns, and threads that tasks have left do not keep the process from exiting.
 
         Args:
             workers: How many tasks run at the same time, each on a thread.
@@ -370,13 +375,15 @@ class Dura:
             processes: The number of processes to spread the workers over, for tasks that compute in Python.
             lease: How long a task stays with a worker that can no longer be reached, in seconds.
             heartbeat: Shows whether the workers are alive.
+            grace: How long running tasks may take to finish when the workers stop, in seconds or as a timedelta.
         """
         from dura.workers.pool import prepare_pool
 
         options = self._options(
             concurrency=concurrency, queues=queues, claim_timeout_secs=lease, heartbeat=heartbeat
         )
-        run = self._with_scheduler(prepare_pool(options, workers, processes=processes))
+        run = prepare_pool(options, workers, processes=processes, shutdown_grace_secs=_grace_seconds(grace))
+        run = self._with_scheduler(run)
         run()
 
     def _options(self, **options: Any) -> WorkerOptions:
@@ -445,6 +452,12 @@ def import_handler(module: str, path: str, task_modules: tuple[str, ...], name: 
     raise InvalidValue(
         f"module {module} has no Dura({without_password(path)!r}) with a task {name!r} at its top level"
     )
+
+
+def _grace_seconds(grace: Duration) -> float:
+    if (seconds := seconds_of(grace, "grace")) < 0:
+        raise InvalidValue(f"grace must be 0 or more, not {shown(grace)}")
+    return seconds
 
 
 def _import_name(module: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from typing import Any
 
 from dura.actor import present_actor
@@ -311,3 +312,5 @@ def worker(parser: argparse.ArgumentParser) -> None:
     _add(parser, "--queue", "QUEUE", "only tasks of this queue; can be repeated", action="append")
     help_text = "processes to spread the workers over, for tasks that compute in Python (default 1)"
     _add(parser, "--processes", "N", help_text, values.count, default=1)
+    help_text = "how long running tasks may take to finish after Ctrl-C or SIGTERM (default 10s)"
+    _add(parser, "--grace", "DURATION", help_text, partial(values.age, bare_seconds=True), default=10.0)

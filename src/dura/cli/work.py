@@ -35,6 +35,7 @@ def worker(args: Namespace) -> Exit:
     )
     app.run(
         args.workers, concurrency=args.concurrency, queues=args.queue or None, processes=args.processes,
+        grace=args.grace,
     )  # fmt: skip
     return Exit.DONE
 

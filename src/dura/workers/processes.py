@@ -35,6 +35,7 @@ from dura.errors import InvalidValue, PoolFailed
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.workers.executor import Handler
+from dura.workers.exiting import begin_exit
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.threads import give_back, run_threads
@@ -425,6 +426,7 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
         # Now and not at exit: before that, multiprocessing waits for the processes that handlers have started.
         atexit.unregister(give_back)
         give_back(workers, os.getpid())
+        begin_exit()
 
 
 def _obey(connection: Connection, parent: int, options: WorkerOptions, signals: SignalCounter) -> None:

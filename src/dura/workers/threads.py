@@ -5,7 +5,8 @@
     draining ──second signal──▶ SystemExit
 
 Runs that are unfinished when the process exits are given back as its last act: due at once, with no attempt used up. A process
-that is killed leaves its runs behind; other pools notice that it is dead (`takeover`).
+that is killed leaves its runs behind; other pools notice that it is dead (`takeover`). Threads that tasks have started do not
+hold up the exit (`exiting`).
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ from typing import TYPE_CHECKING, Final
 
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
+from dura.records import ClaimedTask
 from dura.store.backend import PoolLock
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
+from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
 from dura.workers.signals import SignalCounter
 from dura.workers.takeover import end_leases_of_dead_pools
@@ -59,6 +62,7 @@ def run_threads(
     """
     engine, look, async_runs, run_log = options.engine, None, None, RunLog()
     threads = [_thread(worker) for worker in workers]
+    earlier = set(threading.enumerate())
 
     def replace(worker: Worker) -> None:
         place = workers.index(worker)
@@ -85,11 +89,17 @@ def run_threads(
         logger.info("%d workers on %s", len(workers), engine.db_path)
         supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, look)
         _stop(options)
+        deadline = time.monotonic() + grace
         with engine.database.reconnecting_until(options.stop_event.is_set):
-            _drain(workers, threads, signals, grace, async_runs, look)
+            finished = _drain(workers, threads, signals, grace, async_runs, look)
+        abandon_threads(earlier, deadline, unfinished=not finished)
+        if not finished:
+            # Registered last, so it runs first: a run would fail when the processes of its executor are killed.
+            atexit.register(give_back, workers, os.getpid())
     except BaseException:
         # A second signal, Ctrl-C in an application that handles signals itself, or a thread that cannot start.
         _stop(options)
+        abandon_threads(earlier, time.monotonic(), unfinished=True)
         atexit.register(give_back, workers, os.getpid(), _HURRIED_GIVE_BACK_SECONDS)
         raise
     finally:
@@ -154,10 +164,10 @@ def _drain(
     grace: float,
     async_runs: AsyncRuns | None = None,
     look: Callable[[], None] | None = None,
-) -> None:
+) -> bool:
     """Wait until all threads and async runs have ended, the grace is over, or a second signal comes.
 
-    `look` is called all the time, since leases have to be renewed until then.
+    `look` is called all the time, since leases have to be renewed until then. Returns whether all have ended.
     """
     deadline = time.monotonic() + grace
     next_report = time.monotonic()
@@ -165,16 +175,13 @@ def _drain(
         async_runs and async_runs.tasks()
     ):
         now = time.monotonic()
-        tasks = [task for worker in workers if (task := worker.task) is not None]
-        if async_runs is not None:
-            tasks += async_runs.tasks()
+        tasks = _held_by(workers)
         if signals.count > 1 or now >= deadline:
             why = "a second signal came" if signals.count > 1 else f"the grace of {grace:g} s is over"
             logger.warning("%s; %d unfinished runs are given back when the process ends", why, len(tasks))
             if signals.count > 1:
                 raise SystemExit(128 + signals.latest)
-            atexit.register(give_back, workers, os.getpid())
-            return
+            return False
         if look is not None:
             with suppress(StoreError):
                 look()
@@ -188,6 +195,14 @@ def _drain(
             running[0].join(_DRAIN_CHECK_SECONDS)
         else:
             time.sleep(_DRAIN_CHECK_SECONDS)
+    return True
+
+
+def _held_by(workers: list[Worker]) -> list[ClaimedTask]:
+    """The runs that the workers execute, or have handed to their event loop."""
+    tasks = [task for worker in workers if (task := worker.task) is not None]
+    async_runs = workers[0].async_runs if workers else None
+    return tasks if async_runs is None else tasks + async_runs.tasks()
 
 
 def give_back(workers: list[Worker], process: int, patience: float = GIVE_BACK_SECONDS) -> None:
@@ -204,8 +219,7 @@ def give_back(workers: list[Worker], process: int, patience: float = GIVE_BACK_S
             # Wait for a claim that is being made.
             if worker.claim_lock.acquire(timeout=max(deadline - time.monotonic(), 0)):
                 worker.claim_lock.release()
-        tasks = [task for worker in workers if (task := worker.task) is not None]
-        if tasks:
+        if tasks := _held_by(workers):
             with workers[0].engine.database.reconnecting_until(lambda: time.monotonic() >= deadline):
                 give_back_runs(workers[0].engine, tasks, max(deadline - time.monotonic(), 0))
     finally:

@@ -1,0 +1,153 @@
+"""Exiting although tasks have left threads behind.
+
+Before Python runs the `atexit` handlers, it waits without a bound for all threads that are not daemons, and for those of all
+executors. It has no public way to limit that, and `os._exit` would lose the exit code and the program's own cleanup. So
+`threading._shutdown`, where it waits, is wrapped: executors join their threads with a timeout, and a timer interrupts the wait
+for the others as Ctrl-C would. The exit then continues as usual.
+
+Nothing is interrupted unless an abandoned thread outlives the grace period. The program's own threads are waited for in any case.
+"""
+
+from __future__ import annotations
+
+import atexit
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from dura.log import logger_of
+
+logger = logger_of("dura.workers")
+
+_LEAST_SECONDS: Final = 0.3
+"""How long the exit waits for abandoned threads even after the grace period, so that idle executors can end."""
+
+_CHECK_SECONDS: Final = 0.05
+
+_threading: Final[dict[str, Any]] = vars(threading)
+_python_shutdown: Final[Callable[[], None]] = _threading["_shutdown"]
+
+_deadlines: Final[WeakKeyDictionary[threading.Thread, float]] = WeakKeyDictionary()
+"""Until when the exit waits for each abandoned thread, by `time.monotonic`."""
+
+
+class _Overdue(BaseException):
+    """Interrupts a wait for threads."""
+
+
+def abandon_threads(earlier: set[threading.Thread], deadline: float, *, unfinished: bool) -> None:
+    """Let the process exit without the threads that the tasks of a pool have left. Call it on the thread that ran the pool.
+
+    Args:
+        earlier: The threads that existed when the pool started.
+        deadline: Until when an exit still waits for them, by `time.monotonic`.
+        unfinished: Whether the pool has stopped before all its runs had ended.
+    """
+    alive = set(threading.enumerate())
+    of_executors = set(filter(_belongs_to_executor, alive))
+    if threading.current_thread() is threading.main_thread():
+        left = {thread for thread in alive - earlier if not thread.daemon or thread in of_executors}
+        if unfinished:
+            left |= of_executors  # A run can also hang on a thread that was there before.
+    else:
+        # The program has started threads meanwhile too. Those of tasks inherit from the workers that they are daemons.
+        left = {thread for thread in of_executors - earlier if thread.daemon and unfinished}
+    if left:
+        _deadlines.update(dict.fromkeys(left, deadline))
+        _threading["_shutdown"] = _shutdown
+        # It must run before the handler of multiprocessing, which waits for those processes.
+        atexit.unregister(_kill_executor_processes)
+        atexit.register(_kill_executor_processes)
+
+
+def begin_exit() -> None:
+    """Wait for the threads now, in a child of multiprocessing, which would first wait for the processes of executors."""
+    if _abandoned():
+        _threading["_shutdown"]()
+        _kill_executor_processes()
+
+
+def _belongs_to_executor(thread: threading.Thread) -> bool:
+    return any(
+        thread in getattr(sys.modules.get(f"concurrent.futures.{module}"), threads, ())
+        for module, threads in (("thread", "_threads_queues"), ("process", "_threads_wakeups"))
+    )
+
+
+def _abandoned() -> list[threading.Thread]:
+    return [thread for thread in threading.enumerate() if thread in _deadlines]
+
+
+def _shutdown() -> None:
+    """Wait for threads as Python does, but for the abandoned ones only until their deadline."""
+    if not _abandoned():
+        _python_shutdown()
+        return
+    _threading["_shutdown"] = lambda: None  # A child of multiprocessing calls it more than once.
+    for thread in _abandoned():
+        _deadlines[thread] = max(_deadlines[thread], time.monotonic() + _LEAST_SECONDS)
+        vars(thread)["join"] = partial(_join, thread)
+    # Executors join their threads in these hooks, which the timer must not interrupt: before Python 3.13, that marks the
+    # thread as ended, and a task that waits for it would complete.
+    hooks = _threading["_threading_atexits"]
+    while hooks:
+        hooks.pop()()
+    _call_until_overdue(_python_shutdown)
+    if left := _abandoned():
+        names = ", ".join(thread.name for thread in left)
+        logger.warning("the process does not wait any longer for threads that tasks have left: %s", names)
+    for thread in set(threading.enumerate()) - {threading.current_thread(), *left}:
+        if not thread.daemon and thread.is_alive():
+            thread.join()
+
+
+def _join(thread: threading.Thread, timeout: float | None = None) -> None:
+    """Join an abandoned thread. Only the main thread, which is exiting, gives up at the deadline."""
+    if timeout is None and threading.current_thread() is threading.main_thread():
+        timeout = min(_deadlines[thread] - time.monotonic(), threading.TIMEOUT_MAX)
+    type(thread).join(thread, timeout)
+
+
+def _call_until_overdue(wait: Callable[[], object]) -> None:
+    """Call a function, and interrupt it if abandoned threads are alive after their deadline."""
+    armed = True
+
+    def check(*_: object) -> None:
+        nonlocal armed
+        deadlines = [_deadlines[thread] for thread in _abandoned()]
+        if armed and deadlines and time.monotonic() >= max(deadlines):
+            armed = False
+            raise _Overdue
+
+    report = sys.unraisablehook
+    sys.unraisablehook = partial(_report_others, report)
+    handler, timer = signal.signal(signal.SIGALRM, check), signal.getitimer(signal.ITIMER_REAL)
+    try:
+        with suppress(_Overdue):
+            signal.setitimer(signal.ITIMER_REAL, _LEAST_SECONDS, _CHECK_SECONDS)
+            wait()
+            armed = False
+    finally:
+        armed = False
+        signal.setitimer(signal.ITIMER_REAL, *timer)
+        signal.signal(signal.SIGALRM, signal.SIG_DFL if handler is None else handler)
+        sys.unraisablehook = report
+
+
+def _report_others(report: Callable[[Any], object], unraisable: Any) -> None:
+    """Since Python 3.13, an interrupted wait prints the exception instead of raising it."""
+    if unraisable.exc_type is not _Overdue:
+        report(unraisable)
+
+
+def _kill_executor_processes() -> None:
+    """Kill the processes of each `ProcessPoolExecutor` whose thread was abandoned."""
+    for thread in filter(_belongs_to_executor, _abandoned()):
+        for process in list(getattr(thread, "processes", {}).values()):
+            process.kill()

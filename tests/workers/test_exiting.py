@@ -1,0 +1,112 @@
+"""A worker process exits after its grace period, whatever threads its tasks have left."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from subprocess import PIPE, Popen
+from typing import Any
+
+import pytest
+
+from conftest import rows, wait_until
+from dura import Dura, DurableEngine, InvalidValue
+
+HANGING = ["to_thread", "own_executor", "shared_executor", "process_executor", "joined_thread"]
+GIVEN_BACK = [("pending", 1)]
+
+
+@contextmanager
+def working(folder: Path, tasks: list[str], *command: str) -> Iterator[Popen[str]]:
+    """A worker process that has begun these tasks."""
+    shutil.copy(Path(__file__).with_name("hanging.py"), folder)
+    engine = DurableEngine(folder / "store.db")
+    for name in tasks:
+        engine.spawn_task(name=name, params={})
+    engine.close()
+    with Popen(
+        [sys.executable, *command],
+        cwd=folder,
+        stdin=PIPE,
+        stdout=PIPE,
+        stderr=PIPE,
+        text=True,
+        process_group=0,
+    ) as process:
+        try:
+            wait_until(lambda: all((folder / name).exists() for name in tasks))
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def end_of(process: Popen[str]) -> tuple[int, list[str], str]:
+    """The exit code, output and log, once all its children have closed the pipes too."""
+    output, log = process.communicate(timeout=60)
+    assert "Traceback" not in log
+    return process.returncode, output.split(), log
+
+
+def runs(folder: Path) -> list[tuple[Any, ...]]:
+    return rows(folder / "store.db", "SELECT DISTINCT state, attempt FROM runs")
+
+
+@pytest.mark.parametrize("processes", ["1", "2"])
+def test_the_command_gives_back_hanging_tasks_and_exits(tmp_path: Path, processes: str) -> None:
+    command = f"-m dura worker hanging --workers 8 --grace 50ms --processes {processes}"
+    with working(tmp_path, HANGING, *command.split()) as process:
+        process.terminate()
+        code, _, log = end_of(process)
+    assert code == 0
+    assert "the grace of 0.05 s is over" in log
+    assert "threads that tasks have left" in log
+    assert runs(tmp_path) == GIVEN_BACK
+
+
+def test_a_program_keeps_its_own_threads_exit_handlers_and_exit_code(tmp_path: Path) -> None:
+    with working(tmp_path, ["forgotten_thread"], "hanging.py", "run beside a thread", "0.3") as process:
+        process.terminate()
+        code, output, log = end_of(process)
+    assert (code, output) == (7, ["returned", "thread", "atexit"])
+    assert "forgotten" in log.partition("threads that tasks have left")[2]
+
+
+def test_a_thread_of_a_finished_task_may_use_the_grace_period(tmp_path: Path) -> None:
+    with working(tmp_path, ["slow_thread"], "hanging.py", "run", "300") as process:
+        process.terminate()
+        assert end_of(process) == (7, ["returned", "thread", "atexit"], "")
+
+
+def test_a_second_signal_ends_the_grace_period_of_threads(tmp_path: Path) -> None:
+    with working(tmp_path, ["joined_thread"], "hanging.py", "run", "300") as process:
+        process.send_signal(signal.SIGINT)
+        process.terminate()
+        code, output, _ = end_of(process)
+    assert code - 128 in (signal.SIGINT, signal.SIGTERM)
+    assert output == ["atexit"]
+
+
+def test_workers_in_the_background_abandon_only_what_their_tasks_hang_in(tmp_path: Path) -> None:
+    with working(tmp_path, ["own_executor", "blocked_loop"], "hanging.py", "workers", "0") as process:
+        code, output, log = end_of(process)
+    assert (code, output) == (7, ["returned", "thread", "atexit"])
+    assert "the grace of 0 s is over" in log
+    assert runs(tmp_path) == GIVEN_BACK
+
+
+@pytest.mark.parametrize("grace", [-1, timedelta(seconds=-1), float("inf"), "10s", None])
+def test_a_grace_period_that_is_no_duration_is_refused(tmp_path: Path, grace: Any) -> None:
+    app = Dura(tmp_path / "store.db")
+    app.task(name="job")(lambda: None)
+    with pytest.raises(InvalidValue, match=r"^grace must be"):
+        app.run(grace=grace)
+    with pytest.raises(InvalidValue, match=r"^grace must be"), app.workers(grace=grace):
+        pass
+    app.engine.close()
