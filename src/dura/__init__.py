@@ -49,7 +49,7 @@ from dura.lazy import lazy_exports
 _LAZY: Final = {
     "app.application": ("Dura",),
     "app.async_context": ("AsyncContext",),
-    "app.base_context": ("current_context",),
+    "app.handler": ("current_context",),
     "app.children": ("Outcomes",),
     "app.context": ("Context",),
     "app.handle": ("Handle",),
@@ -70,10 +70,10 @@ _LAZY: Final = {
 if TYPE_CHECKING:
     from dura.app.application import Dura
     from dura.app.async_context import AsyncContext
-    from dura.app.base_context import current_context
     from dura.app.children import Outcomes
     from dura.app.context import Context
     from dura.app.handle import Handle
+    from dura.app.handler import current_context
     from dura.app.limit import Limit
     from dura.app.questions import Question
     from dura.app.steps import Step

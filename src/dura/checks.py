@@ -114,6 +114,13 @@ def check_unreserved_name(value: str, what: str) -> str:
     return value
 
 
+def check_step_name(name: str) -> str:
+    """Refuse the names that the engine gives its own waits."""
+    if name in {"dura.awaited", "dura.limit"}:
+        raise InvalidValue(f"{name!r} is reserved for the engine. Give the step another name.")
+    return name
+
+
 def check_optional_name(value: str | None, what: str) -> str | None:
     """`check_name` or None."""
     return None if value is None else check_name(value, what)

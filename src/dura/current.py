@@ -8,16 +8,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, Protocol
 
 from dura.records import ClaimedTask
 from dura.store.claim import claim_notes
+from dura.store.spawn import NewTask
+
+
+class Pool(Protocol):
+    """What a handler may know of the pool that runs it."""
+
+    def is_stopping(self) -> bool:
+        """Whether the pool is draining."""
+
+    def is_full(self) -> bool:
+        """Whether an async run waits for a slot."""
 
 
 class CurrentClaim:
     """The claim of a running handler, which may share it with threads."""
 
-    __slots__ = ("abandon", "ended", "engine", "notes", "signalled", "task")
+    __slots__ = ("abandon", "ended", "engine", "notes", "once", "pool", "signalled", "task")
 
     def __init__(self, engine: object, task: ClaimedTask) -> None:
         self.engine = engine
@@ -25,6 +36,9 @@ class CurrentClaim:
         self.notes = claim_notes(task.run_id, task.claim_token)
         self.abandon: Callable[[], None] | None = None
         """Starts another thread for the worker, if the claim has ended and the handler's thread hangs."""
+        self.pool: Pool | None = None
+        self.once: Callable[[NewTask], NewTask] | None = None
+        """Gives a new task a key by which later runs of the handler find it, if the handler is a function of an application."""
         self.ended = False
         """Whether a call of the handler has ended the claim, by parking or settling the run."""
         self.signalled = False
@@ -32,6 +46,12 @@ class CurrentClaim:
 
 
 current: Final[ContextVar[CurrentClaim | None]] = ContextVar("dura_current_claim", default=None)
+
+
+def once(tasks: list[NewTask]) -> list[NewTask]:
+    """These tasks, with keys that keep a later run of the executing function from spawning them again."""
+    claim = current.get()
+    return tasks if claim is None or claim.once is None else list(map(claim.once, tasks))
 
 
 class holding:  # noqa: N801 - a context manager, used like a function; as a class it costs a third

@@ -28,11 +28,12 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from dura.address import is_server
 from dura.app import application
 from dura.app.application import Dura
-from dura.current import CurrentClaim
+from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout
 from dura.records import ClaimedTask
 from dura.store.transitions import Settlement
+from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler
 from dura.workers.journal import RunLog, write_journals
 
@@ -173,7 +174,9 @@ def _execute(engine: DurableEngine, handler: Handler, task: ClaimedTask) -> Sett
 
     def work() -> None:
         try:
-            outcome.set_result(asyncio.run(run(engine, CurrentClaim(engine, task), call)))
+            current.set(claim := CurrentClaim(engine, task))
+            with asyncio.Runner(loop_factory=EventLoop) as runner:
+                outcome.set_result(runner.run(run(engine, claim, call)))
         except BaseException as error:  # noqa: BLE001 - it is raised in the test
             outcome.set_exception(error)
         finally:

@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 
 import pytest
 
 from conftest import Address, wait_until
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed, TaskFailed
-from dura.app.run import TaskRun
-from dura.store.outcomes import Stored
 from dura.testing import Sandbox
 
 
@@ -166,10 +163,7 @@ def test_a_call_that_blocks_the_loop_is_named_and_loses_no_lease(
         assert [handle.result(timeout=60) for handle in handles] == ["ended", "ended"]
 
 
-def test_a_pool_that_stops_gives_back_what_does_not_end(
-    real: Dura, monkeypatch: pytest.MonkeyPatch, done: list[object]
-) -> None:
-    monkeypatch.setattr("dura.app.application.GRACE_SECONDS", 0.1)
+def test_a_pool_that_stops_gives_back_what_does_not_end(real: Dura, done: list[object]) -> None:
     began = threading.Event()
 
     @real.task
@@ -179,7 +173,7 @@ def test_a_pool_that_stops_gives_back_what_does_not_end(
         if len(done) == 1:
             await asyncio.sleep(3600)
 
-    with real.workers(1):
+    with real.workers(1, grace=0.1):
         handle = job.spawn()
         assert began.wait(60)
     assert handle.status() == "pending"
@@ -199,7 +193,7 @@ def test_a_run_that_is_claimed_again_while_it_cleans_up_frees_its_place(
         if len(done) == 2:
             again.set()
         try:
-            await ctx.sleep("pause", 0.001)
+            await ctx.wait_for_event("go")
         finally:
             await asyncio.to_thread(again.wait, 60)
 
@@ -211,28 +205,10 @@ def test_a_run_that_is_claimed_again_while_it_cleans_up_frees_its_place(
         await asyncio.to_thread(met.wait, 60)
 
     with real.workers(2, concurrency=2):
-        job.spawn().result(timeout=60)
+        parked = job.spawn()
+        wait_until(lambda: parked.status() == "sleeping")
+        real.emit("go")
+        parked.result(timeout=60)
         for handle in [meets.spawn(), meets.spawn()]:
             handle.result(timeout=60)
     assert done == ["begins"] * 2 + ["meets"] * 2
-
-
-def test_branches_go_on_though_the_outcome_of_one_is_found_later(
-    real: Dura, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    find = TaskRun.find
-
-    def find_later(run: TaskRun, name: str, was: str | None = None) -> Stored | None:
-        if name == "late":
-            time.sleep(0.1)
-        return find(run, name, was)
-
-    monkeypatch.setattr(TaskRun, "find", find_later)
-
-    @real.task
-    async def job(ctx: AsyncContext) -> None:
-        await asyncio.gather(ctx.step("early", str), ctx.step("late", str))
-        await ctx.sleep("pause", 0.001)
-
-    with real.workers(1):
-        job.spawn().result(timeout=60)

@@ -204,7 +204,6 @@ def test_a_cancelled_step_cleans_up_before_the_task_is_undone(real: Dura, done: 
 def test_a_stopping_pool_keeps_the_result_of_a_thread_and_begins_no_other_step(
     real: Dura, monkeypatch: pytest.MonkeyPatch, done: list[object]
 ) -> None:
-    monkeypatch.setattr("dura.app.application.GRACE_SECONDS", 0.1)
     began, interrupted = threading.Event(), threading.Event()
     interrupt = AsyncRuns.interrupt
 
@@ -225,7 +224,7 @@ def test_a_stopping_pool_keeps_the_result_of_a_thread_and_begins_no_other_step(
         await ctx.step("slow", slow)
         await ctx.step("next", done.append, "next")
 
-    with real.workers(1):
+    with real.workers(1, grace=0.1):
         handle = job.spawn()
         assert began.wait(60)
     assert done == ["slow"]

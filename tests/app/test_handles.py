@@ -65,7 +65,7 @@ def test_a_parent_learns_that_its_child_has_failed(ends: str, app: Dura, sandbox
     assert handle.result() == ("None" if ends == "cancelled" else "GiveUp")
 
 
-def test_the_same_task_twice_needs_a_scope_or_a_key(app: Dura, sandbox: Sandbox) -> None:
+def test_the_same_task_can_be_spawned_twice_with_a_scope_or_without(app: Dura, sandbox: Sandbox) -> None:
     @app.task
     def double(number: int) -> int:
         return 2 * number
@@ -76,14 +76,13 @@ def test_the_same_task_twice_needs_a_scope_or_a_key(app: Dura, sandbox: Sandbox)
         return sum(handle.result() for handle in handles)
 
     @app.task(attempts=1)
-    def careless(ctx: Context, numbers: list[int]) -> int:
+    def plain(ctx: Context, numbers: list[int]) -> int:
         return sum(double.spawn(number).result() for number in numbers)
 
-    first, second = total.spawn([1, 2, 3]), careless.spawn([1, 2])
+    first, second = total.spawn([1, 2, 3]), plain.spawn([1, 2])
     sandbox.drain()
     assert first.result() == 12
-    with pytest.raises(TaskFailed, match="'double' was called twice"):
-        second.result()
+    assert second.result() == 6
 
 
 def test_a_key_names_one_task_in_the_store(app: Dura, sandbox: Sandbox) -> None:

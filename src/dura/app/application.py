@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from importlib import import_module
@@ -16,7 +15,7 @@ from weakref import finalize
 
 from dura.address import without_password
 from dura.app.context import Context
-from dura.app.definition import Definition
+from dura.app.definition import Definition, WaitsForTasks
 from dura.app.endings import Endings
 from dura.app.handle import Handle
 from dura.app.handler import Handler
@@ -49,13 +48,6 @@ GRACE_SECONDS: Final = 10.0
 
 CONCURRENCY: Final = 100
 """How many async tasks of a pool run at the same time by default."""
-
-
-class WaitsForTasks(Protocol):
-    """Reports when tasks have ended: `Endings`, or in tests something that does not wait."""
-
-    def future(self, task_id: str, /) -> Future[None]:
-        """A future that is done once the task has ended."""
 
 
 def open_store(app: Dura) -> DurableEngine:
@@ -215,7 +207,14 @@ class Dura:
 
         def decorate(function: Callable[..., Any]) -> Task[..., ..., Any]:
             definition = Definition(
-                self, function, name=name, attempts=attempts, was=check_optional_name(was, "was"), limit=limit
+                self,
+                function,
+                name=name,
+                attempts=attempts,
+                was=check_optional_name(was, "was"),
+                limit=limit,
+                deadline=deadline,
+                others=(task.definition for task in self.tasks.values()),
             )
             names = list(filter(None, (definition.name, definition.was)))
             for each in names:

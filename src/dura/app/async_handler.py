@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from dura.app.async_context import AsyncContext
 from dura.app.async_run import AsyncRun
-from dura.app.base_context import current_run
-from dura.app.handler import Handler, end
+from dura.app.handler import Handler
+from dura.app.retrying import decisive, function_failed
 from dura.app.run import Stop, TaskRun
 from dura.app.run_store import RunStore
 from dura.app.steps import NO_RESULT, Step
+from dura.app.undoing import Undoing
 from dura.codec import encode
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue, StepFailed, Unfit
+from dura.errors import StepFailed
+from dura.records import ClaimedTask
 from dura.store.transitions import Settlement
 from dura.workers.async_runs import Call
-
-if TYPE_CHECKING:
-    from dura.records import ClaimedTask
 
 
 class AsyncHandler(Handler):
@@ -42,54 +41,60 @@ class AsyncHandler(Handler):
 
     async def run(self, engine: DurableEngine, claim: CurrentClaim, call: Call) -> Settlement | None:
         """Execute a run. Returns its outcome; None if its claim has ended."""
-        task = self.definition
-        run = TaskRun(task.app, RunStore(engine, claim))
-        run.loop = loop = AsyncRun(run, call)
-        current_run.set(run)
+        store, notes = RunStore(engine, claim), claim.notes
+        run = TaskRun(self.definition, store) if notes.fresh else await call(TaskRun, self.definition, store)
+        loop = AsyncRun(run, call)
         try:
-            args, kwargs = task.parameters.load(claim.task.params)
-        except (Unfit, InvalidValue) as error:
-            await call(run.leave_to_others, error)
-            return None
-        run.context = AsyncContext(run)
-        if task.takes_context:
-            args = [run.context, *args]
-        if claim.notes.ending:
-            return await self._undo(loop, lambda: task.fn(*args, **kwargs))
-        try:
-            if claim.notes.deadline_at:
-                run.check_deadline()
-            result = await loop.execute(task.fn(*args, **kwargs))
-            text = encode(task.returns.dump(result), f"the result of run {claim.task.run_id}")
-            await call(run.note_unreached)
-            return Settlement.of(claim.task, result=text)
+            arguments = await call(self._prepare, run) if self._lacks_rules(notes) else self._prepare(run)
+            function = self._bind(AsyncContext(run, loop.calls), run, *arguments)
+            if not run.replaying:
+                if notes.deadline_at:
+                    notes.expire = loop.expire
+                return await self._work_on(loop, function)
+            await _undo(loop, function)
         except Stop:
             pass
-        except Exception as error:  # noqa: BLE001 - whatever the function raises fails its attempt
-            await call(run.failed, error, task.attempts)
-        if loop.unfit is not None and not claim.ended:
-            run.stopped = False
-            await call(run.leave_to_others, loop.unfit)
-        return None if claim.ended else run.settlement
+        finally:
+            notes.expire = claim.once = None
+        return None if claim.ended else await call(run.outcome)
 
-    async def _undo(self, loop: AsyncRun, call: Callable[[], Coroutine[Any, Any, Any]]) -> Settlement | None:
-        """See `undo`."""
-        run = loop.run
-        run.replaying = True
-        # It ends as it did before, or at the first steps that have no outcome.
-        with suppress(Stop, Exception):
-            await loop.execute(call())
-        if run.claim.ended:
-            return None
-        run.replaying = run.stopped = False
-        failures: list[StepFailed] = []
-        for step, fn, args, kwargs in reversed(run.undos):
-            run.asked.discard(step)
-            run.loop = AsyncRun(run, loop.call)
+    async def _work_on(self, loop: AsyncRun, function: Callable[[], Awaitable[Any]]) -> Settlement:
+        run, task = loop.run, loop.run.claim.task
+        try:
+            result = await loop.execute(function)
+            result = (
+                self._complete(run, result)
+                if run.claim.notes.fresh
+                else await loop.call(self._complete, run, result)
+            )
+            return Settlement.of(task, result=encode(result, f"the result of run {task.run_id}"))
+        except Exception as error:  # noqa: BLE001 - whatever the function raises fails its attempt
+            await loop.call(function_failed, run, error, self.definition.attempts)
+            timer = loop.calls.step_timeout
+            if timer is not None and isinstance(decisive(error), TimeoutError) and not run.will_undo():
+                # The function has not handled the timeout of a step, so its next attempt tries that step again.
+                await loop.call(run.holding, run.store.forget, timer)
+        raise Stop
+
+
+async def _undo(replay: AsyncRun, function: Callable[[], Awaitable[Any]]) -> None:
+    run, call, raised = replay.run, replay.call, None
+    try:
+        # It ends as it did before, or at the first calls that have no outcome.
+        with suppress(Stop):
+            if not run.has_all_undos():
+                await replay.execute(function)
+    except Exception as error:  # noqa: BLE001
+        raised = error
+    undoing = Undoing(run, raised)
+    steps, loop = await call(undoing.steps), AsyncRun(run, call)
+
+    async def call_steps() -> None:
+        for step, fn, args, kwargs in steps:
             try:
-                await run.loop.execute(run.context.step(Step(step, returns=NO_RESULT), fn, *args, **kwargs))
+                await AsyncContext(run, loop.calls).step(Step(step, returns=NO_RESULT), fn, *args, **kwargs)
             except StepFailed as failure:
-                failures.append(failure)
-            except Stop:
-                return None if run.claim.ended else run.settlement
-        return await loop.call(end, run, failures)  # type: ignore[no-any-return]
+                undoing.failures.append(failure)
+
+    await loop.execute(call_steps)
+    await call(undoing.end)

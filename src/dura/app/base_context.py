@@ -7,25 +7,19 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from dura.app.attempt import attempt_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
-from dura.app.run import TaskRun
-from dura.app.steps import NO_RESULT, NO_TYPE, Duration, Step, Undo, seconds_of, timeout_of
-from dura.checks import check_name
+from dura.app.run import TaskRun, current_run
+from dura.app.skipping import SKIPPED
+from dura.app.steps import NO_RESULT, NO_TYPE, Duration, Step, StepCall, seconds_of, timeout_of
+from dura.checks import check_name, check_step_name
 from dura.codec import decode, encode
-from dura.errors import EventTimeout, InvalidValue, shown
-from dura.store.outcomes import Stored
-from dura.values import Codec, codec_of, returns
+from dura.errors import EventTimeout, InvalidValue, Unfit, shown
+from dura.store.outcomes import TIMED_OUT, Stored
+from dura.values import codec_of, returns
 from dura.workers.journal import report
-
-if TYPE_CHECKING:
-    from dura.app.async_context import AsyncContext
-    from dura.app.context import Context
-
-current_run: Final[ContextVar[TaskRun | None]] = ContextVar("dura_run", default=None)
-"""The run whose function is executing, so that `task.spawn()` and `handle.result()` know that they belong to it."""
-
 
 current_prefix: Final[ContextVar[str]] = ContextVar("dura_prefix", default="")
 """What the names of steps begin with that spawn tasks: the scope whose `spawn` was called."""
@@ -42,12 +36,6 @@ def spawning(run: TaskRun, prefix: str) -> Iterator[None]:
         current_prefix.reset(before[1])
 
 
-def current_context() -> Context | AsyncContext | None:
-    """The context of the task whose function is executing: for libraries to which it cannot be passed. None outside of tasks."""
-    run = current_run.get()
-    return None if run is None else run.context
-
-
 class BaseContext:
     """What the contexts of ordinary and async functions have in common."""
 
@@ -59,13 +47,14 @@ class BaseContext:
 
     @property
     def task_id(self) -> str:
-        """The task's id: a key for other services that stays the same in all attempts."""
+        """The task's id. It stays the same when the task restarts, so give other services a `step_key` instead."""
         return self._run.task_id
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, from 1."""
-        return self._run.claim.task.attempt
+        """The number of this attempt, from 1. It rises after each failure and each `RetryAfter`."""
+        pauses = sum(each.pauses for each in list(self._run.memory.history.attempts.values()))
+        return self._run.claim.task.attempt + pauses
 
     @property
     def scheduled_for(self) -> datetime | None:
@@ -73,6 +62,26 @@ class BaseContext:
         from dura.store.schedules import due_time
 
         return self._run.engine.database.read(lambda connection: due_time(connection, self.task_id))
+
+    def step_key(self, step: str | Step | None = None) -> str:
+        """An idempotency key for another service: the same in all attempts of a step, and different for each step, task and round.
+
+        Args:
+            step: The step, as it is passed to `ctx.step`; by default the one whose function is executing.
+
+        Returns:
+            32 hexadecimal digits.
+        """
+        run = self._run
+        if isinstance(step, Step):
+            first_name = self._first_name(self._name(step.name), step.was and self._name(step.was))
+        elif step is not None:
+            first_name = self._first_name(self._name(step), None)
+        elif (attempt := attempt_in(run)) is not None:
+            first_name = attempt.step.first_name
+        else:
+            raise InvalidValue('outside of a step, step_key needs the name of one: ctx.step_key("charge")')
+        return run.store.key_of(first_name)
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
         """Report the task's progress to the monitor. Call it as often as you like: the latest report is written about once a second.
@@ -85,20 +94,64 @@ class BaseContext:
         report(self._run.engine, self._run.claim, done, total, note)
 
     def _name(self, name: str, what: str = "a step's name") -> str:
-        return self._run.engine.database.storable_step(f"{self._prefix}{check_name(name, what)}")
+        return self._run.engine.database.storable_step(
+            check_step_name(f"{self._prefix}{check_name(name, what)}")
+        )
+
+    def _first_name(self, name: str, was: str | None) -> str:
+        """The earliest name of a step that the code or the history knows."""
+        run, former = self._run, self._run.memory.history.former_names
+        first = former.get(was or name, was or name)
+        if run.key_names.setdefault(name, first) != first and was is not None:
+            message = f"step {name!r} was renamed, so its key needs the former name too: ctx.step_key(Step({name!r}, was={was!r}))."
+            raise run.leave_to_others(Unfit(message))
+        return run.key_names[name]
 
     def _read_step(
-        self, step: str | Step, fn: Callable[..., Any]
-    ) -> tuple[Step | None, str, str | None, Codec]:
-        """Return a step's options, its full name, the name it had before, and how its result is stored."""
+        self, step: str | Step, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> StepCall:
         if not isinstance(step, Step):
-            return None, self._name(step), None, returns(fn)
-        was = None if step.was is None else f"{self._prefix}{step.was}"
+            name = self._name(step)
+            return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs)
+        name, was = self._name(step.name), step.was and self._name(step.was)
         if step.returns is NO_TYPE:
             codec = returns(fn)
         else:
             codec = NO_RESULT if step.returns is NO_RESULT else codec_of(step.returns)
-        return step, self._name(step.name), was, codec
+        first_name = name if was is None else self._first_name(name, was)
+        return StepCall(name, was, first_name, step, timeout_of(step.timeout), codec, fn, args, kwargs)
+
+    def _read_poll(
+        self,
+        name: str,
+        fn: Callable[..., Any],
+        args: tuple[Any, ...],
+        every: Duration,
+        timeout: Duration | None,
+    ) -> StepCall:
+        seconds = seconds_of(every, "every")
+        if seconds <= 0:
+            raise InvalidValue(f"every must be > 0 seconds, not {shown(every)}")
+        return self._read_step(name, fn, args, {})._replace(
+            poll={"timeout": seconds, "gives_up_seconds": timeout_of(timeout)}
+        )
+
+    def _result(
+        self, step: StepCall, stored: Stored, cause: BaseException | None, default: Any = NO_DEFAULT
+    ) -> Any:
+        if step.poll is not None and stored == TIMED_OUT:
+            return self._payload(step.name, stored, default, step.codec.load)
+        return self._run.load(step.name, step.codec, stored, cause)
+
+    def _payload(self, name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
+        """The payload of an event that was waited for, or the default."""
+        if stored.value is not None:
+            return load(decode(stored.value))
+        if stored is SKIPPED:
+            return self._run.placeholder(name)
+        if default is NO_DEFAULT:
+            raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
+        return default
 
     def _new_questions(self, questions: Sequence[Question]) -> list[tuple[str, str, str]]:
         """The steps that ask questions, the events of their answers, and what is stored."""
@@ -110,44 +163,15 @@ class BaseContext:
 
     def _answers(self, questions: Sequence[Question], outcomes: Sequence[Stored]) -> list[Any]:
         return [
-            event_value(each.name, stored, each.default, partial(read_answer, kind=each.kind))
+            self._payload(self._name(each.name), stored, each.default, partial(read_answer, kind=each.kind))
             for each, stored in zip(questions, outcomes, strict=True)
         ]
-
-    def _register(
-        self, name: str, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
-        full = self._name(name)
-        self._run.begin(full)
-        self._run.undos.append(Undo(full, fn, args, kwargs))
-
-
-def poll_options(every: Duration, timeout: Duration | None) -> dict[str, Any]:
-    """The fields of `Wait` for a step that asks again and again."""
-    seconds = seconds_of(every, "every")
-    if seconds <= 0:
-        raise InvalidValue(f"every must be > 0 seconds, not {shown(every)}")
-    return {"timeout": seconds, "gives_up_seconds": timeout_of(timeout)}
-
-
-def is_answer(value: Any) -> bool:
-    """Whether a function that is asked again and again has an answer."""
-    return value is not None and value is not False
 
 
 def new_params(run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str | None, str | None]:
     """The arguments (JSON) with which a task restarts itself, and the key of its limit; None: as before."""
     if not args and not kwargs:
         return None, None
-    task = run.app.tasks[run.claim.task.name].definition
+    task = run.definition
     params = encode(task.parameters.dump(args, kwargs), f"the params of {task.name!r}")
     return params, task.limit_key(args, kwargs)
-
-
-def event_value(name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
-    """The payload of an event that was waited for, or the default."""
-    if stored.value is not None:
-        return load(decode(stored.value))
-    if default is NO_DEFAULT:
-        raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
-    return default

@@ -8,13 +8,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dura.app.handle import failure_of
+from dura.app.matching import match_items
 from dura.app.run import TaskRun
-from dura.codec import decode
-from dura.errors import InvalidValue, StoreError, TaskFailed, Unfit
+from dura.app.skipping import SKIPPED
+from dura.codec import decode, encode
+from dura.errors import InvalidValue, TaskFailed, Unfit
 from dura.store import children
 from dura.store.children import BATCH, Group
-from dura.store.outcomes import Stored
-from dura.store.transitions import NO_LONGER_HELD
+from dura.store.outcomes import Stored, failed_in
+from dura.store.spawn import NewTask
 from dura.values.lazy import LazyList
 
 if TYPE_CHECKING:
@@ -51,67 +53,80 @@ class Outcomes(Generic[R]):
         )  # fmt: skip
 
 
-def spawn_group(
-    run: TaskRun, step: str, task: Task[..., ..., Any], items: Iterable[Any], stored: Stored | None
-) -> Group:
-    """Spawn a task for each item, as far as earlier runs have not done so. `stored`: the step's outcome.
+class Children(Generic[R]):
+    """Spawns a task for each item, as far as earlier runs have not done so. `stored`: the step's outcome."""
 
-    Raises:
-        Unfit: The function has spawned another number of tasks before, so results and items would not match.
-    """
-    arguments, store = list(items), run.store
-    try:
-        if stored is None:
-            new = [task.new((item,), {}) for item in arguments]
-            if any(each.idempotency_key is not None for each in new):
-                raise InvalidValue(
-                    f"{step!r} spawns many tasks, and a key names one. Leave out options(key=...)"
-                )
-            stored = store.begin_group(step, len(new), new[:BATCH])
-            group, rest = Group.read(run.task_id, step, stored), new[BATCH:]
-        else:
-            group = Group.read(run.task_id, step, stored)
-            if group.size != len(arguments):
-                raise Unfit(
-                    f"{step!r} has spawned {group.size} tasks, and was called with {len(arguments)} items now. Compute the items in a "
-                    "step, so that they are the same each time."
-                )
-            # A run that only finds out what to undo spawns nothing.
-            if run.replaying or result_step(step) in run.kept():
-                return group
-            done = len(run.engine.database.read(partial(children.members, group=group)))
-            rest = [task.new((item,), {}) for item in arguments[done:]]
+    def __init__(
+        self, run: TaskRun, step: str, task: Task[..., ..., R], items: Iterable[Any], stored: Stored | None
+    ) -> None:
+        self._run, self._step, self._task = run, step, task
+        self._items = list(items)
+        self._positions: Sequence[int] = range(len(self._items))
+        """For each item, the position of its task in the group."""
+        try:
+            self._group, rest = (
+                run.holding(self._begin) if stored is None else run.holding(self._resume, stored)
+            )
+        except Unfit as error:
+            raise run.leave_to_others(error) from error
         for start in range(0, len(rest), BATCH):
-            store.continue_group(group, rest[start : start + BATCH])
-    except (*NO_LONGER_HELD, StoreError) as error:
-        raise run.lose(error) from error
-    return group
+            run.holding(run.store.continue_group, self._group, rest[start : start + BATCH])
+        self.wait = run.wanted(f"result of {step}", self._group.event, None)
+        """For the end of all of them."""
 
+    def _begin(self) -> tuple[Group, list[NewTask]]:
+        run, step = self._run, self._step
+        new = [self._task.new((item,), {}) for item in self._items]
+        if any(each.idempotency_key is not None for each in new):
+            raise InvalidValue(f"{step!r} spawns many tasks, and a key names one. Leave out options(key=...)")
+        stored = run.store.begin_group(step, len(new), new[:BATCH])
+        run.memory.finished[step] = stored.kind
+        return Group.read(run.task_id, step, stored), new[BATCH:]
 
-def result_step(step: str) -> str:
-    """The step that waits for what another one has spawned."""
-    return f"result of {step}"
+    def _resume(self, stored: Stored) -> tuple[Group, list[NewTask]]:
+        run, step, items = self._run, self._step, self._items
+        group = Group.read(run.task_id, step, stored)
+        advice = "Compute the items in a step, so that they are the same each time."
+        if group.size != len(items):
+            raise Unfit(
+                f"{step!r} has spawned {group.size} tasks, and was called with {len(items)} items now. {advice}"
+            )
+        earlier = run.engine.database.read(partial(children.first_params, group=group))
+        dump, what = self._task.definition.parameters.dump, f"an item of {step!r}"
+        pairs = match_items(earlier, [encode(dump((item,), {}), what) for item in items])
+        if pairs is None:
+            raise Unfit(
+                f"the items of {step!r} have both moved and changed, so it is unclear which task belongs to which. {advice}"
+            )
+        rest = [index for index in range(len(items)) if index not in pairs]
+        pairs |= {index: position for position, index in enumerate(rest, len(earlier))}
+        self._positions = [pairs[index] for index in range(len(items))]
+        # A run that only finds out what to undo spawns nothing.
+        return group, [] if run.replaying else [self._task.new((items[index],), {}) for index in rest]
 
+    def outcomes(self, end: Stored) -> Outcomes[R]:
+        """What has become of the tasks. `end` is the outcome of `wait`."""
+        run = self._run
+        if end is SKIPPED:
+            return run.placeholder(self.wait.step)  # type: ignore[no-any-return]
+        database, returns = run.engine.database, self._task.definition.returns
+        failed = set(failed_in(end))
+        spawned = database.read(partial(children.members, group=self._group, failed=failed))
+        members = [spawned[position] for position in self._positions]
+        places = {task_id: index for index, task_id in enumerate(members) if task_id in failed}
 
-def outcomes_of(run: TaskRun, task: Task[..., ..., R], group: Group, end: Stored) -> Outcomes[R]:
-    """What has become of a group. `end` names the tasks that did not complete."""
-    database, returns = run.engine.database, task.definition.returns
-    failed = set(json.loads(end.value or "")["failed"])
-    members = database.read(partial(children.members, group=group, failed=failed))
-    places = {task_id: index for index, task_id in enumerate(members) if task_id in failed}
+        def results(task_ids: Sequence[str]) -> list[R]:
+            found = database.read(partial(children.results, task_ids=task_ids))
+            return [returns.load(decode(text)) for text in found]
 
-    def results(task_ids: Sequence[str]) -> list[R]:
-        found = database.read(partial(children.results, task_ids=task_ids))
-        return [returns.load(decode(text)) for text in found]
+        def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
+            found = database.read(partial(children.failures, task_ids=task_ids))
+            return [
+                failure_of(name, task_id, state, json.loads(reason), places[task_id])
+                for task_id, (name, state, reason) in zip(task_ids, found, strict=True)
+            ]
 
-    def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
-        found = database.read(partial(children.failures, task_ids=task_ids))
-        return [
-            failure_of(name, task_id, {"state": state, "value": json.loads(reason)}, places[task_id])
-            for task_id, (name, state, reason) in zip(task_ids, found, strict=True)
-        ]
-
-    return Outcomes(
-        LazyList([task_id for task_id in members if task_id not in failed], results),
-        LazyList(list(places), failures),
-    )
+        return Outcomes(
+            LazyList([task_id for task_id in members if task_id not in failed], results),
+            LazyList(list(places), failures),
+        )

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
-from dura.app.base_context import (
-    BaseContext,
-    event_value,
-    is_answer,
-    new_params,
-    poll_options,
-    spawning,
-)
+from dura.app.attempt import Attempt
+from dura.app.base_context import BaseContext, new_params, spawning
+from dura.app.children import Children, Outcomes
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
-from dura.app.steps import Duration, Step, failure_in, seconds_of, timeout_of
+from dura.app.retrying import Retry, pending_retry, step_failed
+from dura.app.run import Stop
+from dura.app.skipping import SKIPPED, Placeholder
+from dura.app.steps import Duration, Step, StepCall, Undo, seconds_of, timeout_of
 from dura.app.timeouts import limited
 from dura.checks import check_unreserved_name
-from dura.codec import is_scalar
-from dura.errors import StoreError, Unfit
-from dura.store.events import SLEEP_EVENT
-from dura.store.outcomes import POLL_EVENT, Stored
-from dura.store.transitions import NO_LONGER_HELD
-from dura.values import codec_of, returns
+from dura.store.events import SLEEP_EVENT, Wait
+from dura.store.history import Entry
+from dura.store.outcomes import TIMED_OUT, Stored
+from dura.values import codec_of
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-    from dura.app.children import Outcomes
     from dura.app.handle import Handle
     from dura.app.task import Task
     from dura.app.transactions import Transaction
@@ -73,33 +68,45 @@ class Context(BaseContext):
         Raises:
             StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
         """
-        run = self._run
-        options, name, was, codec = self._read_step(step, fn)
-        run.begin(name)
-        stored = run.find(name, was)
-        if stored is None:
-            me = run.begin_step()
+        return self._step(self._read_step(step, fn, args, kwargs))  # type: ignore[no-any-return]
+
+    def _step(self, step: StepCall, default: Any = NO_DEFAULT) -> Any:
+        run, cause = self._run, None
+        stored = run.recorded(run.begin(step.name, "step", step.was, (step.args, step.kwargs)))
+        while stored is None:
+            result, cause = self._attempt(step)
+            if isinstance(result, Stored):
+                stored = result
+            elif run.alone(run.look, [result]).outcomes[step.name] == TIMED_OUT:
+                stored = TIMED_OUT
+        return self._result(step, stored, cause, default)
+
+    def _attempt(self, step: StepCall) -> tuple[Stored | Wait, BaseException | None]:
+        """Call a step's function. Returns the stored outcome or the wait of a poll, and what the function has raised."""
+        run, attempt, cause = self._run, Attempt(self._run, step), None
+        if (retry := pending_retry(run, step)) is not None:
+            raise run.pause(*retry)
+        if not attempt.can_begin() and (found := attempt.prepare()) is not None:
+            return found, None
+        if run.is_draining():
+            raise run.pause()
+        me = run.begin_step(attempt)
+        try:
             try:
-                if options is None or options.timeout is None:
-                    value = fn(*args, **kwargs)
-                else:
-                    value = limited(run, options, name, fn, args, kwargs)
-                if isinstance(value, Stored):  # By the step's own transaction.
-                    dumped, stored = None, value
-                else:
-                    dumped = codec.dump(value, name)
-                    stored = run.keep(name, dumped)
+                outcome = attempt.call() if step.timeout is None else limited(attempt, step.timeout)
             except BaseException as error:
                 if not run.is_failure(error):
                     raise
-                raise run.step_failed(options, name, error) from error
-            finally:
-                run.busy.discard(me)
-            if dumped is value and is_scalar(value):
-                return value
-        if (failure := failure_in(name, stored)) is not None:
-            raise failure
-        return run.load(codec, stored)  # type: ignore[no-any-return]
+                outcome, cause = step_failed(run, step, error), error
+                if isinstance(outcome, Retry):
+                    raise run.pause(*outcome) from error
+            if outcome is None:
+                return attempt.next_poll(), None
+            return outcome if attempt.is_stored else run.keep([Entry(step.name, outcome, step.was)])[
+                step.name
+            ], cause
+        finally:
+            run.busy.pop(me, None)
 
     def transaction(
         self,
@@ -115,8 +122,7 @@ class Context(BaseContext):
         """
         from dura.app.transactions import as_step
 
-        options, name, _, codec = self._read_step(step, fn)
-        return self.step(step, as_step(self._run, options, name, codec, fn), *args, **kwargs)
+        return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs)))  # type: ignore[no-any-return]
 
     def on_failure(self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Call a function if the task fails or is cancelled, for example to give back money.
@@ -129,7 +135,7 @@ class Context(BaseContext):
             args: Its arguments.
             kwargs: Its arguments by name.
         """
-        self._register(name, fn, args, kwargs)
+        self._run.register(Undo(self._name(name), fn, args, kwargs))
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Let the task sleep, for any time, without occupying a worker.
@@ -169,7 +175,7 @@ class Context(BaseContext):
         name = self._name(check_unreserved_name(event, "an event's name"))
         self._run.begin(name, "event")
         stored = self._run.wait(name, event, timeout_of(timeout))
-        return event_value(name, stored, default, codec.load)
+        return self._payload(name, stored, default, codec.load)
 
     @overload
     def ask(
@@ -248,9 +254,9 @@ class Context(BaseContext):
         """
         full = self._name(name)
         event, asked = new_question(full, question, kind, details, to)
-        self._run.begin(full, "question")
+        self._run.begin(full, "question", arguments=asked)
         stored = self._run.wait(full, event, timeout_of(timeout), question=asked)
-        return event_value(full, stored, default, lambda value: read_answer(value, kind))
+        return self._payload(full, stored, default, lambda value: read_answer(value, kind))
 
     def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
         """Ask several questions at once, so that nobody waits for somebody else, and wait for all answers.
@@ -267,7 +273,7 @@ class Context(BaseContext):
         """
         run, seconds, waits = self._run, timeout_of(timeout), []
         for name, event, asked in self._new_questions(questions):
-            run.begin(name, "question")
+            run.begin(name, "question", arguments=asked)
             waits.append(run.wanted(name, event, seconds, question=asked, together="questions"))
         return self._answers(questions, run.wait_for_all(waits))
 
@@ -298,30 +304,7 @@ class Context(BaseContext):
             EventTimeout: The time is over, and there is no default.
             StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
         """
-        run, full = self._run, self._name(name)
-        how = poll_options(every, timeout)
-        run.begin(full, "step")
-        while (stored := run.find(full)) is None:
-            asked_at, next_at = run.store.last_poll(full)
-            if run.engine.database.now() >= next_at:
-                me = run.begin_step()
-                try:
-                    answer = fn(*args)
-                    if is_answer(answer):
-                        run.keep(full, returns(fn).dump(answer, full))
-                        continue
-                    asked_at = run.engine.database.now()
-                except BaseException as error:
-                    if not run.is_failure(error):
-                        raise
-                    raise run.step_failed(None, full, error, asked_at) from error
-                finally:
-                    run.busy.discard(me)
-            if run.wait(full, POLL_EVENT, **how, polled_at=asked_at).value is None:
-                return event_value(full, Stored(None), default, returns(fn).load)  # type: ignore[no-any-return]
-        if (failure := failure_in(full, stored)) is not None:
-            raise failure
-        return event_value(full, stored, default, returns(fn).load)  # type: ignore[no-any-return]
+        return self._step(self._read_poll(name, fn, args, every, timeout), default)  # type: ignore[no-any-return]
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:
         """Begin the task anew, with these arguments; without any, with the same as before.
@@ -330,16 +313,10 @@ class Context(BaseContext):
         each day.
         """
         run = self._run
-        run.begin("restart", "call", again=True)
-        params = new_params(run, args, kwargs)
-        with run.parking:
-            run.wait_for_steps()
-            if not run.stopped and not run.replaying:
-                try:
-                    run.store.restart(*params)
-                except (*NO_LONGER_HELD, StoreError) as error:
-                    raise run.lose(error) from error
-            raise run.stop()
+        run.allow("restart", "call")
+        if not run.replaying:
+            run.alone(run.restart, *new_params(run, args, kwargs))
+        raise Stop
 
     def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:
         """Spawn a task for each item, and wait for all of them without occupying a worker.
@@ -347,7 +324,7 @@ class Context(BaseContext):
         Args:
             name: The step; unique within the task.
             task: The task. Its function takes an item.
-            items: The items. They must be the same in each run, so compute them in a step.
+            items: The items. Their order may differ between runs, but not which ones there are. So compute them in a step.
 
         Returns:
             What the tasks have returned, in the order of the items. It is read from the store when it is used.
@@ -355,20 +332,18 @@ class Context(BaseContext):
         Raises:
             TaskFailed: A task has failed or was cancelled. The others have ended too.
         """
-        return self.try_map(name, task, items).all(name)
+        outcomes = self.try_map(name, task, items)
+        return cast("Any", outcomes) if isinstance(outcomes, Placeholder) else outcomes.all(name)
 
     def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
         """`map`, which returns failures beside the results instead of raising one."""
-        from dura.app.children import outcomes_of, result_step, spawn_group
-
         run, step = self._run, self._name(name)
         run.begin(step)
-        try:
-            group = spawn_group(run, step, task, items, run.find(step))
-        except Unfit as error:
-            raise run.leave_to_others(error) from error
-        run.begin(result_step(step))
-        return outcomes_of(run, task, group, run.wait(result_step(step), group.event, None))
+        if (stored := run.recorded(step)) is SKIPPED:
+            return run.placeholder(step)  # type: ignore[no-any-return]
+        group = Children(run, step, task, items, stored)
+        run.begin(group.wait.step)
+        return group.outcomes(run.wait_for_all([group.wait])[0])
 
     @overload
     def gather(self, first: Handle[A], second: Handle[B], /) -> tuple[A, B]: ...
@@ -393,9 +368,6 @@ class Context(BaseContext):
         )
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope.
-
-        The step has the name of the task; in a loop, use `ctx.scope(item).spawn(...)`.
-        """
+        """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope, and from any thread."""
         with spawning(self._run, self._prefix):
             return task.spawn(*args, **kwargs)

@@ -3,20 +3,48 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from os.path import realpath
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from dura.app.steps import ATTEMPTS
+from dura.address import is_server
+from dura.app.steps import ATTEMPTS, Duration
 from dura.checks import check_integer, check_name
 from dura.errors import InvalidValue, shown
 from dura.values import Codec, Parameters, parameters, returns
 
 if TYPE_CHECKING:
-    from dura.app.application import Dura
     from dura.app.limit import Limit
+    from dura.engine import DurableEngine
 
 _CONTEXTS: Final = ("Context", "AsyncContext")
+
+
+class WaitsForTasks(Protocol):
+    """Reports when tasks have ended: `Endings`, or in tests something that does not wait."""
+
+    def future(self, task_id: str, /) -> Future[None]:
+        """A future that is done once the task has ended."""
+
+
+class Application(Protocol):
+    """What tasks need of their `Dura`."""
+
+    path: str
+    queue_limits: dict[str, int | None]
+
+    @property
+    def engine(self) -> DurableEngine:
+        """Its store."""
+
+    @property
+    def endings(self) -> WaitsForTasks:
+        """Reports when tasks have ended."""
+
+    def importer(self, name: str) -> tuple[Any, ...]:
+        """How another process finds the handler of a task."""
 
 
 class Definition:
@@ -24,13 +52,15 @@ class Definition:
 
     def __init__(
         self,
-        app: Dura,
+        app: Application,
         fn: Callable[..., Any],
         *,
         name: str | None = None,
         attempts: int = ATTEMPTS,
         was: str | None = None,
         limit: Limit | None = None,
+        deadline: Duration | None = None,
+        others: Iterable[Definition] = (),
     ) -> None:
         _check_function(fn, name)
         self.app = app
@@ -42,11 +72,19 @@ class Definition:
         """The task's former name."""
         self.is_async = inspect.iscoroutinefunction(fn)
         self.takes_context = _takes_context(fn, is_async=self.is_async)
+        self.deadline = deadline
         self.limit = limit
         if limit is not None:
             from dura.app.limit import check_limit  # Only loaded by programs that have limits.
 
-            check_limit(limit, self, (task.definition for task in app.tasks.values()))
+            check_limit(limit, self, others)
+
+    def is_in(self, engine: DurableEngine) -> bool:
+        """Whether its tasks are kept in this store, through whichever engine."""
+        own = self.app.engine
+        if own is engine or own.db_path == engine.db_path:
+            return True
+        return not is_server(own.db_path) and realpath(own.db_path) == realpath(engine.db_path)
 
     def limit_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
         """The key of its limit for these arguments; None if it has no limit."""

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Callable
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from dura.app.base_context import current_run
+from dura.app.attempt import attempt_in
 from dura.app.definition import Definition
-from dura.app.run import TaskRun
+from dura.app.run import TaskRun, current_run
+from dura.app.skipping import SKIPPED
+from dura.app.spawns import Spawn
 from dura.app.steps import Duration, timeout_of
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of
 from dura.states import TERMINAL
 from dura.store.lookup import task_end
-from dura.store.outcomes import Stored
+from dura.store.outcomes import Stored, task_in
 from dura.store.waking import ENDED
 
 R = TypeVar("R")
@@ -30,15 +32,33 @@ _HINT_SECONDS: Final = 5.0
 class Handle(Generic[R]):
     """A spawned task. It holds only the id, so it costs nothing to keep."""
 
-    __slots__ = ("_definition", "_step", "created", "task_id")
+    __slots__ = ("_decide", "_definition", "_step", "_task_id", "created")
 
-    def __init__(self, definition: Definition, task_id: str, *, created: bool = True, step: str = "") -> None:
+    def __init__(
+        self,
+        definition: Definition,
+        task_id: str,
+        *,
+        created: bool = True,
+        step: str = "",
+        decide: Callable[[], Spawn] | None = None,
+    ) -> None:
         self._definition = definition
         self._step = step or task_id
         """The step that spawned it, if a task did."""
-        self.task_id = task_id
+        self._task_id = task_id
+        self._decide = decide
+        """Finds the task of a spawn that is undecided (see `spawns`)."""
         self.created = created
         """False if there was a task with this key already."""
+
+    @property
+    def task_id(self) -> str:
+        """The task's id."""
+        if (decide := self._decide) is not None:
+            spawn = decide()
+            self._step, self._task_id, self._decide = spawn.step, spawn.task_id, None
+        return self._task_id
 
     def __repr__(self) -> str:
         return f"<Handle {self._definition.name} {self.task_id}>"
@@ -58,7 +78,7 @@ class Handle(Generic[R]):
         """
         seconds = timeout_of(timeout)
         run = current_run.get()
-        if run is not None and run.app is self._definition.app:
+        if run is not None and self._belongs_to(run):
             return self._join(run, seconds)
         if self._definition.app.engine.database.in_transaction():
             raise TransactionError(
@@ -71,11 +91,11 @@ class Handle(Generic[R]):
         """`result`, for async code."""
         seconds = timeout_of(timeout)
         run = current_run.get()
-        if run is not None and run.app is self._definition.app:
+        if run is not None and self._belongs_to(run):
             if run.loop is None:  # An ordinary task that has an event loop of its own.
                 return self._join(run, seconds)
             name, event = self.awaited(run)
-            stored = await run.loop.wait(name, "result", event, seconds, again=True)
+            stored = await run.loop.wait("result", run.wanted(name, event, seconds), again=True)
             return self.read_in(run, name, stored, seconds)
         import asyncio  # Takes long to load.
 
@@ -110,12 +130,19 @@ class Handle(Generic[R]):
 
         await asyncio.to_thread(self.cancel, children=children)
 
+    def _belongs_to(self, run: TaskRun) -> bool:
+        """Whether waiting for it is a step of the run. Inside a step, a task of another application is simply waited for."""
+        if self._definition.app is run.definition.app:
+            return True
+        return attempt_in(run) is None and self._definition.is_in(run.engine)
+
     def awaited(self, run: TaskRun) -> tuple[str, str]:
         """The step and the event by which another task's run waits for its end."""
+        event = f"{ENDED}{self.task_id}"
         name = f"result of {self._step}"
         while name in run.timed_out:
             name += " again"
-        return name, f"{ENDED}{self.task_id}"
+        return name, event
 
     def _join(self, run: TaskRun, seconds: float | None) -> R:
         if run.loop is not None:
@@ -126,9 +153,11 @@ class Handle(Generic[R]):
 
     def read_in(self, run: TaskRun, name: str, stored: Stored, seconds: float | None) -> R:
         """The result that a step of another task has waited for. After a timeout, the next call waits again."""
+        if stored is SKIPPED:
+            return run.placeholder(name)  # type: ignore[no-any-return]
         if stored.value is None:
             run.timed_out.add(name)
-        return self._read(stored.value, seconds)
+        return self._read(stored, seconds)
 
     def _wait(self, seconds: float | None) -> None:
         ended = self._definition.app.endings.future(self.task_id)
@@ -162,16 +191,16 @@ class Handle(Generic[R]):
             self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0], None
         )
 
-    def _read(self, text: str | None, seconds: float | None) -> R:
-        """The result in a task's end (JSON). None: it has not ended in time."""
-        if text is None:
+    def _read(self, end: Stored | None, seconds: float | None) -> R:
+        """The result in a task's end, unless it has not ended in time."""
+        if end is None or end.value is None:
             raise self._late(seconds)
-        end = json.loads(text)
-        if end["state"] == "removed":
+        state, value = task_in(end)
+        if state == "removed":
             raise TaskNotFound.of(self.task_id)
-        if end["state"] == "completed":
-            return self._definition.returns.load(end["value"])  # type: ignore[no-any-return]
-        raise failure_of(self._definition.name, self.task_id, end)
+        if state == "completed":
+            return self._definition.returns.load(value)  # type: ignore[no-any-return]
+        raise failure_of(self._definition.name, self.task_id, state, value)
 
 
 def _is_done(ended: Future[None], seconds: float | None) -> bool:
@@ -185,11 +214,11 @@ def _is_done(ended: Future[None], seconds: float | None) -> bool:
     return True
 
 
-def failure_of(name: str, task_id: str, end: dict[str, Any], index: int | None = None) -> TaskFailed:
-    """The error for a task that did not complete. `end` has its state, and why it failed."""
-    if end["state"] == "cancelled":
+def failure_of(name: str, task_id: str, state: str, why: Any, index: int | None = None) -> TaskFailed:
+    """The error for a task that did not complete. `why` is the reason of its failure."""
+    if state == "cancelled":
         return TaskFailed(f"task {task_id} ({name}) was cancelled", task_id=task_id, kind=None, index=index)
-    reason = end["value"] if isinstance(end["value"], dict) else {"message": end["value"]}
+    reason = why if isinstance(why, dict) else {"message": why}
     kind = str(reason.get("type", "failed"))
     message = str(reason.get("message"))
     text = f"task {task_id} ({name}) failed: {kind}: {message}"

@@ -2,32 +2,38 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
-from dura.app.base_context import current_run
+from dura.app.attempt import keyed
 from dura.app.context import Context
 from dura.app.definition import Definition
-from dura.app.run import Stop, TaskRun
+from dura.app.retrying import function_failed
+from dura.app.run import Stop, TaskRun, current_run
 from dura.app.run_store import RunStore
-from dura.app.steps import ATTEMPTS, NO_RESULT, Step
-from dura.codec import encode
+from dura.app.steps import NO_RESULT, Step, timeout_of
+from dura.app.timeouts import end_at_deadline
+from dura.app.undoing import Undoing
 from dura.current import current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, StepFailed, Unfit
 from dura.records import ClaimedTask
-from dura.store.transitions import NO_LONGER_HELD, Settlement
+from dura.retry import MOST_CRASHES
+from dura.store.claim import ClaimNotes
+from dura.store.definitions import Rules, fill_in
+
+if TYPE_CHECKING:
+    from dura.app.async_context import AsyncContext
+
+_context: Final[ContextVar[Context | AsyncContext | None]] = ContextVar("dura_context", default=None)
 
 
-class UndoFailed(Exception):  # noqa: N818 - named as it is shown
-    """The function ended before it had registered everything that has to be undone."""
-
-    def __init__(self, missed: str) -> None:
-        super().__init__(
-            f"the task was to undo its steps, but its function ended before it came to {missed!r}, which it had finished. What it "
-            "would have registered there with on_failure was not called. Correct the function and requeue the task."
-        )
+def current_context() -> Context | AsyncContext | None:
+    """The context of the task whose function is executing: for libraries to which it cannot be passed. None outside of tasks."""
+    return _context.get()
 
 
 class Handler:
@@ -42,94 +48,106 @@ class Handler:
         """A process of the pool imports the task's modules instead of unpickling a function."""
         return self.definition.app.importer(self.definition.name)
 
-    def __call__(self, engine: DurableEngine, claimed: ClaimedTask) -> Any:
-        """Returns the result as a JSON value, or a `Settlement`."""
+    def __call__(self, engine: DurableEngine, claimed: ClaimedTask) -> Any:  # noqa: ARG002
+        """Returns the result as a JSON value, or a `Settlement`. The caller gives it context variables of its own."""
         claim = current.get()
         assert claim is not None, "a handler has a claim"
-        run = TaskRun(self.definition.app, RunStore(engine, claim))
-        reset = current_run.set(run)
+        run = TaskRun(self.definition, RunStore(engine, claim))
+        context = Context(run)
         try:
-            return self._execute(run, claimed)
-        finally:
-            current_run.reset(reset)
-
-    def _execute(self, run: TaskRun, claimed: ClaimedTask) -> Any:
-        task = self.definition
-        try:
-            args, kwargs = task.parameters.load(claimed.params)
-        except (Unfit, InvalidValue) as error:
-            run.leave_to_others(error)
-            return None
-        run.context = Context(run)
-        if task.takes_context:
-            args = [run.context, *args]
-        if run.claim.notes.ending:
-            return undo(run, lambda: task.fn(*args, **kwargs))
-        try:
-            if run.claim.notes.deadline_at:
-                run.check_deadline()
-            result = task.fn(*args, **kwargs)
-            if not run.stopped:
-                dumped = task.returns.dump(result)
-                run.note_unreached()
-                return dumped
+            function = self._bind(context, run, *self._prepare(run))
+            if run.replaying:
+                _undo(run, context, function)
+            else:
+                if claim.notes.deadline_at:
+                    claim.notes.expire = partial(end_at_deadline, run)
+                return self._work(run, function)
         except Stop:
-            pass
+            run.wait_for_steps()
+        finally:
+            claim.notes.expire = claim.once = None
+        return run.outcome()
+
+    def _work(self, run: TaskRun, function: Callable[[], Any]) -> Any:
+        try:
+            return self._complete(run, function())
         except BaseException as error:
             if not run.is_failure(error):
                 raise
             if not run.stopped:
-                run.failed(error, task.attempts)
-        run.wait_for_steps()
-        return run.settlement
+                function_failed(run, error, self.definition.attempts)
+        raise Stop
+
+    def _lacks_rules(self, notes: ClaimNotes) -> bool:
+        return bool(notes.by_name or (self.definition.takes_context and not notes.undoes))
+
+    def _prepare(self, run: TaskRun) -> tuple[list[Any], dict[str, Any]]:
+        """Read the arguments, and fill in what the task lacks of its definition.
+
+        Raises:
+            Stop: The function must not be called.
+        """
+        task, notes = self.definition, run.claim.notes
+        try:
+            args, kwargs = task.parameters.load(run.claim.task.params)
+            limit_key = task.limit_key(tuple(args), kwargs) if notes.by_name else None
+        except (Unfit, InvalidValue) as error:
+            raise run.leave_to_others(error) from error
+        if self._lacks_rules(notes):
+            rules = Rules(task.takes_context)
+            if notes.by_name:
+                rules = Rules(
+                    task.takes_context,
+                    MOST_CRASHES,
+                    timeout_of(task.deadline),
+                    limit_key,
+                    None if task.limit is None else task.limit.count,
+                )
+            notes.deadline_at = run.holding(
+                run.engine.database.write, partial(fill_in, holder=run.store.holder, rules=rules)
+            )
+            if limit_key is not None:
+                run.claim.ended = True
+                raise run.stop()
+        if notes.deadline_at and not run.replaying:
+            run.check_deadline()
+        return args, kwargs
+
+    def _bind(
+        self, context: Context | AsyncContext, run: TaskRun, args: list[Any], kwargs: dict[str, Any]
+    ) -> Callable[[], Any]:
+        """Make the run the current one, and return its function with its arguments."""
+        current_run.set(run)
+        _context.set(context)
+        run.claim.once = partial(keyed, run)
+        task = self.definition
+        return partial(task.fn, *([context, *args] if task.takes_context else args), **kwargs)
+
+    def _complete(self, run: TaskRun, result: Any) -> Any:
+        """What the function has returned, as a JSON value."""
+        if run.stopped:
+            raise Stop
+        if run.spawns.undecided:
+            run.decide(run.spawns)
+        run.note_unreached()
+        return self.definition.returns.dump(result)
 
 
-def undo(run: TaskRun, call: Callable[[], Any]) -> Settlement | None:
-    """Find out what the function has registered with `on_failure`, and run it, the latest first. Then the task ends."""
-    run.replaying = True
+def _undo(run: TaskRun, context: Context, function: Callable[[], Any]) -> None:
+    raised = None
     try:
-        call()
+        # It ends as it did before, or at the first call that has no outcome.
+        with suppress(Stop):
+            if not run.has_all_undos():
+                function()
     except BaseException as error:
-        # It ends as it did before, or at the first step that has no outcome.
-        if not isinstance(error, Stop) and not run.is_failure(error):
+        if not run.is_failure(error):
             raise
-        run.wait_for_steps()
-    if run.claim.ended:
-        return None
-    run.replaying = run.stopped = False
-    context, failures = run.context, []
-    for step, fn, args, kwargs in reversed(run.undos):
-        run.asked.discard(step)
+        raised = error
+    undoing = Undoing(run, raised)
+    for step, fn, args, kwargs in undoing.steps():
         try:
             context.step(Step(step, returns=NO_RESULT), fn, *args, **kwargs)
         except StepFailed as failure:
-            failures.append(failure)
-        except Stop:
-            return run.settlement
-    return end(run, failures)
-
-
-def end(run: TaskRun, failures: list[StepFailed]) -> Settlement | None:
-    """End a task whose steps were undone as far as possible."""
-    ending = json.loads(run.claim.notes.ending)
-    if (missed := run.missed()) is not None:
-        run.failed(UndoFailed(missed), ATTEMPTS)
-        return run.settlement
-    if failures:
-        what = "; ".join(map(str, failures))
-        reason = {
-            "type": "UndoFailed",
-            "message": f"{what}. The task {'was cancelled' if ending['state'] == 'cancelled' else 'had failed'}, and this "
-            "should have undone its steps. Requeue it to try that again.",
-            "step": failures[0].step,
-            "final": True,
-            "cause": ending["reason"],
-        }
-        text = encode(reason, "the failure reason")
-        return Settlement.of(run.claim.task, reason=text, retryable=False, undone=True)
-    cancelled = ending["state"] == "cancelled"
-    try:
-        run.store.end_undone(None if cancelled else json.dumps(ending["reason"]))
-    except NO_LONGER_HELD as error:
-        run.lose(error)
-    return None
+            undoing.failures.append(failure)
+    undoing.end()

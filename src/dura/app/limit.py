@@ -4,16 +4,27 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from string import Formatter
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from dura.checks import check_integer, check_name
 from dura.errors import InvalidValue
+from dura.values import Parameters
 
-if TYPE_CHECKING:
-    from dura.app.definition import Definition
+
+class Definition(Protocol):
+    """What a limit needs of its task."""
+
+    name: str
+    fn: Callable[..., Any]
+    takes_context: bool
+    limit: Limit | None
+
+    @property
+    def parameters(self) -> Parameters:
+        """Of the function, without the context."""
 
 
 @dataclass(frozen=True, slots=True)

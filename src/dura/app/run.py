@@ -1,51 +1,56 @@
-"""One run of a task's function: the steps that it has called, what has to be undone if it fails, and the run's outcome.
+"""One run of a task's function: its phase, the calls that it may make, and its outcome.
 
-A context calls this for each step, from the thread that runs the function. The function starts from the top after each wait and each
-failure. Steps that have an outcome return it, so that the function gets back to where it was.
+The function starts from the top after each wait and each failure. Steps that have an outcome return it, so that the function gets back to
+where it was. When the run has ended, `Stop` ends the function; `except Exception` does not catch it.
 
-A step that fails ends the run, unless that was its last attempt. `Stop` then ends the function; `except Exception` does not catch it.
-`settlement` is the run's outcome.
+    working ──▶ ended            replaying ──▶ undoing ──▶ ended
 """
 
 from __future__ import annotations
 
+import json
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from contextvars import ContextVar
+from enum import Enum, auto
+from functools import partial
 from threading import Lock, current_thread, get_ident, main_thread
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, NoReturn, Protocol, TypeVar
 
+from dura.app.definition import Definition
+from dura.app.memory import Memory
+from dura.app.reasons import failure, trace
 from dura.app.run_store import RunStore
-from dura.app.steps import ATTEMPTS, Step, Undo, retry_delay
-from dura.codec import decode, encode
-from dura.current import CurrentClaim
-from dura.engine import DurableEngine
+from dura.app.skipping import SKIPPED, Placeholder, Skipping
+from dura.app.spawns import Spawn, Spawns
+from dura.app.steps import Undo
+from dura.clock import seconds_between
+from dura.codec import decode
 from dura.errors import (
     DeadlineExceeded,
     GiveUp,
     InvalidRunState,
     InvalidValue,
-    NotStorable,
-    RetryAfter,
-    StepFailed,
     StoreError,
+    StoreTooNew,
     TaskCancelledError,
-    TaskFailed,
     TransactionError,
     Unfit,
     WorkflowSuspended,
 )
 from dura.log import logger_of
-from dura.store.events import Wait
-from dura.store.outcomes import Stored
+from dura.states import OutcomeKind
+from dura.store.events import Look, Wait
+from dura.store.history import Entry, note_owed, note_unreached_waits
+from dura.store.outcomes import FAILURES, Stored, failure_in
+from dura.store.transaction import Transaction
 from dura.store.transitions import NO_LONGER_HELD, Settlement
 from dura.values import Codec
-from dura.workers.executor import describe, users_part
+from dura.workers.executor import describe
 
-if TYPE_CHECKING:
-    from dura.app.application import Dura
+R = TypeVar("R")
 
 logger = logger_of("dura.app")
 
@@ -62,400 +67,441 @@ class Stop(BaseException):
     """Ends the function of a task whose run has ended. Do not catch it."""
 
 
-@dataclass(slots=True)
+class Phase(Enum):
+    """What the function of a run may do."""
+
+    WORKING = auto()
+    REPLAYING = auto()
+    """Only what it has done before, to find out what has to be undone."""
+    UNDOING = auto()
+    """Only its undo steps run."""
+    ENDED = auto()
+
+
+class Loop(Protocol):
+    """What tasks and handles need of the run of an async function."""
+
+    async def spawn(self, name: str, request: Callable[[], Spawn]) -> Spawn:
+        """Spawn a task."""
+
+    async def wait(self, what: str, wanted: Wait, *, again: bool = False) -> Stored:
+        """Return the outcome of a wait."""
+
+
+class Abandonable(Protocol):
+    """A step's function that is executing."""
+
+    def abandon(self, *, keeps_result: bool) -> bool:
+        """Stop waiting for it. Returns False if it has returned meanwhile."""
+
+
+current_run: Final[ContextVar[TaskRun | None]] = ContextVar("dura_run", default=None)
+"""The run whose function is executing, so that `task.spawn()` and `handle.result()` know that they belong to it."""
+
+watching_calls: Final[ContextVar[Callable[[str, object], None] | None]] = ContextVar(
+    "dura_watching_calls", default=None
+)
+"""Is told the name and the arguments of each call of a function. `dura.testing` sets it."""
+
+
 class TaskRun:
-    """The run of a task's function."""
+    """The run of a task's function. Only its own methods change its phase."""
 
-    app: Dura
-    store: RunStore
-    asked: set[str] = field(default_factory=set)
-    """The steps that the function has called."""
-    timed_out: set[str] = field(default_factory=set)
-    """The steps that have waited in vain for the end of another task."""
-    undos: list[Undo] = field(default_factory=list)
-    stopped: bool = False
-    """Whether nothing more can be done in this run."""
-    settlement: Settlement | None = None
-    """The run's outcome; None if it completes, or if a call has already ended the claim."""
-    busy: set[int] = field(default_factory=set)
-    """The threads that execute a step."""
-    parking: Lock = field(default_factory=Lock)
-    """Held while the run is being parked, so that no thread begins a step meanwhile."""
-    process: int = field(default_factory=os.getpid)
-    """The id of the process that runs the function, as opposed to a child that it has forked."""
-    context: Any = None
-    """The context of the function; made even if the function does not take one."""
-    loop: Any = None
-    """The `AsyncRun` of an async function."""
-    replaying: bool = False
-    """Whether only steps with an outcome may be called, to find out what has to be undone."""
-    _kept: dict[str, str | None] | None = None
-    """The outcomes that were stored when the run began."""
-    _places: dict[str, int] | None = None
-    _misused: bool = False
-    """Whether the function has used its context in a way that is not allowed, which another attempt would only repeat."""
-    _unreached: list[str] = field(default_factory=list)
-
-    @property
-    def engine(self) -> DurableEngine:
-        """The store's engine."""
-        return self.store.engine
+    def __init__(self, definition: Definition, store: RunStore) -> None:
+        self.definition, self.store = definition, store
+        self.engine, self.claim, self.task_id = store.engine, store.claim, store.task_id
+        self.memory = Memory(store.history())
+        self.spawns = Spawns(store, self.memory)
+        """Those between the steps."""
+        self.loop: Loop | None = None
+        """Of an async function."""
+        self.timed_out: set[str] = set()
+        """The steps that have waited in vain for the end of another task."""
+        self.key_names: dict[str, str] = {}
+        """The names from which the keys of steps were made."""
+        self.busy: dict[int, Abandonable] = {}
+        """The steps of an ordinary function that are executing, by their threads."""
+        self.committing: set[str] = set()
+        """The steps that store their outcomes in transactions of their own, from just before they do."""
+        self.misused = False
+        """Whether the function has used its context in a way that is not allowed, which another attempt would only repeat."""
+        self.skipping: Skipping | None = None
+        self._phase = Phase.WORKING
+        if self.claim.notes.ending:
+            self._phase = Phase.REPLAYING
+            self.skipping = Skipping(self.memory, json.loads(self.claim.notes.ending).get("may_run", []))
+        self._settlement: Settlement | None = None
+        self._unfit: Exception | None = None
+        self._hung = False
+        self._parking = Lock()
+        """Held while the run is being parked, so that no thread begins a step meanwhile."""
+        self._process = os.getpid()
+        self._watcher = watching_calls.get()
 
     @property
-    def claim(self) -> CurrentClaim:
-        """The claim of the run."""
-        return self.store.claim
+    def stopped(self) -> bool:
+        """Whether nothing more can be done in this run."""
+        return self._phase is Phase.ENDED
 
     @property
-    def task_id(self) -> str:
-        """The id of its task."""
-        return self.claim.task.task_id
+    def replaying(self) -> bool:
+        """Whether the function only runs to register its undo steps."""
+        return self._phase is Phase.REPLAYING
 
-    # --- steps --------------------------------------------------------------------------------------------------------
+    # --- calls --------------------------------------------------------------------------------------------------------
 
     def asked_in_step(self, name: str, what: str) -> InvalidRunState:
         """The error for a call inside a step."""
-        self._misused = True
+        self.misused = True
         return InvalidRunState(
             f"{what} {name!r} was called inside another step, whose result already includes it. Call the function directly there, "
             "or make it a separate step before."
         )
 
-    def begin(self, name: str, what: str = "step", *, again: bool = False) -> None:
-        """Check that the function may call this step now; `again` allows repeated calls."""
-        if self.stopped:
+    def allow(self, name: str, what: str, arguments: object = None) -> None:
+        """Check that the function may make a call now."""
+        phase = self._phase
+        if phase is Phase.ENDED:
             raise Stop
         if get_ident() in self.busy:
             raise self.asked_in_step(name, what)
-        if self.store.engine.database.in_transaction():
-            self._misused = True
+        if phase is Phase.UNDOING and name not in self.memory.undos:
+            raise Stop  # On a thread that the function has left behind.
+        if self.engine.database.in_transaction():
+            self.misused = True
             raise TransactionError(
                 f"{what} {name!r} was called inside a transaction, whose rollback would undo it. Call it after the block, or "
                 "use ctx.transaction(...) and tx.spawn(...)."
             )
-        if name in self.asked and not again:
-            self._misused = True
+        if self.claim.notes.deadline_at and phase is Phase.WORKING:
+            self.check_deadline()
+        if self._watcher is not None:
+            self._watcher(name, arguments)
+
+    def begin(
+        self,
+        name: str,
+        what: str = "step",
+        was: str | None = None,
+        arguments: object = None,
+        *,
+        again: bool = False,
+    ) -> str:
+        """Check and note the call of a step; `again` allows repeated calls. Returns the name that its outcome has."""
+        self.allow(name, what, arguments)
+        memory = self.memory
+        if name in memory.asked and not again:
+            self.misused = True
             raise InvalidValue(
                 f"{what} {name!r} was called twice in task {self.task_id}. Give each one its own name; in a loop, put the item into "
                 "the name, or use ctx.scope(item)."
             )
-        self.asked.add(name)
-        if self.claim.notes.deadline_at and not self.claim.notes.ending:
-            self.check_deadline()
+        memory.asked.add(name)
+        if was is not None or memory.history.later_names:
+            memory.asked.add(name := memory.stored_name(name, was))
+        return name
 
-    def check_deadline(self) -> None:
-        """End the run if the task's deadline has passed."""
-        deadline = self.claim.notes.deadline_at
-        if deadline and self.engine.database.now() >= deadline:
-            task = self.claim.task
-            is_first_run = task.attempt == 1 and not task.reclaims and self.is_new()
-            raise self.fail_for_good(
-                DeadlineExceeded(f"the task did not end by its deadline, {deadline}"),
-                # The function has not come to all that it registers with `on_failure`.
-                undone=is_first_run and not self.asked,
-            )
+    def register(self, undo: Undo) -> None:
+        """Register an undo step."""
+        self.begin(undo.step, arguments=(undo.args, undo.kwargs))
+        if self.skipping is None or self.skipping.is_owed(undo):
+            self.memory.undos[undo.step] = undo
+        if self.has_all_undos():
+            raise Stop
 
-    def find(self, name: str, was: str | None = None) -> Stored | None:
-        """A step's outcome, if it has one."""
-        found = self.find_kept(name, was)
-        if found is not None:
+    def has_all_undos(self) -> bool:
+        """Whether the function has registered all that it had when it hung. If it went on, it would hang again."""
+        owed = self.memory.history.owed
+        return self.replaying and owed is not None and owed.hung and not self.memory.is_behind()
+
+    def recorded(self, name: str) -> Stored | None:
+        """The outcome that an earlier run has stored for a call; None if it has to be made now."""
+        found = self.memory.history.outcomes.get(name)
+        if found is not None and found.kind != OutcomeKind.CANCELLED:
+            if self.skipping is not None:
+                self.skipping.reached_outcome()
             return found
-        try:
-            return self.store.find_step(name)
-        except (*NO_LONGER_HELD, StoreError) as error:
-            raise self.lose(error) from error
+        if self.spawns.undecided:
+            self.decide(self.spawns)
+        return None if self.may_run(name) else self.skip(name)
 
-    def begin_step(self) -> int:
-        """Note that this thread executes a step, unless the run is ending. Returns the thread's id."""
-        me = get_ident()
-        with self.parking:
-            # In this order: the thread that ends the run sets `stopped` first, and then waits for the busy threads.
-            self.busy.add(me)
-            if self.stopped:
-                self.busy.discard(me)
-                raise Stop
-        return me
+    def may_run(self, name: str) -> bool:
+        """Whether a call without an outcome may be made."""
+        if self.skipping is None or not self.replaying:
+            return True
+        return name in self.skipping.may_run
 
-    def find_kept(self, name: str, was: str | None = None) -> Stored | None:
-        """A step's outcome, if it had one when the run began."""
-        kept = self.kept()
-        for each in (name, was):
-            if each is not None and each in kept:
-                self.asked.add(each)
-                return Stored(kept[each])
-        if self.replaying:
-            # Other branches of an async function go on, since they may register more.
-            raise self.stop() if self.loop is None else Stop
-        return None
+    def skip(self, name: str) -> Stored:
+        """Skip a call that may not be made, or end the function there."""
+        if self.skipping is None or not self.skipping.skips(name):
+            raise Stop
+        return SKIPPED
 
-    def is_new(self) -> bool:
-        """Whether the task certainly had no outcomes when the run began. This does not read the store."""
-        if self._kept is None:
-            # The cache of a new task says that no step has an outcome.
-            cache = self.claim.notes.cache
-            if cache is not None and not cache.steps and not self.claim.notes.ending:
-                self._kept = {}
-        return self._kept is not None and not self._kept
+    def placeholder(self, name: str) -> Any:
+        """What a skipped call returns."""
+        return Placeholder(partial(self.needs, name))
 
-    def kept(self) -> dict[str, str | None]:
-        """The outcomes that were stored when the run began."""
-        if self._kept is None and not self.is_new():
-            self._kept, self._unreached = self.store.kept_steps()
-        assert self._kept is not None
-        return self._kept
+    def needs(self, name: str) -> NoReturn:
+        """End the function or the undo step that uses the result of a skipped call."""
+        if self.skipping is None:
+            raise Stop
+        self.skipping.needs = self.skipping.needs or name
+        raise (
+            Stop
+            if self.replaying
+            else GiveUp(f"it needs the result of {name!r}, which this task has never run")
+        )
 
-    def place(self, name: str, was: str | None = None) -> int | None:
-        """The position of a step in the order in which outcomes were stored, if it had one when the run began."""
-        if self._places is None:
-            self._places = {kept: place for place, kept in enumerate(self.kept())}
-        return self._places.get(name, self._places.get(was or name))
-
-    def keep(self, name: str, value: Any) -> Stored:
-        """Store a step's outcome, a JSON value."""
-        text = encode(value, f"the result of step {name!r} of task {self.task_id}")
-        logged = ""
-        while True:
-            try:
-                return self.store.keep_step(name, text)
-            except NO_LONGER_HELD as error:
-                raise self.lose(error) from error
-            except StoreError as error:
-                # The step has had its effect. A locked store or a full disk is no reason to repeat that.
-                if str(error) != logged:
-                    logged = str(error)
-                    logger.warning(
-                        "%s: the result of step %r of task %s cannot be stored yet: %s",
-                        *self._named(name),
-                        error,
-                    )
-                time.sleep(_KEEP_PAUSE)
-
-    def is_failure(self, error: BaseException) -> bool:
-        """Whether this exception is a failure of the function, unlike `Stop`, and Ctrl-C on the main thread."""
-        if os.getpid() != self.process or isinstance(error, Stop | WorkflowSuspended):
-            return False
-        return not isinstance(error, KeyboardInterrupt) or current_thread() is not main_thread()
-
-    def step_failed(
-        self, step: Step | None, name: str, error: BaseException, since: str = ""
-    ) -> BaseException:
-        """The exception for a step that has failed: `StepFailed` after its last attempt, else `Stop`.
-
-        Attempts before `since` do not count.
-        """
-        if self.engine.database.was_unavailable(error):
-            return self.lose(error)
-        attempts = ATTEMPTS if step is None else step.attempts
-        made = 1 + self.store.failed_attempts(name, since)
-        if (
-            isinstance(error, GiveUp | NotStorable)
-            or self._misused
-            or (made >= attempts and not isinstance(error, RetryAfter))
-        ):
-            failure = {"type": type(error).__name__, "message": describe(error)["message"], "attempts": made}
-            if self.claim.notes.ending:
-                # A requeue repeats these, and no others.
-                failure["undoes"] = True
-            self.keep(name, {"dura.failed": failure})
-            logger.warning(
-                "%s: step %r of task %s failed for good: %s",
-                *self._named(name),
-                failure["message"],
-                exc_info=_trace(error),
-            )
-            return StepFailed(name, failure["type"], failure["message"])  # type: ignore[arg-type]
-        delay = retry_delay(error, made)
-        if isinstance(error, RetryAfter):
-            logger.info(
-                "%s: step %r of task %s is tried again in %.3g s: %s", *self._named(name), delay, error
-            )
-        else:
-            logger.warning(
-                "%s: step %r of task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
-                *(*self._named(name), made, attempts, delay, in_one_line(error)),
-            )
-        return self.stop(self._failure(error, step=name, delay=delay))
-
-    def _named(self, step: str) -> tuple[str, str, str]:
-        return self.claim.task.name, step, self.task_id
-
-    # --- the end of the run -------------------------------------------------------------------------------------------
-
-    def stop(self, settlement: Settlement | None = None) -> Stop:
-        """End the run. Returns the exception that ends the function."""
-        if not self.stopped:
-            self.stopped, self.settlement = True, settlement
-        return Stop()
-
-    def lose(self, error: BaseException) -> Stop:
-        """Stop because the claim has ended, the task is to be cancelled, or the store cannot be used."""
-        if not self.stopped:
-            logger.info("%s: task %s stopped: %s", self.claim.task.name, self.task_id, error)
-            if self.engine.database.was_unavailable(error):
-                return self.stop(Settlement.of(self.claim.task, interrupted=True))
-            if isinstance(error, StoreError):
-                return self.stop(self._failure(RetryAfter(_STORE_PAUSE, str(error)), delay=_STORE_PAUSE))
-            if isinstance(error, TaskCancelledError) and not self.claim.notes.ending:
-                # If its steps have to be undone, the store makes the run due again instead of failing it.
-                return self.stop(self._failure(error))
-            self.claim.ended = True
-        return self.stop()
-
-    def leave_to_others(self, why: Exception) -> Stop:
-        """Leave the run to workers with a version of the code that the stored values fit."""
-        if not self.stopped:
-            self.stop()
-            self.wait_for_steps()
-            task = self.claim.task
-            delay = self.engine.defer_run(run_id=task.run_id, claim_token=task.claim_token, unfit=str(why))
-            logger.warning(
-                "%s: task %s is left to other workers for %.1f s: %s", task.name, task.task_id, delay, why
-            )
-            self.claim.ended = True
-        return self.stop()
-
-    def load(self, codec: Codec, stored: Stored) -> Any:
-        """The value of an outcome."""
+    def load(self, name: str, codec: Codec, stored: Stored, cause: BaseException | None = None) -> Any:
+        """What a step returns for its outcome. `cause`: the exception of its last attempt, if that was in this run."""
+        if stored.kind is not None:
+            if stored.kind in FAILURES:
+                raise failure_in(name, stored) from cause
+            if stored is SKIPPED:
+                return self.placeholder(name)
         try:
             return codec.load(decode(stored.value))
         except Unfit as error:
             raise self.leave_to_others(error) from error
 
-    def failed(self, error: BaseException, attempts: int) -> None:
-        """Settle a run whose function has raised an exception outside of its steps."""
-        error = _decisive(error)
-        if self.engine.database.was_unavailable(error):
-            self.lose(error)
-            return
-        if isinstance(error, _FINAL) or self._misused:
-            self.fail_for_good(error)
-            return
-        if isinstance(error, Unfit):
-            # An answer, an event or the result of another task.
-            self.leave_to_others(error)
-            return
-        made = 1 + self.store.failed_attempts(None)
-        if made >= attempts and not isinstance(error, RetryAfter):
-            self.fail_for_good(error)
-            return
-        delay = retry_delay(error, made)
-        logger.warning(
-            "%s: task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
-            *(self.claim.task.name, self.task_id, made, attempts, delay, in_one_line(error)),
-        )
-        self.stop(self._failure(error, delay=delay))
+    def decide(self, spawns: Spawns, *, everything: bool = True) -> None:
+        """See `Spawns.decide`."""
+        may_spawn = bool(spawns.scope) or not self.replaying
+        self.matching(spawns, partial(spawns.decide, everything=everything, spawns=may_spawn))
 
-    def fail_for_good(self, error: BaseException, *, undone: bool | None = None) -> Stop:
-        """Stop, and let the task fail once its steps are undone. `undone`: whether nothing is left to undo; by default, the run knows."""
-        if undone is None:
-            undone = not self.undos and self.missed() is None
-        logger.warning(
-            "%s: task %s failed for good: %s",
-            *(self.claim.task.name, self.task_id, describe(error)["message"]),
-            exc_info=_trace(error),
-        )
-        return self.stop(self._failure(error, retryable=False, final=True, undone=undone))
+    def matching(self, spawns: Spawns, call: Callable[[], R]) -> R:
+        """Call a method of `Spawns`, and stop if the spawns do not fit the earlier ones."""
+        try:
+            return self.holding(call)
+        except Unfit as error:
+            if spawns.scope or not self.definition.takes_context:
+                # Each worker that tried it would repeat the effects of the code before.
+                raise GiveUp(str(error)) from None
+            raise self.leave_to_others(error) from error
 
-    def missed(self) -> str | None:
-        """The step that finished last, if the function has not reached it in this run. Then some undo steps may not be registered."""
-        undoing = {undo.step for undo in self.undos}
-        last = next((step for step in reversed(self._kept or {}) if step not in undoing), None)
-        return None if last in self.asked or last in self._unreached else last
+    # --- the store ----------------------------------------------------------------------------------------------------
 
-    def _failure(
-        self,
-        error: BaseException,
-        *,
-        step: str | None = None,
-        delay: float | None = None,
-        retryable: bool = True,
-        final: bool = False,
-        undone: bool = False,
-    ) -> Settlement:
-        reason: dict[str, Any] = dict(describe(error))
-        if isinstance(error, StepFailed):
-            # The error inside the step says more than `StepFailed`.
-            reason |= {"type": error.kind, "message": error.message}
-            step = error.step
-        if step is not None:
-            reason["step"] = step
-        if isinstance(error, RetryAfter):
-            reason["retry_after"] = error.seconds
-        if final:
-            reason["final"] = True
-        text = encode(reason, f"the failure reason of task {self.task_id}")
-        return Settlement.of(self.claim.task, reason=text, retryable=retryable, delay=delay, undone=undone)
+    def holding(self, call: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+        """Use the store. The run ends if it has lost its claim, or the store cannot be used."""
+        try:
+            return call(*args, **kwargs)
+        except (*NO_LONGER_HELD, StoreError) as error:
+            raise self.lose(error) from error
 
-    def wait_for_steps(self) -> None:
-        """Wait for steps on other threads, so that none is repeated."""
-        while self.busy - {get_ident()}:
-            time.sleep(_POLL_SECONDS)
+    def insisting(self, step: str, write: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+        """Store what has become of a step. It has had its effect: a locked store or a full disk is no reason to repeat that."""
+        logged = ""
+        while True:
+            try:
+                return write(*args, **kwargs)
+            except (*NO_LONGER_HELD, StoreTooNew) as error:
+                raise self.lose(error) from error
+            except StoreError as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    logger.warning(
+                        "%s: the result of step %r of task %s cannot be stored yet: %s",
+                        *(self.claim.task.name, step, self.task_id, error),
+                    )
+                time.sleep(_KEEP_PAUSE)
+
+    def keep(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+        """Store outcomes, in this order."""
+        stored = self.insisting(entries[0].step, self.store.append, entries)
+        for step, outcome in stored.items():
+            self.memory.finished[step] = outcome.kind
+        return stored
 
     def note_unreached(self) -> None:
         """Note the finished steps that the function did not call, for the monitor."""
-        if self._kept is None or self.replaying:
-            return
-        unreached = sorted(set(self._kept) - self.asked)
-        if unreached != self._unreached:
-            with suppress(StoreError):  # The run must not fail because of it.
-                self.store.note_unreached(unreached)
-                self._unreached = unreached
-
-    # --- waiting ------------------------------------------------------------------------------------------------------
-
-    def wait(self, name: str, event: str, timeout: float | None, **how: Any) -> Stored:
-        """A waiting step's outcome. If it has none, park the run. `how`: further fields of `Wait`."""
-        return self.wait_for_all([self.wanted(name, event, timeout, **how)])[0]
-
-    def wait_for_all(self, waits: Sequence[Wait]) -> list[Stored]:
-        """The outcomes of steps that wait together. If one has none, park the run."""
-        found = {each.step: self.find_kept(each.step) for each in waits}
-        wanted = [each for each in waits if found[each.step] is None]
-        if wanted:
-            outcomes = self._wait_or_park(wanted)
-            found |= {each.step: outcome for each, outcome in zip(wanted, outcomes, strict=True)}
-        return [outcome for each in waits if (outcome := found[each.step]) is not None]
-
-    def _wait_or_park(self, wanted: Sequence[Wait]) -> Sequence[Stored | None]:
-        with self.parking:
-            self.wait_for_steps()
-            if self.stopped:
-                raise Stop  # One of them has failed, and must be tried again before the wait is over.
-            self.note_unreached()
-            try:
-                outcomes = self.store.wait_for_any(wanted)
-            except (*NO_LONGER_HELD, StoreError) as error:
-                raise self.lose(error) from error
-            if outcomes is None:
-                raise self.stop()
-        return outcomes
+        history = self.memory.history
+        if history.outcomes and not self.claim.notes.ending:
+            unreached = self.memory.unreached()
+            if unreached != list(history.unreached):
+                with suppress(StoreError):  # The run must not fail because of it.
+                    self.store.note_unreached(unreached)
 
     def wanted(self, name: str, event: str, timeout: float | None, **how: Any) -> Wait:
-        """What the store needs to know about a step that waits."""
+        """What the store needs to know about a step that waits. `how`: further fields of `Wait`."""
         task = self.claim.task
         return Wait(
             run_id=task.run_id, token=task.claim_token, task_id=task.task_id, step=name, event=event,
             timeout_seconds=timeout, lease_seconds=self.claim.notes.lease_seconds, **how,
         )  # fmt: skip
 
+    def look(self, waits: Sequence[Wait], **how: Any) -> Look:
+        """Find out which waits have ended. If the run is parked instead, it stops. `how`: see `RunStore.look`."""
+        found = self.holding(self.store.look, waits, self._note_parked, **how)
+        if found.parked:
+            self.note_unreached()
+            raise self.stop()
+        for step, outcome in found.outcomes.items():
+            self.memory.finished[step] = outcome.kind
+        return found
 
-def _trace(error: BaseException) -> Any:
-    """The traceback to log, if it is useful: `GiveUp` is a decision, and a failed step was logged before."""
-    return None if isinstance(error, GiveUp | StepFailed) else users_part(error)
+    def _note_parked(self, tx: Transaction) -> None:
+        memory = self.memory
+        if self.definition.takes_context and not self.claim.notes.ending:
+            note_owed(tx, self.task_id, memory.owed())
+        waits = memory.history.waits.items()
+        note_unreached_waits(
+            tx, self.task_id, {step: not was for step, was in waits if was == (step in memory.asked)}
+        )
 
+    # --- the threads of an ordinary function --------------------------------------------------------------------------
 
-_FINAL: Final = (GiveUp, StepFailed, TaskFailed, InvalidValue)
-"""Exceptions that end a task without another attempt. `InvalidValue` means that the function calls dura with wrong arguments."""
+    def begin_step(self, step: Abandonable) -> int:
+        """Note that this thread executes a step, unless the run is ending. Returns the thread's id."""
+        me = get_ident()
+        with self._parking:
+            # In this order: the thread that ends the run changes the phase first, and then waits for the busy threads.
+            self.busy[me] = step
+            if self._phase is Phase.ENDED:
+                del self.busy[me]
+                raise Stop
+        return me
 
+    def wait_for_steps(self) -> None:
+        """Wait for steps on other threads, so that none is repeated."""
+        while set(self.busy) - {get_ident()}:
+            time.sleep(_POLL_SECONDS)
 
-def _decisive(error: BaseException) -> BaseException:
-    """The exception that decides about the task, of those that a TaskGroup has raised together."""
-    while isinstance(error, BaseExceptionGroup):
-        final, _ = error.split(_FINAL)
-        error = (final or error).exceptions[0]
-    return error
+    def alone(self, call: Callable[..., R], *args: Any) -> R:
+        """Make a call that may end the run, while no step executes."""
+        with self._parking:
+            self.wait_for_steps()
+            if self.stopped:
+                raise Stop  # One of them has failed, and must be tried again first.
+            return call(*args)
 
+    def wait_for_all(self, waits: Sequence[Wait]) -> list[Stored]:
+        """The outcomes of steps that wait together. If one has none, park the run."""
+        found = {each.step: outcome for each in waits if (outcome := self.recorded(each.step)) is not None}
+        if wanted := [each for each in waits if each.step not in found]:
+            found |= self.alone(self.look, wanted).outcomes
+        return [found[each.step] for each in waits]
 
-def in_one_line(error: BaseException) -> str:
-    """An exception for the log of an attempt that is followed by others. The last one is logged with its traceback."""
-    return f"{type(error).__name__}: {describe(error)['message']}".partition("\n")[0][:500]
+    def wait(self, name: str, event: str, timeout: float | None, **how: Any) -> Stored:
+        """A waiting step's outcome. If it has none, park the run. `how`: further fields of `Wait`."""
+        return (
+            self.recorded(name)
+            or self.alone(self.look, [self.wanted(name, event, timeout, **how)]).outcomes[name]
+        )
+
+    # --- the end of the run -------------------------------------------------------------------------------------------
+
+    def is_failure(self, error: BaseException) -> bool:
+        """Whether this exception is a failure of the function, unlike `Stop`, and Ctrl-C on the main thread."""
+        if os.getpid() != self._process or isinstance(error, Stop | WorkflowSuspended):
+            return False
+        return not isinstance(error, KeyboardInterrupt) or current_thread() is not main_thread()
+
+    def is_draining(self) -> bool:
+        """Whether the run has to be handed back before its next step."""
+        pool = self.claim.pool
+        return pool is not None and self.definition.takes_context and pool.is_stopping()
+
+    def begin_undoing(self) -> list[Undo]:
+        """End the replay. Returns the undo steps, the latest first."""
+        if self.stopped:
+            raise Stop
+        self._phase, self.misused = Phase.UNDOING, False
+        self.memory.asked.difference_update(self.memory.undos)
+        return list(reversed(self.memory.undos.values()))
+
+    def stop(self, settlement: Settlement | None = None) -> Stop:
+        """End the run. Returns the exception that ends the function."""
+        if not self.stopped:
+            self._phase, self._settlement = Phase.ENDED, settlement
+        return Stop()
+
+    def pause(self, until: str | None = None, failed: Settlement | None = None) -> Stop:
+        """Stop, and resume at a time or as soon as possible. `failed`: a failure that people should see as an attempt."""
+        delay = None if until is None else seconds_between(self.engine.database.now(), until)
+        if failed is not None:
+            return self.stop(failed._replace(delay=delay or 0.0))
+        return self.stop(Settlement.of(self.claim.task, interrupted=True, delay=delay))
+
+    def restart(self, params: str | None, limit_key: str | None) -> NoReturn:
+        """Stop, and begin the task anew."""
+        self.decide(self.spawns)
+        self.holding(self.store.restart, params, limit_key)
+        raise self.stop()
+
+    def lose(self, error: BaseException) -> Stop:
+        """Stop because the claim has ended, the task is to be cancelled, or the store cannot be used."""
+        if not self.stopped:
+            task = self.claim.task
+            logger.info("%s: task %s stopped: %s", task.name, self.task_id, error)
+            if self.engine.database.was_unavailable(error):
+                return self.pause()
+            if isinstance(error, StoreError):
+                return self.stop(failure(task, error, {"retry_after": _STORE_PAUSE}, delay=_STORE_PAUSE))
+            if isinstance(error, TaskCancelledError) and not self.claim.notes.ending:
+                return self.pause()  # The next run undoes its steps.
+            self.claim.ended = True
+        return self.stop()
+
+    def leave_to_others(self, why: Exception) -> Stop:
+        """Leave the run to workers with a version of the code that the stored values fit."""
+        if not self.stopped:
+            self._unfit = why
+        return self.stop()
+
+    def check_deadline(self) -> None:
+        """End the run if the task's deadline has passed."""
+        if self.engine.database.now() >= self.claim.notes.deadline_at:
+            task = self.claim.task
+            has_begun = task.attempt > 1 or task.reclaims or not self.claim.notes.fresh or self.memory.asked
+            # The function has not come to all that it registers with `on_failure`.
+            raise self.fail_for_good(self._late(), undone=not has_begun)
+
+    def expire(self, *, in_step: bool) -> None:
+        """End a run that is still busy at its deadline, whatever else was to become of it."""
+        self._hung = not in_step
+        self._phase, self._unfit, self._settlement = (
+            Phase.ENDED,
+            None,
+            self._final(self._late(), undone=False),
+        )
+
+    def _late(self) -> DeadlineExceeded:
+        return DeadlineExceeded(f"the task did not end by its deadline, {self.claim.notes.deadline_at}")
+
+    def fail_for_good(self, error: BaseException, *, undone: bool | None = None) -> Stop:
+        """Stop, and let the task fail once its steps are undone. `undone`: whether nothing is left to undo; by default, the run knows."""
+        if undone is None:
+            undone = not (self.memory.undos or self.memory.unregistered() or self.memory.missed())
+        return self.stop(self._final(error, undone=undone))
+
+    def _final(self, error: BaseException, *, undone: bool) -> Settlement:
+        task = self.claim.task
+        message = describe(error)["message"]
+        logger.warning(
+            "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=trace(error)
+        )
+        return failure(task, error, {"final": True}, retryable=False, undone=undone)
+
+    def will_undo(self) -> bool:
+        """Whether the task has failed for good, and its next run undoes its steps."""
+        return self._settlement is not None and not self._settlement.retryable and not self._settlement.undone
+
+    def outcome(self) -> Settlement | None:
+        """What becomes of a run that has stopped, once its steps have ended; None if its claim has ended."""
+        self.wait_for_steps()
+        task = self.claim.task
+        if self.claim.ended:
+            return None
+        if (self.memory.undos or self._hung) and not self.claim.notes.ending:
+            with suppress(*NO_LONGER_HELD, StoreError):  # Then it is as after a crash.
+                self.store.note_owed(self.memory.owed(hung=self._hung))
+        if self._unfit is None:
+            return self._settlement
+        delay = self.engine.defer_run(
+            run_id=task.run_id, claim_token=task.claim_token, unfit=str(self._unfit)
+        )
+        logger.warning(
+            "%s: task %s is left to other workers for %.1f s: %s", task.name, task.task_id, delay, self._unfit
+        )
+        self.claim.ended = True
+        return None

@@ -1,20 +1,26 @@
 """What a run of a function reads and writes in the store, on behalf of its claim. Any thread may call it.
 
-It uses two private methods of the engine, which look for a step and store its result separately. Programs do not need them.
+Calls raise `LeaseLost` if the claim is no longer live, and `TaskCancelledError` if the task is cancelled.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from time import monotonic
 
+from dura.app.steps import retry_delay
 from dura.clock import FOREVER
 from dura.codec import encode
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import LeaseLost
-from dura.store import checkpoints, children, events, lookup, transitions
+from dura.store import attempts, checkpoints, children, events, history, lookup, outcomes, transitions
 from dura.store.checkpoints import Holder
 from dura.store.children import Group
+from dura.store.claim import CACHE_SECONDS
+from dura.store.history import Entry, History, Owed
 from dura.store.outcomes import Stored
 from dura.store.restart import restart
 from dura.store.spawn import NewTask
@@ -25,32 +31,85 @@ from dura.store.transitions import require_held
 class RunStore:
     """The store, for one run."""
 
-    __slots__ = ("claim", "engine", "holder")
+    __slots__ = ("_live_until", "_restarts", "_version", "claim", "engine", "holder", "task_id")
 
     def __init__(self, engine: DurableEngine, claim: CurrentClaim) -> None:
-        task = claim.task
+        task, cache = claim.task, claim.notes.cache
         assert task.claim_token is not None, "a run of a function is claimed by this dura"
         self.engine = engine
         self.claim = claim
+        self.task_id = task.task_id
         self.holder = Holder(task.run_id, task.claim_token, bool(claim.notes.ending))
+        self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
+        self._restarts = 0 if task.attempt == 1 else None
+
+    def history(self) -> History:
+        """What the task's earlier runs have recorded."""
+        if self.claim.notes.fresh:
+            return History()
+        return self.engine.database.read(
+            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
+        )
+
+    def key_of(self, *parts: str) -> str:
+        """A key for these texts, which differs between tasks and between the rounds of one that restarts itself."""
+        from hashlib import sha256  # Takes long to load.
+
+        if self._restarts is None:
+            self._restarts = self.engine.database.read(partial(lookup.restarts, task_id=self.task_id))
+        # Other services hold these keys, so the formula must never change.
+        return sha256(json.dumps([self.task_id, self._restarts, *parts]).encode()).hexdigest()[:32]
+
+    def is_live(self) -> bool:
+        """Whether the store has just shown that the run may go on, so that a step can begin without `find_step`."""
+        return self._version == claims_version.value and monotonic() < self._live_until
 
     def find_step(self, step: str) -> Stored | None:
-        """A step's stored outcome, if it has one.
+        """Check that a step may run. Returns its outcome if the holder of an earlier claim has stored one since this run began."""
+        version = claims_version.value
+        found = self.engine.database.read(
+            partial(checkpoints.look, task_id=self.task_id, step=step, holder=self.holder)
+        )
+        if found is None:
+            self._version, self._live_until = version, monotonic() + CACHE_SECONDS
+        return found
 
-        Raises:
-            LeaseLost: The claim is no longer live.
-            TaskCancelledError: The task is cancelled, or will be once its steps are undone.
-        """
+    def append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+        """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
+        step, outcome, was = entries[0]
+        if len(entries) == 1 and outcome is not None and outcome.value and outcome.kind is was is None:
+            # The usual case shares a statement with the results of other runs.
+            kept = self.engine._keep(self.task_id, step, outcome.value, self.holder, self.claim.notes)  # noqa: SLF001
+            if isinstance(kept, LeaseLost):
+                raise kept
+            if kept.value is outcome.value:
+                return {step: outcome}
         notes = self.claim.notes
-        if notes.knows_unused(step, claims_version.value) and not self.engine.database.in_transaction():
-            return None
-        return self.engine._look(self.claim.task.task_id, step, self.holder, notes)  # noqa: SLF001
 
-    def kept_steps(self) -> tuple[dict[str, str | None], list[str]]:
-        """All outcomes (JSON) of the task's steps, and the steps that the run's last worker did not call."""
-        task = self.claim.task
-        return self.engine.database.read(
-            lambda connection: checkpoints.kept(connection, task.task_id, task.run_id)
+        def operation(tx: Transaction) -> dict[str, Stored] | LeaseLost:
+            if notes.lease_seconds is not None:
+                transitions.renew_lease(tx, self.holder.run_id, self.holder.token, notes.lease_seconds)
+            return history.append(tx, self.task_id, self.holder, entries)
+
+        notes.forget_steps()
+        if isinstance(stored := self.engine.database.write(operation), LeaseLost):
+            raise stored
+        return stored
+
+    def outcomes_of(self, steps: Sequence[str]) -> dict[str, Stored]:
+        """The outcomes that these steps have, in their order."""
+        return self.engine.database.read(partial(history.outcomes_of, task_id=self.task_id, steps=steps))
+
+    def forget(self, step: str) -> None:
+        """Delete an outcome."""
+        self.engine.database.write(lambda tx: outcomes.forget(tx, self._held(tx), step))
+
+    def postpone(
+        self, step: str, counted: attempts.Attempts, delay: float, reason: str | None
+    ) -> attempts.Attempts:
+        """Store a step's attempts, and when the next one is due."""
+        return self.engine.database.write(
+            lambda tx: attempts.postpone(tx, self.holder, step, counted, delay, reason)
         )
 
     def note_unreached(self, steps: Sequence[str]) -> None:
@@ -59,50 +118,56 @@ class RunStore:
         text = encode(list(steps), "the names of steps") if steps else None
         self.engine.database.write(lambda tx: transitions.note_unreached(tx, run_id, token, text))
 
-    def keep_step(self, step: str, value: str) -> Stored:
-        """Store a step's outcome (JSON). Returns what is stored, which another caller may have computed first.
+    def note_owed(self, owed: Owed) -> None:
+        """Store which undo steps the task owes."""
+        self.engine.database.write(lambda tx: history.note_owed(tx, self._held(tx), owed))
 
-        Raises:
-            LeaseLost: The claim is no longer live.
-            TaskCancelledError: The task was cancelled; nothing is stored.
+    def look(
+        self,
+        waits: Sequence[events.Wait],
+        parked: Callable[[Transaction], None],
+        *,
+        parks: bool | None = True,
+        until: str = FOREVER,
+        first_only: bool = False,
+    ) -> events.Look:
+        """See `events.look`. With `parks=None`, the run is only parked if its queue is paused or limited.
+
+        `parked` is called in the transaction that parks it.
         """
-        kept = self.engine._keep(self.claim.task.task_id, step, value, self.holder, self.claim.notes)  # noqa: SLF001
-        if isinstance(kept, LeaseLost):
-            raise kept
-        return kept
+        notes, queue = self.claim.notes, self.claim.task.queue
+        if notes.deadline_at and not notes.ending:
+            until = min(until, notes.deadline_at)
 
-    def wait_for_any(self, waits: Sequence[events.Wait], *, parks: bool = True) -> list[Stored | None] | None:
-        """Return the outcomes of waiting steps, as far as they have them. If none has one, park the run and return None.
-
-        With `parks=False`, it is only noted that they wait.
-        """
-        notes = self.claim.notes
-        until = notes.deadline_at or FOREVER
-
-        def operation(tx: Transaction) -> list[Stored | None] | None:
+        def operation(tx: Transaction) -> events.Look:
             events.lock_awaited(tx, waits)
             if not notes.ending:
-                lookup.refuse_ending(tx.connection, self.claim.task.task_id)
-            return events.wait_for_any(tx, waits, parks=parks, until=until)
+                lookup.refuse_ending(tx.connection, self.task_id)
+            leaves = lookup.is_restricted(tx.connection, queue) if parks is None else parks
+            found = events.look(tx, waits, parks=leaves, until=until, first_only=first_only)
+            if found.parked:
+                parked(tx)
+            return found
 
-        try:
-            outcomes = self.engine.database.write(operation)
-        finally:
-            notes.forget_steps()
-        if outcomes is None:
-            self.claim.ended = True
-        return outcomes
+        notes.forget_steps()
+        found = self.engine.database.write(operation)
+        self.claim.ended |= found.parked
+        return found
 
-    def spawn_child(self, step: str, new: NewTask) -> Stored:
-        """Spawn a task as a step of another one, in one transaction. The step's outcome is the new task's id."""
-        task_id, holder = self.claim.task.task_id, self.holder
-        return self.engine.database.write(lambda tx: children.spawn_child(tx, task_id, step, holder, new))
+    def spawn_children(
+        self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+    ) -> dict[str, Stored]:
+        """See `children.spawn_children`."""
+        self.claim.notes.forget_steps()
+        return self.engine.database.write(
+            lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step)
+        )
 
     def begin_group(self, step: str, size: int, first: Sequence[NewTask]) -> Stored:
         """Spawn the first tasks of a group as a step. The step's outcome is the group."""
-        task_id, holder = self.claim.task.task_id, self.holder
+        self.claim.notes.forget_steps()
         return self.engine.database.write(
-            lambda tx: children.begin_group(tx, task_id, step, holder, size, first)
+            lambda tx: children.begin_group(tx, self.task_id, step, self.holder, size, first)
         )
 
     def continue_group(self, group: Group, more: Sequence[NewTask]) -> None:
@@ -111,8 +176,7 @@ class RunStore:
 
     def last_poll(self, step: str) -> tuple[str, str]:
         """When a step has asked last, and when it does so again; empty texts if it has not."""
-        task_id = self.claim.task.task_id
-        return self.engine.database.read(lambda connection: events.last_poll(connection, task_id, step))
+        return self.engine.database.read(lambda connection: events.last_poll(connection, self.task_id, step))
 
     def restart(self, params: str | None, limit_key: str | None) -> None:
         """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
@@ -120,14 +184,16 @@ class RunStore:
         self.engine.database.write(lambda tx: restart(tx, run_id, token, params, limit_key))
         self.claim.ended = True
 
-    def failed_attempts(self, step: str | None, since: str = "") -> int:
-        """How many attempts of a step have failed after a time; None stands for the code between the steps.
+    def failed_attempts(self) -> int:
+        """How often the code between the steps has failed. A requeue resets the count."""
+        return self.engine.database.read(partial(lookup.failed_attempts, task_id=self.task_id))
 
-        A requeue resets the count.
-        """
-        return self.engine.database.read(
-            lambda connection: lookup.failed_attempts(connection, self.claim.task.task_id, step, since)
+    def retry_delay(self, failures: int) -> float:
+        """Seconds until the next attempt. A strategy that the task was spawned with comes before the default."""
+        own = self.engine.database.read(
+            partial(lookup.own_retry_delay, task_id=self.task_id, failures=failures)
         )
+        return retry_delay(failures) if own is None else own
 
     def end_undone(self, reason: str | None) -> None:
         """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""
@@ -136,3 +202,6 @@ class RunStore:
             lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason)
         )
         self.claim.ended = True
+
+    def _held(self, tx: Transaction) -> str:
+        return require_held(tx, self.holder.run_id, self.holder.token).task_id

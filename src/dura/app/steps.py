@@ -1,8 +1,7 @@
-"""Options of steps, the pauses between their attempts, and how their failure is stored."""
+"""Steps as functions call them: their options, and the pauses between their attempts."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -11,9 +10,7 @@ from types import NoneType
 from typing import Any, Final, NamedTuple
 
 from dura.checks import check_integer, check_name, check_seconds
-from dura.errors import InvalidValue, RetryAfter, StepFailed, shown
-from dura.store.checkpoints import FAILED_STEP
-from dura.store.outcomes import Stored
+from dura.errors import InvalidValue, shown
 from dura.values import Codec
 from dura.values.codecs import WrongTypeError
 
@@ -78,6 +75,23 @@ class Step:
             check_name(self.was, "was")
 
 
+class StepCall(NamedTuple):
+    """A function's call of a step. The names include the scope."""
+
+    name: str
+    was: str | None
+    first_name: str
+    """The name that its attempts, its spawns and its key belong to, so that they survive a renaming."""
+    options: Step | None
+    timeout: float | None
+    codec: Codec
+    fn: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    poll: dict[str, Any] | None = None
+    """The fields of `Wait`, for a step that asks again and again."""
+
+
 class Undo(NamedTuple):
     """A step that runs if the task fails or is cancelled."""
 
@@ -87,16 +101,6 @@ class Undo(NamedTuple):
     kwargs: dict[str, Any]
 
 
-def retry_delay(error: BaseException, made: int) -> float:
+def retry_delay(made: int) -> float:
     """Seconds until the next attempt, after `made` failed ones."""
-    if isinstance(error, RetryAfter):
-        return max(error.seconds, 0.0)
-    return min(_FIRST_DELAY * _DELAY_FACTOR ** (made - 1), _LONGEST_DELAY)
-
-
-def failure_in(name: str, stored: Stored) -> StepFailed | None:
-    """The error of a step that has failed for good, from its outcome."""
-    if stored.value is None or not stored.value.startswith(FAILED_STEP):
-        return None
-    failure = json.loads(stored.value)["dura.failed"]
-    return StepFailed(name, failure["type"], failure["message"])
+    return min(_FIRST_DELAY * _DELAY_FACTOR ** min(made - 1, 10), _LONGEST_DELAY)

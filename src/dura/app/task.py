@@ -5,23 +5,22 @@ from __future__ import annotations
 import sys
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
-from dura.app.base_context import current_prefix, current_run
+from dura.app.attempt import attempt_in, keyed
+from dura.app.base_context import current_prefix
 from dura.app.definition import Definition
 from dura.app.handle import Handle
-from dura.app.run import TaskRun
+from dura.app.run import TaskRun, current_run
+from dura.app.spawns import Spawn, Spawns
 from dura.app.steps import Duration, seconds_of
-from dura.checks import check_integer, check_name
-from dura.codec import decode
+from dura.checks import check_integer, check_name, check_step_name
 from dura.engine.tasks import new_task
-from dura.errors import InvalidRunState, InvalidValue, StoreError, shown
+from dura.errors import InvalidValue, shown
 from dura.ids import new_ids
 from dura.retry import MOST_CRASHES
-from dura.store.outcomes import Stored
 from dura.store.spawn import NewTask, spawn
-from dura.store.transitions import NO_LONGER_HELD
 
 F = ParamSpec("F")
 P = ParamSpec("P")
@@ -92,33 +91,29 @@ class Task(Generic[F, P, R]):
     def spawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Let a worker run the function with these arguments.
 
-        Inside another task, this is a step: the new task is spawned once, even after a crash.
+        Inside another task, also in a loop or in a step, the new task is spawned once, even after a crash.
 
         Returns:
             A handle, with `result()`, `status()` and `cancel()`.
         """
-        run = current_run.get()
-        if run is not None and run.app is self.definition.app:
+        run, engine = current_run.get(), self.definition.app.engine
+        if run is not None and self._is_child_of(run):
             return self._spawn_child(run, args, kwargs)
         new = self.new(args, kwargs)
-        [ref] = self.definition.app.engine.database.write_together(spawn, [new])
+        [ref] = engine.database.write_together(spawn, [new if run is None else keyed(run, new)])
         return Handle(self.definition, ref.task_id, created=ref.created)
 
     async def aspawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`spawn`, for async code."""
         run = current_run.get()
-        if run is None or run.app is not self.definition.app:
+        if run is None or attempt_in(run) is not None or not self._is_child_of(run):
             from asyncio import to_thread  # Takes long to load.
 
             return await to_thread(self.spawn, *args, **kwargs)
         if run.loop is None:  # An ordinary task that has an event loop of its own.
             return self._spawn_child(run, args, kwargs)
-        name = self._step_name()
-        async with run.loop.calling(name, "task"):
-            stored = await run.loop.find(name, only_kept=True) or await run.loop.call(
-                self._new_child, run, name, args, kwargs
-            )
-            return self._child(name, stored)
+        request = partial(self._request, run, run.spawns, args, kwargs)
+        return self._child(run, run.spawns, await run.loop.spawn(self._step_name(), request))
 
     def handle(self, task_id: str) -> Handle[R]:
         """A handle of a task that was spawned before."""
@@ -126,31 +121,44 @@ class Task(Generic[F, P, R]):
 
     # --- as a step of another task ------------------------------------------------------------------------------------
 
+    def _is_child_of(self, run: TaskRun) -> bool:
+        """Whether the run can record the spawn: it is in the same store, and no transaction may roll it back."""
+        joins = self.definition.app.engine.database.in_transaction() and attempt_in(run) is not None
+        return not joins and self.definition.is_in(run.engine)
+
     def _spawn_child(self, run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle[R]:
-        if run.loop is not None:
-            raise InvalidRunState(
-                f"in an async task, spawn with `await {self.name}.aspawn(...)` or `await ctx.spawn(...)`"
-            )
-        name = self._step_name()
-        run.begin(name, "task")
-        # The transaction looks for the step again. `find` would read the names of all steps after each spawn.
-        return self._child(name, run.find_kept(name) or self._new_child(run, name, args, kwargs))
+        spawns = (attempt_in(run) or run).spawns
+        requested = self._request(run, spawns, args, kwargs)
+        if not requested.task_id and run.replaying and not spawns.scope and spawns.is_due():
+            run.skip(self._step_name())
+        run.decide(spawns, everything=False)
+        return self._child(run, spawns, requested)
+
+    def _request(self, run: TaskRun, spawns: Spawns, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Spawn:
+        name = check_step_name(self._step_name())
+        if not spawns.scope:
+            run.allow(name, "task", (args, kwargs))
+        return run.matching(
+            spawns, partial(spawns.request, current_prefix.get(), self.new(args, kwargs), self.definition.was)
+        )
 
     def _step_name(self) -> str:
         """The name of the step that spawns it."""
         return f"{current_prefix.get()}{self._options.key or self.name}"
 
-    def _new_child(self, run: TaskRun, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Stored:
-        """Spawn it. The outcome of the step is the new task's id."""
-        new = self.new(args, kwargs)
-        try:
-            return run.store.spawn_child(name, new)
-        except (*NO_LONGER_HELD, StoreError) as error:
-            raise run.lose(error) from error
+    def _child(self, run: TaskRun, spawns: Spawns, requested: Spawn) -> Handle[R]:
+        def decide() -> Spawn:
+            run.decide(spawns)
+            if not requested.task_id:
+                run.needs(f"result of {self.name}")
+            return requested
 
-    def _child(self, name: str, stored: Stored) -> Handle[R]:
-        """The handle of the task that a step has spawned."""
-        return Handle(self.definition, decode(stored.value), step=name)
+        return Handle(
+            self.definition,
+            requested.task_id,
+            step=requested.step,
+            decide=None if requested.task_id else decide,
+        )
 
     def new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NewTask:
         """What the store needs to spawn it."""

@@ -1,72 +1,78 @@
-"""Timeouts of steps that run on threads. Nothing can interrupt a thread, so the run continues on another one."""
+"""Timeouts and deadlines of ordinary functions. Nothing can interrupt a thread, so its worker continues on another one."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from threading import Lock, Timer, get_ident
-from typing import Any, TypeVar
+from contextlib import suppress
+from threading import Thread, Timer, get_ident
+from typing import Any
 
+from dura.app.attempt import Attempt
+from dura.app.retrying import Retry, step_failed
 from dura.app.run import Stop, TaskRun
-from dura.app.steps import Step, seconds_of
-from dura.errors import EngineError, StepFailed, StepTimeout
+from dura.errors import EngineError
 from dura.log import logger_of
-
-R = TypeVar("R")
+from dura.store.history import Entry
 
 logger = logger_of("dura.app")
 
 
-def limited(
-    run: TaskRun, step: Step, name: str, fn: Callable[..., R], args: tuple[Any, ...], kwargs: dict[str, Any]
-) -> R:
-    """Call a function. If it takes longer than the step's timeout, its attempt fails and the worker gets another thread.
+def limited(attempt: Attempt, seconds: float) -> Any:
+    """`attempt.call()`. If that takes longer, the attempt fails, and what the function returns is ignored."""
+    run, step, thread = attempt.run, attempt.step, get_ident()
 
-    What the function returns after that is ignored.
-    """
-    assert step.timeout is not None
-    seconds, thread, first = seconds_of(step.timeout, "timeout"), get_ident(), Lock()
+    def fail() -> None:
+        try:
+            failed = step_failed(run, step, attempt.too_slow(seconds))
+            if isinstance(failed, Retry):
+                run.pause(*failed)
+            else:
+                run.keep([Entry(step.name, failed, step.was)])
+                run.pause()  # The next run gets `StepFailed`.
+        finally:
+            run.busy.pop(thread, None)
 
     def expire() -> None:
-        if not first.acquire(blocking=False):
-            return
-        error = StepTimeout(f"step {name!r} took longer than its timeout of {seconds:g} s")
-        try:
-            _go_on_without(run, step, name, error, thread)
-        except (EngineError, Stop) as lost:
-            # If the run is still this worker's, its lease runs out.
-            logger.info("%s: task %s: %s", run.claim.task.name, run.task_id, lost)
-        finally:
-            run.stop()
-            run.claim.ended = True
-            run.busy.discard(thread)
-            if run.claim.abandon is not None:
-                run.claim.abandon()
-            run.engine.close()
+        if attempt.abandon(keeps_result=False):
+            _go_on_without(run, fail)
 
     timer = Timer(seconds, expire)
     timer.daemon = True
     timer.start()
     try:
-        result = fn(*args, **kwargs)
+        return attempt.call()
     finally:
-        in_time = first.acquire(blocking=False)
         timer.cancel()
-        if not in_time:
-            # The run is being settled there.
-            timer.join()
-            raise run.stop()
-    return result
+        if attempt.is_abandoned:
+            timer.join()  # The run is being settled there.
 
 
-def _go_on_without(run: TaskRun, step: Step, name: str, error: StepTimeout, thread: int) -> None:
-    """Settle the run, or give it back if it goes on with `StepFailed`, once the steps on other threads have ended."""
-    failure = run.step_failed(step, name, error)
-    run.stop()
-    run.claim.ended = True
-    run.busy.discard(thread)
-    run.wait_for_steps()
-    task = run.claim.task
-    if isinstance(failure, StepFailed):
-        run.engine.give_back_run(run_id=task.run_id, claim_token=task.claim_token)
-    elif run.settlement is not None:
-        run.engine.settle(run.settlement)
+def end_at_deadline(run: TaskRun) -> None:
+    """End a run that is still busy at its task's deadline. This does not block."""
+
+    def fail() -> None:
+        run.expire(in_step=bool(run.busy))
+        for thread, attempt in run.busy.copy().items():
+            if attempt.abandon(keeps_result=True):
+                run.busy.pop(thread, None)
+
+    Thread(target=_go_on_without, args=(run, fail), name="dura-deadline", daemon=True).start()
+
+
+def _go_on_without(run: TaskRun, end: Callable[[], None]) -> None:
+    """End the run, settle it once the steps on other threads have ended, and replace the function's thread."""
+    try:
+        with suppress(Stop):
+            end()
+        if (settlement := run.outcome()) is not None:
+            run.claim.ended = True
+            run.engine.settle(settlement)
+    except EngineError as lost:
+        # If the run is still this worker's, its lease runs out.
+        logger.info("%s: task %s: %s", run.claim.task.name, run.task_id, lost)
+    finally:
+        run.stop()
+        run.claim.ended = True
+        if run.claim.abandon is not None:
+            run.claim.abandon()
+        run.engine.close()

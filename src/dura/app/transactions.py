@@ -7,24 +7,24 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeVar
 
+from dura.app.definition import Application
 from dura.app.handle import Handle
 from dura.app.run import TaskRun
-from dura.app.steps import Step
+from dura.app.steps import StepCall
 from dura.app.task import Task
 from dura.checks import check_text, check_unreserved_name
 from dura.codec import encode
+from dura.current import once
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
-from dura.store import checkpoints, events, outcomes
+from dura.store import checkpoints, events, history
+from dura.store.history import Entry
 from dura.store.outcomes import Stored
 from dura.store.spawn import spawn
 from dura.store.transaction import Transaction as StoreTransaction
-from dura.store.transitions import NO_LONGER_HELD, require_held
-from dura.values import Codec, as_json
-
-if TYPE_CHECKING:
-    from dura.app.application import Dura
+from dura.store.transitions import require_held
+from dura.values import as_json
 
 F = ParamSpec("F")
 P = ParamSpec("P")
@@ -40,7 +40,7 @@ _ENDS_TRANSACTION: Final = re.compile(
 class Writer:
     """Spawns tasks and emits events in a transaction. Workers see them when it is committed."""
 
-    def __init__(self, app: Dura, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
+    def __init__(self, app: Application, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
         self._app = app
         self._write = write
         self._parent = "", ""
@@ -50,6 +50,8 @@ class Writer:
         if not isinstance(task, Task) or task.definition.app.path != self._app.path:
             raise InvalidValue(f"spawn takes a task of {self._app!r} first, not {shown(task)}")
         new = task.new(args, kwargs)._replace(parent_id=self._parent[0], parent_step=self._parent[1])
+        if not new.parent_id:
+            [new] = once([new])
         [[ref]] = self._write(lambda tx: spawn(tx, [[new]]))
         return Handle(task.definition, ref.task_id, created=ref.created)
 
@@ -69,7 +71,7 @@ class Writer:
 class Transaction(Writer):
     """An open transaction on the store's database, from `app.transaction()` or `ctx.transaction(...)`."""
 
-    def __init__(self, app: Dura, tx: StoreTransaction, parent: tuple[str, str] | None = None) -> None:
+    def __init__(self, app: Application, tx: StoreTransaction, parent: tuple[str, str] | None = None) -> None:
         super().__init__(app, self._join)
         self._database = app.engine.database
         self._tx = tx
@@ -94,58 +96,50 @@ class Transaction(Writer):
 
 
 @contextmanager
-def begin(app: Dura) -> Iterator[Transaction]:
+def begin(app: Application) -> Iterator[Transaction]:
     """A transaction for the block."""
     with app.engine.database.transaction() as tx:
         yield Transaction(app, tx)
 
 
-def as_step(
-    run: TaskRun, options: Step | None, name: str, codec: Codec, fn: Callable[..., R]
-) -> Callable[..., R]:
-    """The function of a step that calls `fn` in a transaction. It stores the result itself, and returns it as `Stored`."""
-    if iscoroutinefunction(fn) or (options is not None and options.timeout is not None):
+def as_step(run: TaskRun, step: StepCall) -> StepCall:
+    """A step whose function is called in a transaction. It stores the result itself, and returns it as `Stored`."""
+    if iscoroutinefunction(step.fn) or step.timeout is not None:
         raise InvalidValue(
-            f"step {name!r} holds the write lock until its function returns, so it cannot be async or have a timeout. "
+            f"step {step.name!r} holds the write lock until its function returns, so it cannot be async or have a timeout. "
             "Do what takes time in a step before it."
         )
-    step = _TransactionStep(fn)
-    step.run, step.name, step.codec = run, name, codec
-    return cast("Callable[..., R]", step)  # What `ctx.step` makes of it.
+    return step._replace(fn=partial(_in_transaction, run, step))
 
 
-class _TransactionStep(partial[Any]):
-    """A `partial`, so that the type of the result is read from the function inside."""
-
-    run: TaskRun
-    name: str
-    codec: Codec
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Stored:
-        run, name, holder = self.run, self.name, self.run.store.holder
-        database = run.engine.database
-        try:
-            with database.transaction() as tx:
-                try:
-                    known = database.read(
-                        partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
+def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) -> Stored:
+    name, holder, database = step.name, run.store.holder, run.engine.database
+    try:
+        with database.transaction() as tx:
+            outcome: Stored | None = run.holding(
+                database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
+            )
+            if outcome is None:
+                result = step.fn(Transaction(run.definition.app, tx, (run.task_id, name)), *args, **kwargs)
+                outcome = Stored(
+                    encode(
+                        step.codec.dump(result, name), f"the result of step {name!r} of task {run.task_id}"
                     )
-                except NO_LONGER_HELD as error:
-                    raise run.lose(error) from error
-                if known is not None:
-                    return known
-                result = super().__call__(Transaction(run.app, tx, (run.task_id, name)), *args, **kwargs)
-                text = encode(
-                    self.codec.dump(result, name), f"the result of step {name!r} of task {run.task_id}"
                 )
                 database.require_open(tx)
-                try:
-                    # On a server, the run can be taken away until this call has locked it.
-                    database.write(lambda tx: require_held(tx, holder.run_id, holder.token))
-                except NO_LONGER_HELD as error:
-                    raise run.lose(error) from error
-                database.write(lambda tx: outcomes.write(tx, run.task_id, name, text, holder.run_id))
-        except StoreError as error:
-            # The next run finds the changes together with the result, or neither.
-            raise run.lose(error) from error
-        return Stored(text)
+            # On a server, the run can be taken away until this call has locked it.
+            run.holding(database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
+            run.committing.add(name)
+            database.write(
+                partial(
+                    history.append,
+                    task_id=run.task_id,
+                    holder=holder,
+                    entries=[Entry(name, outcome, step.was)],
+                )
+            )
+    except StoreError as error:
+        # The next run finds the changes together with the result, or neither.
+        raise run.lose(error) from error
+    run.memory.finished[name] = None
+    return outcome

@@ -20,6 +20,7 @@ from dura.checks import (
     check_text,
 )
 from dura.codec import decode, encode
+from dura.current import once
 from dura.engine.base import OpenedStore
 from dura.errors import (
     UNREADABLE,
@@ -94,7 +95,7 @@ class TaskCalls(OpenedStore):
             new_ids(2), name=name, params=params, idempotency_key=idempotency_key, retry=retry, max_attempts=max_attempts,
             available_after=available_after, priority=priority, queue=queue, steps=steps, max_reclaims=max_reclaims,
         )  # fmt: skip
-        return self.database.write_together(spawn, [task])[0]
+        return self.database.write_together(spawn, once([task]))[0]
 
     def spawn_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[TaskRef]:
         """Create many tasks in one transaction: all of them, or none if one is refused.
@@ -122,7 +123,7 @@ class TaskCalls(OpenedStore):
                 new.append(new_task(ids[2 * number : 2 * number + 2], **arguments))
             except raised_by_dura(TypeError, InvalidValue) as error:
                 raise InvalidValue(f"task {number} of the list cannot be spawned: {error}") from error
-        return self.database.write_together(spawn, new)
+        return self.database.write_together(spawn, once(new))
 
     def claim_task(
         self,
@@ -387,12 +388,13 @@ def new_task(
     queue: str = "default",
     steps: Sequence[str] | None = None,
     max_reclaims: int | None = None,
-    undoes: bool = False,
+    undoes: bool | None = None,
     deadline: timedelta | None = None,
 ) -> NewTask:
     """The arguments of `spawn_task`, checked and encoded.
 
     `undoes` says that the handler runs once more before the task fails or is cancelled, `deadline` how long after its creation it fails.
+    Without `undoes`, a worker that has a definition of the task fills in both.
     """
     check_name(name, "a task's name")
     if retry is not None and not isinstance(retry, RetryStrategy):
@@ -410,7 +412,8 @@ def new_task(
         queue=check_name(queue, "queue"),
         steps=None if steps is None else encode(check_names(steps, "steps"), "steps"),
         max_reclaims=None if max_reclaims is None else check_integer(max_reclaims, "max_reclaims", least=0),
-        undoes=int(undoes),
+        undoes=int(undoes or 0),
+        by_name=int(undoes is None),
         priority=check_integer(priority, "priority"),
         delay_seconds=0.0 if available_after is None else available_after.total_seconds(),
         deadline_seconds=None if deadline is None else deadline.total_seconds(),

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from dura.codec import decode
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
-from dura.states import LIVE, State
+from dura.states import LIVE, OutcomeKind, State
 from dura.store.connection import Connection
 from dura.store.outcomes import POLL_EVENT, Stored, peek, write
 from dura.store.transaction import Insert, RetryIndividually, Transaction
@@ -36,7 +35,7 @@ def look(connection: Connection, task_id: str, step: str, holder: Holder | None)
     """The step's result, or None if it has to be computed. Raises if it must not be."""
     row = connection.execute(
         """
-        SELECT t.state, c.checkpoint_name IS NOT NULL, c.state, r.state, r.claim_token, t.ending IS NOT NULL
+        SELECT t.state, c.checkpoint_name IS NOT NULL, c.state, c.kind, r.state, r.claim_token, t.ending IS NOT NULL
         FROM tasks t LEFT JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = ?
         LEFT JOIN runs r ON r.run_id = ? AND r.task_id = t.task_id
         WHERE t.task_id = ?
@@ -45,15 +44,15 @@ def look(connection: Connection, task_id: str, step: str, holder: Holder | None)
     ).fetchone()
     if row is None:
         raise TaskNotFound(f"task {task_id} does not exist: step {step!r} was not run")
-    task_state, found, value, run_state, run_token, ending = row
+    task_state, found, value, kind, run_state, run_token, ending = row
     if holder is not None:
         if run_state is None:
             raise TaskNotFound(f"task {task_id} has no run {holder.run_id}: step {step!r} was not run")
         check_claim(holder.run_id, run_state, run_token, holder.token)
         if ending and not holder.undoing:
             raise TaskCancelledError(f"task {task_id} is being cancelled: step {step!r} was not run")
-    if found:
-        return Stored(value)
+    if found and kind != OutcomeKind.CANCELLED:
+        return Stored(value, kind=kind)
     if task_state == State.CANCELLED:
         raise TaskCancelledError(f"task {task_id} was cancelled: step {step!r} was not run")
     _check_use(connection, task_id, step)
@@ -71,16 +70,6 @@ def used(connection: Connection, task_id: str) -> list[str]:
     if any(not isinstance(step, str) for step in steps):
         raise TypeError("the name of a step is not text")
     return steps
-
-
-def kept(connection: Connection, task_id: str, run_id: str) -> tuple[dict[str, str | None], list[str]]:
-    """The outcomes (JSON) of all steps of a task, in their order, and the steps that were noted for a run as no longer called."""
-    rows = connection.execute(
-        "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? ORDER BY rowid", (task_id,)
-    )
-    outcomes = dict(rows.fetchall())
-    (unreached,) = connection.execute("SELECT unreached FROM runs WHERE run_id = ?", (run_id,)).fetchone()
-    return outcomes, decode(unreached) or []
 
 
 class Result(NamedTuple):
@@ -154,9 +143,9 @@ def keep(
         lost = None
         _check_task(tx, task_id, step)
     else:
-        lost = _check_holder(tx, task_id, step, holder)
+        lost = check_holder(tx, task_id, step, holder)
     _check_use(tx.connection, task_id, step)
-    write(tx, task_id, step, value, holder.run_id if holder else owner_run_id)
+    write(tx, task_id, step, Stored(value), holder.run_id if holder else owner_run_id)
     # Of a step that has asked again and again.
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
     stored = peek(tx.connection, task_id, step)
@@ -183,7 +172,7 @@ def _check_use(connection: Connection, task_id: str, step: str) -> None:
         )
 
 
-def _check_holder(tx: Transaction, task_id: str, step: str, holder: Holder) -> LeaseLost | None:
+def check_holder(tx: Transaction, task_id: str, step: str, holder: Holder) -> LeaseLost | None:
     """Raise if the result must not be stored. Returns the error for a claim that is lost if it can be stored all the same."""
     row = tx.execute(
         """

@@ -7,15 +7,15 @@ others follow in transactions of their own. After a crash, the next run counts t
 from __future__ import annotations
 
 import json
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dura.errors import Unfit
 from dura.store import checkpoints
 from dura.store.checkpoints import Holder
 from dura.store.connection import Connection
+from dura.store.history import outcomes_of
 from dura.store.lookup import group_members, refuse_ending
-from dura.store.outcomes import Stored, write
+from dura.store.outcomes import Stored, group_in, of_group, of_spawn, write
 from dura.store.spawn import NewTask, spawn
 from dura.store.transaction import Transaction
 from dura.store.transitions import require_held
@@ -40,12 +40,7 @@ class Group(NamedTuple):
         Raises:
             Unfit: The step has done something else.
         """
-        found = json.loads(stored.value or "null")
-        if type(found) is not dict or "dura.group" not in found:
-            raise Unfit(
-                f"step {step!r} has an outcome that is no group of tasks. Give the new step another name."
-            )
-        return cls(parent_id, **found["dura.group"])
+        return cls(parent_id, *group_in(step, stored))
 
     @property
     def event(self) -> str:
@@ -53,13 +48,32 @@ class Group(NamedTuple):
         return f"{CHILDREN_ENDED}{self.parent_id}/{self.step}"
 
 
-def spawn_child(tx: Transaction, parent_id: str, step: str, holder: Holder, new: NewTask) -> Stored:
-    """Spawn a task as a step of another one. The step's outcome is the new task's id."""
-    require_held(tx, holder.run_id, holder.token)
-    known = checkpoints.look(tx.connection, parent_id, step, holder)
-    if known is None:
-        [[ref]] = spawn(tx, [[new._replace(parent_id=parent_id, parent_step=step)]])
-        known = _keep(tx, parent_id, step, holder, f'"{ref.task_id}"')
+def spawn_children(
+    tx: Transaction, holder: Holder, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+) -> dict[str, Stored]:
+    """Spawn tasks as steps of another one, given by the names of these steps, each with its former name. Returns their outcomes.
+
+    A step in progress finishes even if its task is to be cancelled, so it may still spawn.
+    """
+    parent_id = require_held(tx, holder.run_id, holder.token).task_id
+    if not (in_step or holder.undoing):
+        refuse_ending(tx.connection, parent_id)
+    known = outcomes_of(tx.connection, parent_id, new)
+    missing = [
+        each._replace(parent_id=parent_id, parent_step=step)
+        for step, (each, _) in new.items()
+        if step not in known
+    ]
+    for each in missing:
+        if each.idempotency_key is not None:
+            # Cleanup must not remove a task that has the key before it sees this step's outcome.
+            tx.locked_rows(
+                "SELECT task_id FROM tasks WHERE idempotency_key = ?", (each.idempotency_key,), task=0
+            )
+    [refs] = spawn(tx, [missing])
+    for each, ref in zip(missing, refs, strict=True):
+        known[each.parent_step] = outcome = of_spawn(ref.task_id, in_step=in_step)
+        write(tx, parent_id, each.parent_step, outcome, holder.run_id, new[each.parent_step][1])
     return known
 
 
@@ -75,8 +89,8 @@ def begin_group(
         if members(tx.connection, group):
             group = group._replace(step=f"{step} (attempt {run.attempt})")
         _add(tx, group, first)
-        outcome = json.dumps({"dura.group": {"step": group.step, "size": size}})
-        known = _keep(tx, parent_id, step, holder, outcome)
+        known = of_group(group.step, size)
+        write(tx, parent_id, step, known, holder.run_id)
     return known
 
 
@@ -91,15 +105,21 @@ def _add(tx: Transaction, group: Group, new: Sequence[NewTask]) -> None:
     spawn(tx, [[each._replace(parent_id=group.parent_id, parent_step=group.step) for each in new]])
 
 
-def _keep(tx: Transaction, parent_id: str, step: str, holder: Holder, outcome: str) -> Stored:
-    write(tx, parent_id, step, outcome, holder.run_id)
-    tx.invalidates_claims = True
-    return Stored(outcome)
-
-
 def members(connection: Connection, group: Group, failed: Container[str] = ()) -> list[str]:
     """The ids of the tasks that a group has so far, in order. `failed`: those whose failure the parent has seen."""
     return list(group_members(connection, group.parent_id, group.step, failed))
+
+
+def first_params(connection: Connection, group: Group) -> list[str]:
+    """The params (JSON) with which the tasks of a group were spawned, in order."""
+    rows = connection.execute(
+        """
+        SELECT COALESCE(t.first_params, t.params)
+        FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
+        """,
+        (json.dumps(members(connection, group)),),
+    )
+    return [params for (params,) in rows]
 
 
 def results(connection: Connection, task_ids: Sequence[str]) -> list[str]:

@@ -53,7 +53,7 @@ ANY_PRIORITY: Final = 2**63 - 1
 _LATEST_TOKEN: Final = 2**52
 """Tokens do not follow a clock that is past the year 2112: they could not rise for long."""
 
-_CACHE_SECONDS: Final = 0.05
+CACHE_SECONDS: Final = 0.05
 """How long a step cache is valid. Changes by this process end that at once."""
 
 _random: Final = random.SystemRandom()
@@ -211,8 +211,9 @@ def _select_pending(last_column: str, which: str, order: str) -> str:
         SELECT r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, max(r.claim_token, ?) + ?,
                r.queue, r.reclaims, r.deferrals,
                NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id)
-               AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id),
-               COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, {last_column}
+               AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id)
+               AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id),
+               COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, {last_column}
         FROM runs r INDEXED BY runs_pending LEFT JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
         """  # noqa: S608 - of constants, below
@@ -246,7 +247,7 @@ _OF_ONE_QUEUE: Final = _select_pending(
 The queue is null if it is paused, so that no run of it is read. A condition beside it would be checked for each of them.
 """
 
-_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int)
+_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int)
 """Of what is read of a pending run and its task, in a sound store."""
 
 _SORT_KEY: Final = len(_TYPES)
@@ -332,6 +333,12 @@ class ClaimNotes:
     """When the task fails, whatever it does; empty: never."""
     ending: str = ""
     """JSON: how the task will end, once this run has undone its steps; empty: it is an ordinary run."""
+    fresh: bool = False
+    """Whether the task had no history when it was claimed."""
+    undoes: int = 1
+    by_name: int = 0
+    expire: Callable[[], None] | None = None
+    """Ends the run at its deadline, if the handler can do that. It does not block."""
     renew_at: str = ""
     """When the next stored step renews the lease; empty until the first one is stored."""
     last_kept: object = None
@@ -352,7 +359,7 @@ class ClaimNotes:
     def cache_steps(self, steps: Iterable[str], *, version: int, last_kept: object) -> None:
         """Note which steps a read has found used, unless results were stored since it began."""
         if last_kept is self.last_kept:
-            self.cache = StepCache(set(steps), version, monotonic() + _CACHE_SECONDS)
+            self.cache = StepCache(set(steps), version, monotonic() + CACHE_SECONDS)
         # Checked again afterwards, instead of holding a lock, which a child that is forked now would find locked.
         if last_kept is not self.last_kept:
             self.cache = None
@@ -364,7 +371,7 @@ class ClaimNotes:
         if cache is not None:
             cache.steps.add(step)
             if version == cache.version:
-                cache.until = monotonic() + _CACHE_SECONDS
+                cache.until = monotonic() + CACHE_SECONDS
 
     def forget_steps(self) -> None:
         """Let every later step read the store."""
@@ -378,13 +385,16 @@ _notes: Final[dict[tuple[str, int | None], ClaimNotes]] = {}
 def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
     """Make the notes of a claim that this process has made. `version` is the claims version before."""
     key = claim.run_id, claim.claim_token
-    cache = StepCache(set(), version, monotonic() + _CACHE_SECONDS) if claim.fresh else None
+    cache = StepCache(set(), version, monotonic() + CACHE_SECONDS) if claim.fresh else None
     forget = partial(_notes.pop, key)
     _notes[key] = ClaimNotes(
         claim.lease_seconds,
         claim.expires_at,
         claim.deadline_at,
         claim.ending,
+        claim.fresh,
+        claim.undoes,
+        claim.by_name,
         cache=cache,
         claimed_task=ref(task, forget),
     )

@@ -19,14 +19,14 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
 from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
-from dura.states import SleepCause
+from dura.states import OutcomeKind, SleepCause
 from dura.store.connection import Connection
 from dura.store.lookup import failed_children, has_live_children, task_end
-from dura.store.outcomes import POLL_EVENT, Stored, peek, write
+from dura.store.outcomes import FIRED, POLL_EVENT, REMOVED, TIMED_OUT, Stored, forget, peek, write
 from dura.store.transaction import Transaction
 from dura.store.transitions import (
     put_to_sleep,
@@ -35,6 +35,7 @@ from dura.store.transitions import (
 )
 from dura.store.waking import (
     ALL_EVENTS,
+    ALL_ROWS,
     ANY_EVENT,
     AWAITED,
     CHILDREN_ENDED,
@@ -79,12 +80,46 @@ class Wait:
     """For a step that asks again and again (`POLL_EVENT`): when it did so last. `timeout_seconds` is then the time until it does again."""
     gives_up_seconds: float | None = None
     """For such a step: how long it does so; None: without end."""
+    is_timer: bool = False
+    """Whether the step stands for a timer of asyncio. With a timeout of zero or less it has fired, whatever the store's clock says."""
 
 
-def wait_for_any(
-    tx: Transaction, wanted: Sequence[Wait], *, parks: bool = True, until: str = FOREVER
-) -> list[Stored | None] | None:
-    """Return the outcomes of several steps of one run, as far as they have them. If none has one, park the run and return None.
+class Look(NamedTuple):
+    """What has become of the waits of a run."""
+
+    outcomes: dict[str, Stored]
+    """By step, in the order in which the waits ended."""
+    due_at: str
+    """When the first of the others is over at the latest."""
+    parked: bool = False
+
+
+class _Ending(NamedTuple):
+    """How a wait has ended."""
+
+    at: str
+    rank: int
+    """Orders endings of the same time: events as they were emitted, then deadlines."""
+    outcome: Stored
+    is_new: bool = True
+    """Whether the outcome has to be stored."""
+
+
+def wait_for_any(tx: Transaction, wanted: Sequence[Wait]) -> list[Stored | None] | None:
+    """Return the outcomes of several steps of one run, as far as they have them. If none has one, park the run and return None."""
+    found = look(tx, wanted)
+    return None if found.parked else [found.outcomes.get(each.step) for each in wanted]
+
+
+def look(
+    tx: Transaction,
+    wanted: Sequence[Wait],
+    *,
+    parks: bool = True,
+    until: str = FOREVER,
+    first_only: bool = False,
+) -> Look:
+    """Store the outcomes of the waits of one run that have ended, in the order in which they ended. If none has, park the run.
 
     If all of them wait together, the run is parked until the last one has its outcome.
 
@@ -93,6 +128,7 @@ def wait_for_any(
         wanted: The steps.
         parks: False only notes that they wait, so that their deadlines begin.
         until: When the run is due at the latest.
+        first_only: Store only the first outcome, since the function may react to it before the next one.
 
     Raises:
         EngineError: The caller does not hold the run (see `require_held`).
@@ -101,19 +137,27 @@ def wait_for_any(
     """
     lock_awaited(tx, wanted)
     run = require_held(tx, wanted[0].run_id, wanted[0].token)
-    outcomes, deadlines = [], [until]
+    ended, deadlines = [], [until]
     events = set()
     together = wanted[0].together != "" and all(each.together == wanted[0].together for each in wanted)
     for each in wanted:
         if run.task_id != each.task_id:
             raise InvalidValue(f"run {each.run_id} belongs to task {run.task_id}, not to {each.task_id}")
-        outcome, event, deadline = _outcome(tx, each)
-        outcomes.append(outcome)
-        if outcome is None:
+        ending, event, deadline = _ending(tx, each)
+        if ending is None:
             events.add(event)
             deadlines.append(deadline or FOREVER)
-    if not parks or (all(outcomes) if together else any(outcomes)):
-        return outcomes
+        else:
+            ended.append((ending, each))
+    ended.sort(key=lambda pair: pair[0][:2])
+    if first_only and not together and len(ended) > 1:
+        deadlines.append(ended[1][0].at or tx.now)
+        del ended[1:]
+    outcomes = {each.step: _resolve(tx, each, ending) for ending, each in ended}
+    if outcomes and wanted[0].token is not None and wanted[0].lease_seconds is not None:
+        renew_lease(tx, run.run_id, wanted[0].token, wanted[0].lease_seconds)
+    if not parks or (not events if together else outcomes):
+        return Look(outcomes, min(deadlines))
     if run.linked == LIMITED:
         blocked = [_blocked_key(tx, each) for each in wanted]
         if any(blocked) if together else all(blocked):
@@ -122,11 +166,13 @@ def wait_for_any(
                 "needs it. Give their limits different keys, or do not wait for that task."
             )
     # A wait that changed code has left behind may never end, so the last of these would not be recognised.
-    several = ALL_EVENTS if together and _count_waits(tx, run.task_id) == outcomes.count(None) else ANY_EVENT
+    several = (
+        ALL_EVENTS if together and _count_waits(tx, run.task_id) == len(wanted) - len(ended) else ANY_EVENT
+    )
     wake_event = several if len(events) > 1 else events.pop()
     cause = SleepCause.SLEEP if wake_event in (SLEEP_EVENT, POLL_EVENT) else SleepCause.EVENT
     put_to_sleep(tx, run, cause, min(deadlines), wake_event=wake_event)
-    return None
+    return Look(outcomes, min(deadlines), parked=True)
 
 
 def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
@@ -163,11 +209,13 @@ def _count_waits(tx: Transaction, task_id: str) -> int:
     return int(found.fetchone()[0])
 
 
-def _outcome(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str | None]:
-    """The step's outcome if it has one; else it is noted that it waits. Also the event that it waits for, and its deadline."""
+def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | None]:
+    """How the wait has ended, if it has; else it is noted that the step waits. Also the event that it waits for, and its deadline."""
     known = peek(tx.connection, wanted.task_id, wanted.step)
     if known is not None:
-        return known, wanted.event, None
+        if known.kind != OutcomeKind.CANCELLED:
+            return _Ending("", 0, known, is_new=False), wanted.event, None
+        forget(tx, wanted.task_id, wanted.step)
     registered = tx.execute(
         "SELECT event_name, timeout_at, question FROM waits WHERE task_id = ? AND step_name = ?",
         (wanted.task_id, wanted.step),
@@ -188,18 +236,19 @@ def _outcome(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str | N
             f"{wanted.event!r}. Give each wait a step name of its own."
         )
     event = _event(tx, event_name)
-    if registered is not None and _clock_was_set(registered[1], tx.now if event is None else event[1]):
+    if registered is not None and _clock_was_set(registered[1], tx.now if event is None else event.at):
         _forget(tx, wanted)
         registered = None
     if registered is not None:
         deadline = registered[1]
     else:
         deadline = None if wanted.timeout_seconds is None else add_seconds(tx.now, wanted.timeout_seconds)
-    if event is not None and (registered is None or deadline is None or event[1] <= deadline):
-        return _resolve(tx, wanted, Stored(event[0] or "null")), event_name, None
-    if deadline is not None and (tx.now >= deadline or event is not None):
-        timed_out = Stored("null" if wanted.event == SLEEP_EVENT else None)
-        return _resolve(tx, wanted, timed_out), event_name, None
+    if event is not None and (registered is None or deadline is None or event.at <= deadline):
+        return event, event_name, None
+    fired = wanted.is_timer and (wanted.timeout_seconds or 0) <= 0
+    if deadline is not None and (tx.now >= deadline or event is not None or fired):
+        over = FIRED if wanted.is_timer else Stored("null") if wanted.event == SLEEP_EVENT else TIMED_OUT
+        return _Ending(deadline, ALL_ROWS, over), event_name, None
     tx.execute(
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, question, asked_at) VALUES (?, ?, ?, ?, ?, ?, ?) "
         "ON CONFLICT (task_id, step_name) DO NOTHING",
@@ -216,8 +265,8 @@ def _outcome(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str | N
     return None, event_name, deadline
 
 
-def _next_poll(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str | None]:
-    """See `_outcome`. A step that may ask again now has an outcome too, which is not stored."""
+def _next_poll(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | None]:
+    """See `_ending`. A step that may ask again now has an outcome too, which is not stored."""
     assert wanted.timeout_seconds is not None, "a step that asks again and again says how often"
     gives_up_at = (
         None if wanted.gives_up_seconds is None else add_seconds(wanted.polled_at, wanted.gives_up_seconds)
@@ -234,8 +283,9 @@ def _next_poll(tx: Transaction, wanted: Wait) -> tuple[Stored | None, str, str |
          wanted.polled_at, gives_up_at),
     ).fetchone()  # fmt: skip
     if gives_up_at is not None and wanted.polled_at >= gives_up_at:
-        return _resolve(tx, wanted, Stored(None)), POLL_EVENT, None
-    return Stored("null") if tx.now >= next_at else None, POLL_EVENT, next_at
+        return _Ending(gives_up_at, ALL_ROWS, TIMED_OUT), POLL_EVENT, None
+    again = _Ending(next_at, ALL_ROWS, Stored("null"), is_new=False)
+    return again if tx.now >= next_at else None, POLL_EVENT, next_at
 
 
 def last_poll(connection: Connection, task_id: str, step: str) -> tuple[str, str]:
@@ -251,28 +301,34 @@ def _forget(tx: Transaction, wanted: Wait) -> None:
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (wanted.task_id, wanted.step))
 
 
-def _event(tx: Transaction, name: str) -> tuple[str | None, str] | None:
-    """An event's payload (JSON) and when it was emitted; None if it has not happened."""
+def _event(tx: Transaction, name: str) -> _Ending | None:
+    """How an event ends the waits for it; None if it has not happened."""
     if name.startswith(ENDED):
         return _end_of_task(tx, name.removeprefix(ENDED))
     if name.startswith(CHILDREN_ENDED):
         parent, _, step = name.removeprefix(CHILDREN_ENDED).partition("/")
-        live = has_live_children(tx.connection, parent, step)
-        return None if live else (failed_children(tx.connection, parent, step), tx.now)
-    found: tuple[str | None, str] | None = tx.execute(
-        "SELECT payload, emitted_at FROM events WHERE event_name = ?", (name,)
-    ).fetchone()
-    return found
+        if has_live_children(tx.connection, parent, step):
+            return None
+        (ended_at,) = tx.execute(
+            "SELECT max(terminal_at) FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ?",
+            (parent, step),
+        ).fetchone()
+        return _Ending(ended_at or tx.now, 0, failed_children(tx.connection, parent, step))
+    row = tx.execute("SELECT emitted_at, rowid, payload FROM events WHERE event_name = ?", (name,)).fetchone()
+    if row is None:
+        return None
+    kind = OutcomeKind.ANSWER if name.startswith(ANSWER) else None
+    return _Ending(row[0], row[1], Stored(row[2] or "null", kind=kind))
 
 
-def _end_of_task(tx: Transaction, task_id: str) -> tuple[str, str] | None:
+def _end_of_task(tx: Transaction, task_id: str) -> _Ending | None:
     """How a task has ended, and when. If it has not, add a wait to it, so that its end wakes the run."""
     try:
         end, ended_at, run_id = task_end(tx.connection, task_id)
     except TaskNotFound:
-        return '{"state": "removed"}', tx.now
+        return _Ending(tx.now, 0, REMOVED)
     if end is not None and ended_at is not None:
-        return end, ended_at
+        return _Ending(ended_at, 0, end)
     tx.execute(
         "INSERT INTO waits (run_id, step_name, task_id, event_name) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING",
         (run_id, AWAITED, task_id, AWAITED),
@@ -285,12 +341,11 @@ def _clock_was_set(deadline: str | None, moment: str) -> bool:
     return deadline is not None and deadline < moment and add_seconds(deadline, _YEAR_SECONDS) < moment
 
 
-def _resolve(tx: Transaction, wanted: Wait, outcome: Stored) -> Stored:
-    write(tx, wanted.task_id, wanted.step, outcome.value, wanted.run_id)
-    tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (wanted.task_id, wanted.step))
-    if wanted.token is not None and wanted.lease_seconds is not None:
-        renew_lease(tx, wanted.run_id, wanted.token, wanted.lease_seconds)
-    return outcome
+def _resolve(tx: Transaction, wanted: Wait, ending: _Ending) -> Stored:
+    if ending.is_new:
+        write(tx, wanted.task_id, wanted.step, ending.outcome, wanted.run_id)
+        _forget(tx, wanted)
+    return ending.outcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -369,7 +424,7 @@ def _wake(tx: Transaction, name: str, emitted_at: str, *, after: int) -> Emissio
     return Emission(first=True, woken=woken, more=last_row is not None)
 
 
-def _payload(tx: Transaction, name: str) -> str:
+def _payload(tx: Transaction, name: str) -> Stored:
     """The payload of an event as the outcome of a step."""
     event = _event(tx, name)
-    return (event and event[0]) or "null"
+    return Stored("null") if event is None else event.outcome

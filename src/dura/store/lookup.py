@@ -5,17 +5,18 @@ The monitor has queries of its own (`queries`), which also read files of dura 1.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Container, Sequence
 from typing import Any, Final
 
 from dura.codec import decode
 from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
+from dura.retry import delay_seconds
 from dura.states import State
 from dura.store.connection import Connection
 from dura.store.counts import counts
 from dura.store.damage import fetch
+from dura.store.outcomes import Stored, of_group_end, of_task
 
 _MOST_IDS: Final = 500
 """In one statement."""
@@ -56,8 +57,8 @@ def task_info(connection: Connection, task_id: str) -> TaskInfo:
     )
 
 
-def task_end(connection: Connection, task_id: str) -> tuple[str | None, str | None, str]:
-    """How a task has ended (JSON: its state, and its result or the reason of its failure), when, and its latest run.
+def task_end(connection: Connection, task_id: str) -> tuple[Stored | None, str | None, str]:
+    """How a task has ended, when, and its latest run.
 
     The first two are None if it is alive.
     """
@@ -73,7 +74,7 @@ def task_end(connection: Connection, task_id: str) -> tuple[str | None, str | No
     state, terminal_at, run_id, value = row
     if terminal_at is None:
         return None, None, run_id
-    return f'{{"state": "{state}", "value": {value}}}', terminal_at, run_id
+    return of_task(state, value), terminal_at, run_id
 
 
 def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[str, StoreMoved | None]:
@@ -144,10 +145,10 @@ def replacement(ending: str | None) -> str:
     return str(found.get("replaced_by", "")) if isinstance(found, dict) else ""
 
 
-def failed_children(connection: Connection, parent_id: str, step: str) -> str:
-    """JSON: which of the tasks that a step has spawned did not complete, in order. A task that waits for all of them gets this."""
+def failed_children(connection: Connection, parent_id: str, step: str) -> Stored:
+    """Which of the tasks that a step has spawned did not complete, in order. A task that waits for all of them gets this."""
     members = group_members(connection, parent_id, step)
-    return json.dumps({"failed": [task_id for task_id, state in members.items() if state != State.COMPLETED]})
+    return of_group_end([task_id for task_id, state in members.items() if state != State.COMPLETED])
 
 
 def refuse_ending(connection: Connection, task_id: str) -> None:
@@ -157,20 +158,40 @@ def refuse_ending(connection: Connection, task_id: str) -> None:
         raise TaskCancelledError(f"task {task_id} is being cancelled")
 
 
-def failed_attempts(connection: Connection, task_id: str, step: str | None, since: str = "") -> int:
-    """How many runs of a task failed in a step, or outside of steps, after a time, and since it last ended or restarted itself.
+def restarts(connection: Connection, task_id: str) -> int:
+    """How often a task has restarted itself."""
+    row = connection.execute("SELECT restarts FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return 0 if row is None else int(row[0])
 
-    Those that ended with `RetryAfter` do not count: they were told when to come back.
+
+def own_retry_delay(connection: Connection, task_id: str, failures: int) -> float | None:
+    """Seconds until the next attempt, if the task was spawned with a retry strategy."""
+    row = connection.execute("SELECT retry_strategy FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return None if row is None or row[0] is None else delay_seconds(decode(row[0]), failures)
+
+
+def is_restricted(connection: Connection, queue: str) -> bool:
+    """Whether a queue is paused or has a limit."""
+    found = connection.execute(
+        "SELECT 1 FROM state WHERE namespace IN ('dura.paused', 'dura.concurrency') AND key = ?", (queue,)
+    )
+    return bool(found.fetchall())
+
+
+def failed_attempts(connection: Connection, task_id: str) -> int:
+    """How many runs of a task failed outside of its steps, since it last ended or restarted itself.
+
+    Those with a `retry_after` do not count: they were told when to come back.
     """
     rows = connection.execute(
         """
         SELECT r.state,
-               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.step') IS ?
+               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.step') IS NULL
                    AND json_extract(r.failure_reason, '$.retry_after') IS NULL,
                r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND CAST(json_extract(r.failure_reason, '$.final') AS BOOLEAN)
-        FROM runs r WHERE r.task_id = ? AND COALESCE(r.failed_at, r.available_at) > ? ORDER BY r.attempt DESC
+        FROM runs r WHERE r.task_id = ? ORDER BY r.attempt DESC
         """,
-        (step, task_id, since),
+        (task_id,),
     )
     failed = 0
     for state, matches, final in rows:

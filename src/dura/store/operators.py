@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import json
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
 from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused
 from dura.ids import new_id
 from dura.records import TaskRef
-from dura.states import WAKEABLE, SleepCause, State
+from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
+from dura.store import attempts
 from dura.store.audit import Actor, record
 from dura.store.cancelling import Seen, Task, find_task, other_claim
-from dura.store.checkpoints import FAILED_STEP
 from dura.store.counts import count_failure, uncount_failure
 from dura.store.due import count_reclaim
-from dura.store.lookup import replacement
-from dura.store.outcomes import LIMIT_EVENT
+from dura.store.history import Entry
+from dura.store.lookup import replacement, task_info
+from dura.store.outcomes import LIMIT_EVENT, write
 from dura.store.spawn import NewTask, spawn
 from dura.store.state import delete, lock_key, put
 from dura.store.transaction import Transaction
@@ -81,7 +82,7 @@ def requeue(
             raise task.refused("requeue", why)
         if json.loads(task.ending).get("undone"):
             return _replace(tx, task, by)
-        _forget_failed_undoing(tx, task_id)
+        _resume_undoing(tx, task)
         after += ", to undo the rest of its steps"
     elif from_step is not None:
         _drop_steps_from(tx, task_id, from_step)
@@ -91,12 +92,11 @@ def requeue(
         after += ", from scratch"
     elif task.undoes:
         _drop_last_failures(tx, task.run)
+    if task.ending is None:
+        tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
     tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))
+    attempts.reset(tx, task_id)
     attempt = task.run.attempt + 1
-    tx.execute(
-        "UPDATE tasks SET max_attempts = ? WHERE task_id = ? AND max_attempts < ?",
-        (attempt, task_id, attempt),
-    )
     if task.deadline_at is not None:
         # It may have passed, and would end the new attempt at once.
         tx.execute("UPDATE tasks SET deadline_at = NULL WHERE task_id = ?", (task_id,))
@@ -126,6 +126,11 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
     new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority)
     [[ref]] = spawn(tx, [[new]])
+    tx.execute(
+        "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "
+        "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",
+        (task_id, ref.task_id),
+    )
     if new.parent_id is not None:
         ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}
         tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
@@ -134,21 +139,43 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     return ref
 
 
-def _forget_failed_undoing(tx: Transaction, task_id: str) -> None:
-    """Delete the stored failures of steps that undo others.
+def _resume_undoing(tx: Transaction, task: Task) -> None:
+    """Allow the step that the failure has named as necessary for undoing, and delete the stored failures of undo steps.
 
     Those of other steps stay, since the function needs them to get back to where it was.
     """
-    failed = tx.execute(
-        "SELECT rowid, state FROM checkpoints WHERE task_id = ? AND state LIKE ?",
-        (task_id, f"{FAILED_STEP}%"),
-    )
-    undoing = [(row,) for row, value in failed if json.loads(value)["dura.failed"].get("undoes")]
-    tx.executemany("DELETE FROM checkpoints WHERE rowid = ?", undoing)
+    task_id = task.run.task_id
+    tx.execute("DELETE FROM checkpoints WHERE task_id = ? AND kind = ?", (task_id, OutcomeKind.UNDO_FAILURE))
+    if (needed := _reason(tx, task).get("needs")) is not None:
+        ending = json.loads(task.ending or "{}")
+        ending["may_run"] = [*ending.get("may_run", ()), needed]
+        tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
+
+
+def _reason(tx: Transaction, task: Task) -> dict[str, Any]:
+    reason = task_info(tx.connection, task.run.task_id).failure_reason
+    return reason if isinstance(reason, dict) else {}
+
+
+def note_late_return(tx: Transaction, task_id: str, row: str, late: Entry) -> None:
+    """Record that an abandoned step has returned, and requeue its task if it has failed only because it could not wait for that.
+
+    `row` is the step's name in `step_attempts`.
+    """
+    task = find_task(tx, task_id)
+    if not attempts.note_return(tx, task_id, row):
+        return
+    if late.outcome is not None:
+        write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was)
+    others = tx.execute(
+        "SELECT 1 FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
+    ).fetchall()
+    if not others and "unknown" in _reason(tx, task):
+        requeue(tx, task_id, Seen(), Actor(), keep_checkpoints=True, from_step=None)
 
 
 def _drop_last_failures(tx: Transaction, run: Run) -> None:
-    """Delete the stored failures that ended the task: of steps, of other tasks, and waits that timed out.
+    """Delete the stored failures that ended the task: of steps, of other tasks, timeouts, and the calls that were cancelled for them.
 
     A failure that was followed by a success stays, because the function has handled it, for example by cancelling a flight when there was
     no hotel. The result of another task is no such success: `gather` stores results in the order in which the tasks end.
@@ -156,18 +183,16 @@ def _drop_last_failures(tx: Transaction, run: Run) -> None:
     tx.execute(
         """
         WITH ends AS (
-            SELECT rowid, checkpoint_name AS step, step_is_result, state IS NULL OR state LIKE :failed OR (
-                step_is_result AND (state LIKE '{"state": "failed"%' OR state LIKE '{"state": "cancelled"%'
-                                    OR state LIKE '{"failed": ["%')) AS failed
-            FROM (SELECT rowid, checkpoint_name, state, checkpoint_name LIKE 'result of %' AS step_is_result
-                  FROM checkpoints WHERE task_id = :task) steps
+            SELECT rowid, checkpoint_name AS step, COALESCE(kind, '') IN ('result', 'group_result', 'step_spawn') AS neutral,
+                   COALESCE(kind, '') IN ('failure', 'timeout', 'failed_result', 'failed_group', 'cancelled', 'timer') AS failed
+            FROM checkpoints WHERE task_id = :task
         )
         DELETE FROM checkpoints WHERE task_id = :task AND rowid IN (
             SELECT rowid FROM ends WHERE failed AND (
-                rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT step_is_result), 0)
+                rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT neutral), 0)
                 OR step = (SELECT json_extract(failure_reason, '$.step') FROM runs WHERE run_id = :run)))
         """,
-        {"task": run.task_id, "run": run.run_id, "failed": f"{FAILED_STEP}%"},
+        {"task": run.task_id, "run": run.run_id},
     )
 
 
@@ -200,6 +225,7 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
             what = "waits until a task that shares its limit has ended"
         raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
     run = task.run
+    attempts.make_due(tx, task_id)
     make_pending(tx, run, State.SLEEPING, available_at=tx.now)
     record(tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING)
     return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)

@@ -9,14 +9,14 @@ from dura.codec import decode, encode
 from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
 from dura.forms import check_answer
 from dura.records import OpenQuestion
-from dura.states import State
+from dura.states import OutcomeKind, State
 from dura.store.audit import Actor, record
 from dura.store.connection import Connection
 from dura.store.events import ANSWER, emit
 from dura.store.transaction import Transaction
 
 _QUESTIONS: Final = """
-    SELECT w.task_id, t.task_name, w.step_name, w.question, w.asked_at, w.timeout_at, w.event_name, w.run_id
+    SELECT w.task_id, t.task_name, w.step_name, w.question, w.asked_at, w.timeout_at, w.event_name, w.unreached, w.run_id
     FROM waits w JOIN tasks t ON t.task_id = w.task_id
 """
 
@@ -37,7 +37,7 @@ def open_questions(connection: Connection, task_id: str | None, now: str) -> lis
 
 
 def _question(row: tuple[Any, ...]) -> OpenQuestion:
-    task_id, task_name, step, document, asked_at, expires_at, event, _ = row
+    task_id, task_name, step, document, asked_at, expires_at, event, *_ = row
     asked = decode(document)
     return OpenQuestion(
         task_id=task_id, task_name=task_name, step=step, question=asked["question"], details=asked["details"],
@@ -68,6 +68,7 @@ def answer(
     if step is None and seen_event is not None:
         rows = [row for row in rows if row[6] == seen_event] or rows[:1]
     elif step is None:
+        rows = [row for row in rows if not row[7]] or rows
         # A late answer to one of several questions must not count for the one that is left.
         asked_at = rows[0][4]
         steps = [row[2] for row in rows] + [
@@ -116,11 +117,10 @@ def _not_asked(tx: Transaction, task_id: str, step: str | None) -> Exception:
 def _answers(tx: Transaction, task_id: str) -> list[tuple[str, dict[str, Any]]]:
     """The steps of a task whose outcome is an answer, the latest first."""
     rows = tx.execute(
-        "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? AND state LIKE ? ORDER BY rowid DESC",
-        (task_id, '{"answer"%'),
+        "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? AND kind = ? ORDER BY rowid DESC",
+        (task_id, OutcomeKind.ANSWER),
     )
-    found = [(step, decode(value)) for step, value in rows]
-    return [(step, given) for step, given in found if given.keys() == {"answer", "by", "at", "question"}]
+    return [(step, decode(value)) for step, value in rows]
 
 
 def _answered(task_id: str, step: str, payload: dict[str, Any]) -> AlreadyAnswered:

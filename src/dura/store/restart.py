@@ -6,6 +6,7 @@ from typing import Final
 
 from dura.clock import add_seconds, seconds_between
 from dura.states import State
+from dura.store import attempts
 from dura.store.lookup import refuse_ending
 from dura.store.transaction import Transaction
 from dura.store.transitions import add_attempt, require_held
@@ -32,6 +33,7 @@ def restart(
     if deadline is not None:
         deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
     tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
+    attempts.reset(tx, run.task_id)
     tx.execute(f"DELETE FROM waits WHERE task_id = ? AND step_name != '{AWAITED}'", (run.task_id,))  # noqa: S608 - a constant
     tx.execute(
         "UPDATE runs SET state = 'completed', completed_at = ?, result = 'null', claim_expires_at = NULL WHERE run_id = ?",
@@ -42,7 +44,12 @@ def restart(
         (run.task_id, run.attempt - _KEPT_RUNS),
     )
     tx.execute(
-        "UPDATE tasks SET params = COALESCE(?, params), enqueue_at = ?, first_started_at = NULL, deadline_at = ? WHERE task_id = ?",
+        """
+        UPDATE tasks SET first_params = CASE WHEN parent_id IS NOT NULL THEN COALESCE(first_params, params) END,
+            params = COALESCE(?, params), enqueue_at = ?, first_started_at = NULL, deadline_at = ?, restarts = restarts + 1, owed = NULL,
+            max_attempts = max_attempts + 1
+        WHERE task_id = ?
+        """,
         (params, tx.now, deadline, run.task_id),
     )
     if limit_key is not None:

@@ -3,7 +3,8 @@
 The pages that they occupied are returned to the file system a few at a time. VACUUM is never used, because it rewrites the whole
 file while it holds the write lock.
 
-A child stays as long as its parent may read its result: until the parent has completed, or is removed and cannot be requeued any more.
+A task stays as long as another one may read its result, or would spawn it again: until that one has completed, or is removed and cannot be
+requeued any more.
 
 A task is removed together with its runs, checkpoints and waits. If there are very many, the task itself is removed first, so that
 nobody can requeue half of it. A row in the state namespace `dura.removals` names it until the rest is gone too.
@@ -24,6 +25,7 @@ from dura.store.damage import any_text
 from dura.store.lookup import OLDEST_LIVE
 from dura.store.state import get, lock_key, put
 from dura.store.transaction import Transaction
+from dura.store.waking import ENDED
 
 HISTORY: Final = "dura.history"
 """The state namespace of what was removed: completed tasks and failed attempts by hour."""
@@ -37,7 +39,7 @@ BATCH: Final = 100
 PAUSE: Final = 0.003
 """Seconds between two transactions. Other processes poll for the write lock, and would otherwise seldom find it free."""
 
-_BELONGINGS: Final = ("checkpoints", "runs")
+_BELONGINGS: Final = ("checkpoints", "step_attempts", "runs")
 
 _CHOSEN: Final = "SELECT t.task_id FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)"
 _NOTED: Final = "SELECT key AS task_id FROM state WHERE rowid = ?"
@@ -60,11 +62,14 @@ START: Final = Place()
 
 _STATES: Final = tuple(TERMINAL)
 
-IS_KEPT: Final = """
-    t.parent_id IS NOT NULL AND EXISTS (
-        SELECT 1 FROM tasks p WHERE p.task_id = t.parent_id AND p.state != 'completed' AND p.enqueue_at <= t.enqueue_at)
-"""
-"""Whether a task may still read the result of the task `t`, which it has spawned since it began or was restarted."""
+IS_KEPT: Final = f"""(
+    (SELECT 1 FROM tasks p WHERE p.task_id = COALESCE(t.parent_id, t.kept_for) AND p.state != 'completed'
+     AND p.enqueue_at <= t.enqueue_at) IS NOT NULL
+    OR (SELECT 1 FROM checkpoints c WHERE c.child_id = t.task_id
+        AND (SELECT p.state FROM tasks p WHERE p.task_id = c.task_id) != 'completed' LIMIT 1) IS NOT NULL
+    OR (SELECT 1 FROM waits w WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL
+)"""  # noqa: S608 - a constant
+"""Whether another task needs the task `t`: it has spawned it since it began or restarted, has found it by its key, or waits for it."""
 
 
 def remove_tasks(

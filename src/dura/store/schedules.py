@@ -33,7 +33,7 @@ _KEY: Final = "schedule:"
 _RECENT: Final = 10
 """How many of its tasks a schedule remembers."""
 
-_OF_ONE_TASK: Final = ("task_id", "last_attempt_run", "idempotency_key")
+_OF_ONE_TASK: Final = ("task_id", "last_attempt_run", "idempotency_key", "kept_for")
 
 Definition = tuple[Cron | Every, NewTask]
 """When to spawn what."""
@@ -100,17 +100,14 @@ def spawn_due(tx: Transaction, name: str) -> None:
     for due in times:
         # After the clock was set back, this time may have a task already, under the task's former name.
         with suppress(KeyConflict):
-            schedule, _ = _spawn(tx, schedule, f"{_KEY}{name}@{due.isoformat()}")
+            schedule, _ = _spawn(tx, schedule, f"{_KEY}{name}@{due.isoformat()}", to_text(due))
     _write(tx, name, replace(schedule, next_at=next_at))
 
 
 def due_time(connection: Connection, task_id: str) -> datetime | None:
     """The time for which a schedule has spawned a task; None for other tasks."""
-    row = connection.execute("SELECT idempotency_key FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
-    if row is not None and (row[0] or "").startswith(_KEY):
-        with suppress(ValueError):
-            return from_text(row[0].rpartition("@")[2])
-    return None
+    row = connection.execute("SELECT scheduled_for FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return None if row is None or row[0] is None else from_text(row[0])
 
 
 # --- actions of operators ---------------------------------------------------------------------------------------------
@@ -138,7 +135,7 @@ def resume(tx: Transaction, name: str, by: Actor) -> bool:
 
 def run_now(tx: Transaction, name: str, by: Actor) -> TaskRef:
     """Spawn the task of a schedule once more."""
-    schedule, ref = _spawn(tx, _require(tx, name), f"{_KEY}{name}@{new_id()}@{tx.now}")
+    schedule, ref = _spawn(tx, _require(tx, name), f"{_KEY}{name}@{new_id()}@{tx.now}", tx.now)
     _write(tx, name, schedule)
     record(tx, by, "run-schedule", name, run_id=ref.run_id, after=f"spawned {ref.task_id}")
     return ref
@@ -175,12 +172,13 @@ def _missing(tx: Transaction, name: str) -> ActionRefused:
 # --- rows -------------------------------------------------------------------------------------------------------------
 
 
-def _spawn(tx: Transaction, schedule: Schedule, key: str) -> tuple[Schedule, TaskRef]:
+def _spawn(tx: Transaction, schedule: Schedule, key: str, due: str) -> tuple[Schedule, TaskRef]:
     task_id, run_id = new_ids(2)
     [[ref]] = spawn(
         tx, [[schedule.task._replace(task_id=task_id, last_attempt_run=run_id, idempotency_key=key)]]
     )
     if ref.created:
+        tx.execute("UPDATE tasks SET scheduled_for = ? WHERE task_id = ?", (due, task_id))
         schedule = replace(schedule, recent=[{"task_id": task_id, "at": tx.now}, *schedule.recent][:_RECENT])
     return schedule, ref
 

@@ -39,17 +39,22 @@ class NewTask(NamedTuple):
     limit_key: str = ""
     limit_count: int = 0
 
+    by_name: int = 0
+    """1 if the first worker that has a definition of the task fills in its options (see `definitions`)."""
+
     # These belong to the run, or are counted from the time of the transaction.
     priority: int = 0
     delay_seconds: float = 0.0
     deadline_seconds: float | None = None
+    kept_for: str = ""
+    """The task whose later runs find this one by its key."""
 
 
 _COLUMNS: Final = NewTask._fields[: NewTask._fields.index("priority")]
 
 _TASKS: Final = Insert(
     f"INSERT INTO tasks ({', '.join(_COLUMNS)}, state, enqueue_at, deadline_at, attempts) VALUES %s",  # noqa: S608 - constants
-    f"({'?, ' * _COLUMNS.index('parent_id')}NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, 0), ?, ?, NULLIF(?, ''), 1)",
+    f"({'?, ' * _COLUMNS.index('parent_id')}NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, 0), ?, ?, ?, NULLIF(?, ''), 1)",
 )
 _RUNS: Final = Insert(
     "INSERT INTO runs (run_id, task_id, attempt, state, available_at, priority, queue, sleep_cause) VALUES %s",
@@ -74,6 +79,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     tasks: list[object] = []
     runs: list[object] = []
     limited: list[str] = []
+    kept: list[tuple[str, str]] = []
     refs: list[list[TaskRef]] = []
     for call in calls:
         refs.append(spawned := [])
@@ -94,12 +100,16 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 tx.workers_to_wake += 1
                 if new.limit_key and not cause:
                     limited.append(new.task_id)
+                if new.kept_for:
+                    kept.append((new.kept_for, new.task_id))
                 ref = TaskRef(task_id=new.task_id, run_id=run_id, attempt=1, created=True)
                 if key is not None:
                     made[key] = name, replace(ref, created=False)
             spawned.append(ref)
     _TASKS.execute(tx, tasks)
     _RUNS.execute(tx, runs)
+    if kept:
+        tx.executemany("UPDATE tasks SET kept_for = ? WHERE task_id = ?", kept)
     for task_id in limited:
         apply_limit(tx, task_id)
     return refs

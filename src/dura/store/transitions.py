@@ -89,13 +89,15 @@ class Claim(NamedTuple):
     reclaims: int
     deferrals: int
     fresh: bool
-    """Whether none of the task's steps has finished or waits."""
+    """Whether none of the task's steps has finished, has failed or waits."""
     deadline_at: str
     """When the task fails, whatever it does; empty: never."""
     ending: str
     """How the task will end, once this run has undone its steps; empty: it is an ordinary run."""
     linked: int
     """See `waking.Run`."""
+    undoes: int
+    by_name: int
     worker_id: str
     lease_seconds: float
     expires_at: str
@@ -117,11 +119,11 @@ class Settlement(NamedTuple):
     """JSON: why it failed."""
     retryable: bool = True
     delay: float | None = None
-    """Seconds until the next attempt, regardless of the task's own strategy and limit. None: those apply."""
+    """Seconds until the next attempt, in place of the task's own strategy. None: that applies."""
     undone: bool = False
     """Whether the handler has nothing left to undo, so that the task can end."""
     interrupted: bool = False
-    """Whether the store was unavailable to the handler. Like a crash, that is no failure: the run keeps its attempt."""
+    """Whether the handler only has to resume later, after `delay`. Like a crash, that is no failure: the run keeps its attempt."""
 
     @classmethod
     def of(cls, task: ClaimedTask, **how: Any) -> Settlement:
@@ -300,7 +302,9 @@ def fail(
     if cancelled_since:
         make_pending(tx, run, State.RUNNING, available_at=tx.now)
         return
-    if delay is None and retryable and (max_attempts is None or run.attempt < max_attempts):
+    if max_attempts is not None and run.attempt >= max_attempts and not ends:
+        delay = None
+    elif delay is None and retryable and (max_attempts is None or run.attempt < max_attempts):
         try:
             delay = next_delay(decode(strategy), run.attempt, max_attempts)
         except raised_by_dura(ValueError, RecursionError):
@@ -328,14 +332,30 @@ def fail(
 
 
 def fail_settled(tx: Transaction, run: Run, settlement: Settlement) -> None:
-    """A running run becomes failed, as its settlement says; or pending, if it was only interrupted."""
+    """A running run becomes failed, as its settlement says; or resumes later, if it was only interrupted."""
     if settlement.interrupted:
-        make_pending(tx, run, State.RUNNING)
+        _pause(tx, run, settlement.delay)
         return
     fail(
         tx, run, settlement.reason,
         retryable=settlement.retryable, delay=settlement.delay, undone=settlement.undone,
     )  # fmt: skip
+
+
+def _pause(tx: Transaction, run: Run, seconds: float | None) -> None:
+    """A running run resumes after some seconds, or when its task has to end. None: it keeps its position in the queue."""
+    if seconds is None:
+        make_pending(tx, run, State.RUNNING)
+        return
+    deadline, cancelled_since = tx.execute(
+        f"SELECT CASE WHEN ending IS NULL THEN deadline_at END, ending IS NOT NULL AND {_CANCELLED_SINCE} FROM tasks WHERE task_id = ?",  # noqa: S608 - constants
+        (run.task_id,),
+    ).fetchone()
+    until = min(add_seconds(tx.now, seconds), deadline or FOREVER)
+    if cancelled_since or until <= tx.now:
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+    else:
+        put_to_sleep(tx, run, SleepCause.BACKOFF, until)
 
 
 def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> str:
@@ -351,7 +371,7 @@ def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> st
          SleepCause.BACKOFF if sleeps else None),
     )  # fmt: skip
     tx.execute(
-        "UPDATE tasks SET state = ?, attempts = ?, last_attempt_run = ?, terminal_at = NULL WHERE task_id = ?",
+        "UPDATE tasks SET state = ?, attempts = ?, max_attempts = max(max_attempts, attempts + 1), last_attempt_run = ?, terminal_at = NULL WHERE task_id = ?",
         (state, run.attempt + 1, run_id, run.task_id),
     )
     tx.execute("UPDATE waits SET run_id = ? WHERE task_id = ?", (run_id, run.task_id))

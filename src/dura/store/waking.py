@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from dura.states import State
 from dura.store.lookup import failed_children, has_live_children, task_end
-from dura.store.outcomes import write
+from dura.store.outcomes import REMOVED, Stored, write
 from dura.store.transaction import Transaction
 
 AWAITED: Final = "dura.awaited"
@@ -102,7 +102,7 @@ class Woken(NamedTuple):
 def wake_waiting(
     tx: Transaction,
     event: str,
-    outcome: Callable[[], str | None],
+    outcome: Callable[[], Stored],
     at: str,
     *,
     after: int = 0,
@@ -113,7 +113,7 @@ def wake_waiting(
     Args:
         tx: The transaction.
         event: What they wait for.
-        outcome: Returns the outcome (JSON) of the steps that wait for it.
+        outcome: Returns the outcome of the steps that wait for it.
         at: When it happened.
         after: Only waits after this row.
         most: Only so many waits.
@@ -144,9 +144,9 @@ def wake_waiting(
     return Woken(tuple(woken), waits[-1][0] if len(waits) == most else None)
 
 
-def _is_last(tx: Transaction, run: Run, step: str, value: str | None) -> bool:
+def _is_last(tx: Transaction, run: Run, step: str, outcome: Stored) -> bool:
     """Store the outcome of one of the steps that a run waits for together. Returns whether it was the last one."""
-    write(tx, run.task_id, step, value, run.run_id)
+    write(tx, run.task_id, step, outcome, run.run_id)
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
     others = f"SELECT 1 FROM waits WHERE task_id = ? AND step_name != '{AWAITED}' LIMIT 1"  # noqa: S608 - a constant
     return tx.execute(others, (run.task_id,)).fetchone() is None
@@ -162,7 +162,7 @@ def end_waits(tx: Transaction, run: Run) -> None:
 
 def wake_those_that_await(tx: Transaction, task_id: str) -> None:
     """Wake the runs that wait for the end of a task."""
-    wake_waiting(tx, f"{ENDED}{task_id}", lambda: task_end(tx.connection, task_id)[0], tx.now)
+    wake_waiting(tx, f"{ENDED}{task_id}", lambda: task_end(tx.connection, task_id)[0] or REMOVED, tx.now)
 
 
 def tell_linked(tx: Transaction, task_id: str) -> None:

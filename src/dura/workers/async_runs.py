@@ -17,12 +17,13 @@ from concurrent.futures import Executor, Future
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar
 
-from dura.current import CurrentClaim, current
+from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
 from dura.errors import StoreError
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.transitions import Settlement
+from dura.workers.event_loop import EventLoop
 from dura.workers.executor import GIVE_BACK_SECONDS, failed, give_back_runs, report_lost
 
 logger = logger_of("dura.workers")
@@ -68,6 +69,7 @@ class AsyncRuns:
         self._engine = engine
         self._lease_seconds = lease_seconds
         self._room = threading.Semaphore(concurrency)
+        self._without_room: set[int] = set()
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -84,20 +86,28 @@ class AsyncRuns:
         """The runs that are being executed."""
         return list(self._running.copy().values())
 
-    def start(self, handler: AsyncHandler, task: ClaimedTask) -> bool:
+    def is_full(self) -> bool:
+        """Whether a worker holds a run for which there is no room."""
+        return bool(self._without_room)
+
+    def start(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> bool:
         """Take over a run that a worker has claimed. Returns False if there was no room for a moment."""
-        if not self._room.acquire(timeout=_ROOM_SECONDS):
-            return False
+        if not self._room.acquire(blocking=False):
+            self._without_room.add(id(task))
+            has_room = self._room.acquire(timeout=_ROOM_SECONDS)
+            self._without_room.discard(id(task))
+            if not has_room:
+                return False
         loop = self._loop or self._start_loop()
         # From now on, its lease is renewed here. The loop may be blocked.
         self._running[id(task)] = task
-        loop.call_soon_threadsafe(lambda: loop.create_task(self._execute(handler, task)))
+        loop.call_soon_threadsafe(lambda: loop.create_task(self._execute(handler, task, pool)))
         return True
 
     def _start_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
             if self._loop is None:
-                loop = asyncio.new_event_loop()
+                loop = EventLoop()
                 self._thread = threading.Thread(
                     target=self._run_loop, args=(loop,), name="dura-loop", daemon=True
                 )
@@ -135,8 +145,9 @@ class AsyncRuns:
             raise cancelled
         return called.result()
 
-    async def _execute(self, handler: AsyncHandler, task: ClaimedTask) -> None:
+    async def _execute(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
         claim = CurrentClaim(self._engine, task)
+        claim.pool = pool
         current.set(claim)
         this = asyncio.current_task()
         assert this is not None

@@ -19,11 +19,12 @@ import threading
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Final, cast
 
 from dura.codec import encode
-from dura.current import CurrentClaim, holding
+from dura.current import CurrentClaim, Pool, holding
 from dura.engine import DurableEngine
 from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy, StoreError, WorkflowSuspended
 from dura.log import logger_of
@@ -81,21 +82,25 @@ def process_task(
 
 
 def run_handler(
-    engine: DurableEngine, handler: Handler, task: ClaimedTask, abandon: Callable[[], None] | None = None
+    engine: DurableEngine,
+    handler: Handler,
+    task: ClaimedTask,
+    abandon: Callable[[], None] | None = None,
+    pool: Pool | None = None,
 ) -> Settlement | None:
     """Run a handler with its claim as the current one. Returns the run's outcome; None if it was parked or given back.
 
-    A handler may return the outcome itself. `abandon` gives the worker another thread if this one hangs.
+    What it does to context variables ends with it. It may return the outcome itself. `abandon` gives the worker another thread if this one hangs.
 
     Raises:
         KeyboardInterrupt: Ctrl-C on the main thread; the run was given back.
     """
     process = os.getpid()
     with holding(engine, task) as claim:
-        claim.abandon = abandon
+        claim.abandon, claim.pool = abandon, pool
         try:
             try:
-                result = handler(engine, task)
+                result = copy_context().run(handler, engine, task)
             finally:
                 if os.getpid() != process:
                     # This copy of the worker would settle its parent's run, and then claim more.

@@ -1,7 +1,7 @@
 """Renews the leases of all runs of a pool while its process lives, whatever their handlers do.
 
 So a task may take any time between two steps. The leases still expire if the process hangs as a whole,
-or loses its machine. A step that may hang gets a timeout.
+or loses its machine. A step that may hang gets a timeout, or its task a deadline.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ _RENEWALS_PER_LEASE: Final = 4
 
 
 class LeaseKeeper:
-    """Renews leases, and interrupts async runs whose claims have ended. The pool's main thread calls it several times a second."""
+    """Renews leases, ends runs at their deadlines, and interrupts async runs whose claims have ended.
+
+    The pool's main thread calls it several times a second.
+    """
 
     def __init__(
         self, engine: DurableEngine, workers: Sequence[Worker], async_runs: AsyncRuns, lease_seconds: float
@@ -45,8 +48,13 @@ class LeaseKeeper:
         if tasks:
             live = self._engine.database.read(transitions.live_claims)
             self._async_runs.interrupt([task for task in tasks if not _may_go_on(task, live)])
+        tasks += [task for worker in self._workers if (task := worker.task) is not None]
+        for task in tasks:
+            notes = claim_notes(task.run_id, task.claim_token)
+            if (expire := notes.expire) is not None and self._engine.database.now() >= notes.deadline_at:
+                notes.expire = None
+                expire()
         if time.monotonic() >= self._next:
-            tasks += [task for worker in self._workers if (task := worker.task) is not None]
             claims = [(task.run_id, task.claim_token) for task in tasks if task.claim_token is not None]
             pause = self._lease_seconds / _RENEWALS_PER_LEASE
             if claims and not self._engine.database.write(

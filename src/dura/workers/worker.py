@@ -119,6 +119,14 @@ class Worker:
         with self.engine.database.reconnecting_until(self._is_done):
             self._work()
 
+    def is_stopping(self) -> bool:
+        """Whether its pool is draining."""
+        return self._options.stop_event.is_set()
+
+    def is_full(self) -> bool:
+        """Whether an async run waits for a slot in its pool."""
+        return self.async_runs is not None and self.async_runs.is_full()
+
     def _is_done(self) -> bool:
         return self.abandoned or (self._options.stop_event.is_set() and self.task is None)
 
@@ -249,11 +257,11 @@ class Worker:
             self._defer(task, "it is async: run it with app.workers(), app.run() or `dura worker`")
         elif is_async and async_runs is not None:
             # Without room, the next turn tries again, unless the pool is to stop.
-            if async_runs.start(cast("AsyncHandler", handler), task):
+            if async_runs.start(cast("AsyncHandler", handler), task, self):
                 self.task = None
         else:
             try:
-                self._settlement = run_handler(self.engine, handler, task, partial(self.abandon, task))
+                self._settlement = run_handler(self.engine, handler, task, partial(self.abandon, task), self)
             except Exception:
                 # The outcome is unknown, so the run is left to its lease.
                 self.task = None

@@ -1,0 +1,198 @@
+"""What an async function does between its calls: whether any of its code is ready to execute, and which timers it has set.
+
+A timer that is set while the function waits for a call can decide a race, so it is recorded like a call. It gets its name from the first
+call that its asyncio task makes after setting it, or else from the latest calls. So changes elsewhere in the function do not rename it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, Final
+
+_MOST_TURNS: Final = 1_000
+"""Turns of the event loop after which a function counts as idle. It may spin on `sleep(0)` until a step has ended."""
+
+_MOST_TICKS: Final = 100
+"""Timers that are recorded when each only leads to the next one. A heartbeat must not wake its task for ever."""
+
+_LONGEST_ANCHOR: Final = 200
+
+_own_timers: Final[ContextVar[tuple[Timer, ...]]] = ContextVar("dura_own_timers", default=())
+"""Timers that this asyncio task has set lately, or the one that has created it."""
+
+
+class Timer(asyncio.TimerHandle):
+    """A timer of the function. It rings at its time, and fires when the run delivers it."""
+
+    def __init__(
+        self,
+        activity: Activity,
+        when: float,
+        callback: Callable[..., object],
+        args: tuple[Any, ...],
+        context: Context,
+        ticks: int,
+    ) -> None:
+        loop = activity.loop
+        super().__init__(when, callback, args, loop, context)
+        self.name = self.anchor = ""
+        self.ticks = ticks
+        self.is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
+        self.has_rung = False
+        self._activity, self._action, self._variables = activity, partial(callback, *args), context
+        self._alarm = loop.call_at(when, activity.ring, self, context=Context())
+
+    def fire(self) -> None:
+        """Schedule its callback."""
+        self._alarm.cancel()
+        self._activity.loop.call_soon(self._call, context=self._variables)
+
+    def _call(self) -> None:
+        if not self.cancelled():
+            self._action()
+
+    def cancel(self) -> None:
+        """Cancel it."""
+        self._alarm.cancel()
+        self._activity.forget(self)
+        super().cancel()
+
+
+class Activity:
+    """Observes one function on the `EventLoop`. `changed` is called when the run has to look at a timer."""
+
+    def __init__(self, changed: Callable[[], None], cancelled: Callable[[str], None]) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.closed = False
+        self.has_branches = False
+        """Whether the function has created asyncio tasks or timers."""
+        self.unnamed: dict[int, Timer] = {}
+        self.named: dict[str, Timer] = {}
+        """The timers that are recorded when they fire."""
+        self.has_rung = False
+        """Whether one of those has rung. The run resets it."""
+        self._changed, self._cancelled = changed, cancelled
+        self._rung: deque[Timer] = deque()
+        self._counts: Counter[str] = Counter()
+        self._scheduled = self._executed = self._ticks = 0
+        self._main: Context | None = None
+        self._anchor, self._has_called = "", False
+
+    # --- code that is ready -------------------------------------------------------------------------------------------
+
+    def scheduled(self, callback: Callable[..., object], context: Context | None) -> Callable[..., object]:
+        """Note that a callback is ready. The loop executes them in order, so the number of the last one says whether any is left."""
+        if not self._scheduled:
+            self._main = context
+        elif context is not self._main:
+            self.has_branches = True
+        self._scheduled += 1
+        return partial(self._execute, self._scheduled, callback)
+
+    def _execute(self, number: int, callback: Callable[..., object], *args: Any) -> None:
+        self._executed = number
+        callback(*args)
+
+    def is_alone(self) -> bool:
+        """Whether the function would be idle, with nothing to record, if the calling code waited."""
+        return self._executed == self._scheduled and not self.unnamed
+
+    async def idle(self) -> None:
+        """Wait until all of the function's code waits for something."""
+        for _ in range(_MOST_TURNS):
+            if (seen := self._scheduled) == self._executed:
+                return
+            await asyncio.sleep(0)
+            self._executed = max(self._executed, seen)  # Some may have been cancelled.
+
+    # --- timers -------------------------------------------------------------------------------------------------------
+
+    def timer(
+        self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: Context
+    ) -> Timer:
+        """Take over a timer."""
+        timer = Timer(self, when, callback, args, context, self._ticks)
+        self.unnamed[id(timer)], self.has_branches = timer, True
+        _own_timers.set((*(each for each in _own_timers.get() if id(each) in self.unnamed), timer))
+        if self._anchor:
+            self._changed()
+        return timer
+
+    def called(self, name: str) -> None:
+        """Note a call. Of several at once, the least name counts, since their order may be that of a set."""
+        self._anchor = min(self._anchor, name) if self._has_called else name
+        self._has_called = True
+        if self.unnamed:
+            for timer in _own_timers.get():
+                timer.anchor = min(timer.anchor or name, name)
+
+    def resumed(self) -> None:
+        """Note that the function gets the outcome of a call."""
+        self._has_called, self._ticks = False, 0
+
+    def name_timers(self) -> list[str]:
+        """Give names to the new timers of a function that waits for calls, and return them."""
+        names = []
+        for timer in self.unnamed.values():
+            if self._has_called:
+                timer.ticks = 0
+            if timer.ticks < _MOST_TICKS:
+                kind = "asyncio.sleep" if timer.is_sleep else "asyncio.timeout"
+                name = f"{kind} at {(timer.anchor or self._anchor)[:_LONGEST_ANCHOR]}"
+                self._counts[name] += 1
+                timer.name = name if self._counts[name] == 1 else f"{name} ({self._counts[name]})"
+                self.named[timer.name] = timer
+                self.has_rung |= timer.has_rung
+                names.append(timer.name)
+        self.unnamed.clear()
+        return names
+
+    def ring(self, timer: Timer) -> None:
+        """Note that a timer's time has come."""
+        timer.has_rung = True
+        if self.closed:
+            timer.fire()
+            return
+        if timer.name:
+            self.has_rung = True
+        else:
+            self._rung.append(timer)
+        self._changed()
+
+    def fire(self, timer: Timer) -> None:
+        """Deliver a timer."""
+        self.unnamed.pop(id(timer), None)
+        self.named.pop(timer.name, None)
+        self._has_called, self._ticks = False, timer.ticks + 1
+        timer.fire()
+
+    def fire_unrecorded(self) -> bool:
+        """Deliver a timer that has rung and is not recorded. Returns whether there was one."""
+        while self._rung:
+            timer = self._rung.popleft()
+            if not timer.name and not timer.cancelled():
+                self.fire(timer)
+                return True
+        return False
+
+    def forget(self, timer: Timer) -> None:
+        """Note that the function has cancelled a timer."""
+        self.unnamed.pop(id(timer), None)
+        if self.named.pop(timer.name, None) is not None:
+            self._cancelled(timer.name)
+
+    def close(self) -> None:
+        """Let the timers be ordinary ones from now on. They may belong to a client that outlives the run."""
+        self.closed = True
+        while self.fire_unrecorded():
+            pass
+        for timer in list(self.named.values()):
+            if timer.has_rung:
+                self.fire(timer)
+        self.named.clear()
+        self._changed, self._cancelled = lambda: None, lambda _: None
+        self._main = None

@@ -1,0 +1,132 @@
+"""One call of a step's function in an async task: in an asyncio task of its own, or on a thread."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from inspect import iscoroutine, iscoroutinefunction
+from typing import Any, TypeVar
+
+from dura.app.attempt import Attempt, current_attempt
+from dura.app.retrying import Retry, step_failed
+from dura.app.run import Stop, TaskRun
+from dura.app.steps import StepCall
+from dura.store.events import Wait
+from dura.store.outcomes import Stored
+from dura.workers.async_runs import Call
+
+R = TypeVar("R")
+
+
+class AsyncAttempt(Attempt):
+    """An attempt that can be interrupted while it awaits something."""
+
+    __slots__ = ("_awaiting", "_interrupted", "_store", "error")
+
+    def __init__(self, run: TaskRun, step: StepCall, call: Call) -> None:
+        super().__init__(run, step)
+        self.error: BaseException | None = None
+        """What the function has raised."""
+        self._store = call
+        self._interrupted = False
+        self._awaiting: asyncio.Task[Any] | None = None
+
+    def interrupt(self) -> None:
+        """Cancel async code, once. A thread goes on, and its result is kept."""
+        if self._awaiting is not None and not self._interrupted:
+            self._awaiting.cancel()
+        self._interrupted = True
+
+    async def execute(self) -> Stored | Retry | Wait | None:
+        """Returns the step's outcome, or what it waits for before the next call; None if it was interrupted."""
+        if not self.can_begin() and (found := await self._store(self.prepare)) is not None:
+            return found  # type: ignore[no-any-return]
+        if self._interrupted:
+            return None
+        try:
+            outcome = await self._call_function()
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - a cancellation that nobody has asked for is a failure too
+            if self._interrupted:
+                return None
+            self.error = error
+            return await self._store(step_failed, self.run, self.step, error)  # type: ignore[no-any-return]
+        return outcome or await self._store(self.next_poll)
+
+    async def _call_function(self) -> Stored | None:
+        seconds, began = self.step.timeout, time.monotonic()
+        if _is_async(self.step.fn):
+            result = self.call()
+        else:
+            work = _on_thread(self.call)
+            await asyncio.wait({work}, timeout=seconds)
+            if (
+                seconds is not None
+                and not work.done()
+                and await self._store(partial(self.abandon, keeps_result=False))
+            ):
+                work.cancel()
+                raise self.too_slow(seconds)
+            result = await work
+        if result is None or isinstance(result, Stored):
+            return result
+        current_attempt.set(self)
+        outcome, limit = None, asyncio.timeout(seconds and seconds - (time.monotonic() - began))
+        try:
+            if self._interrupted and iscoroutine(result):
+                result.close()
+                raise asyncio.CancelledError
+            self._awaiting = asyncio.current_task()
+            async with limit:
+                return (outcome := self.outcome_of(await without_exit(lambda: result)))
+        except TimeoutError:
+            if seconds is not None and limit.expired():
+                raise self.too_slow(seconds) from None
+            raise
+        finally:
+            self._awaiting = None
+            self.note_return(outcome)
+
+
+async def without_exit(function: Callable[[], Awaitable[R]]) -> R:
+    """Await a function. SystemExit, which would end the event loop with all of its tasks, becomes an ordinary exception."""
+    try:
+        return await function()
+    except (SystemExit, KeyboardInterrupt) as error:
+        raise RuntimeError(f"it raised {error!r}") from error
+
+
+def _is_async(fn: Callable[..., Any]) -> bool:
+    fn = getattr(fn, "func", fn)  # of a functools.partial
+    return iscoroutinefunction(fn) or iscoroutinefunction(type(fn).__call__)
+
+
+def _on_thread(function: Callable[[], Any]) -> asyncio.Future[Any]:
+    """Call a function on a thread of its own, which does not keep the process from ending if it hangs."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[Any] = loop.create_future()
+    context = copy_context()
+
+    def finish(set_outcome: Callable[[Any], None], outcome: Any) -> None:
+        if not future.done():
+            set_outcome(outcome)
+        elif iscoroutine(outcome):
+            outcome.close()  # It comes too late.
+
+    def work() -> None:
+        try:
+            outcome = future.set_result, context.run(function)
+        except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
+            if isinstance(error, StopIteration) or not isinstance(error, Exception | Stop):
+                # The event loop does not take it, or would end.
+                error = RuntimeError(f"it raised {error!r}")
+            outcome = future.set_exception, error
+        with suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(finish, *outcome)
+
+    threading.Thread(target=work, name="dura-step", daemon=True).start()
+    return future

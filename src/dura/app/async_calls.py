@@ -1,0 +1,364 @@
+"""The calls that an async function waits for, and the delivery of their outcomes. `async_run` has the rules.
+
+A step that the function cancels still ends with an outcome, and only then raises `CancelledError`. A call that was cancelled in an earlier
+run does nothing until the function cancels it again. It is only made anew if the function has passed the place where it did so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from time import monotonic
+from typing import Any, Final, NoReturn, TypeVar
+
+from dura.app.activity import Activity
+from dura.app.async_work import OpenCall, Work
+from dura.app.attempt import attempt_in
+from dura.app.replay import Replay
+from dura.app.run import Stop, TaskRun
+from dura.app.skipping import SKIPPED
+from dura.app.spawns import Spawn
+from dura.app.steps import StepCall
+from dura.states import OutcomeKind
+from dura.store.events import Wait
+from dura.store.outcomes import CANCELLED, Stored
+from dura.workers.async_runs import Call
+
+R = TypeVar("R")
+
+_PATIENCE: Final = 1.0
+"""How long a replay waits for the function to reach the next outcome, in case a branch awaits something that is not a call.
+
+After that, the code counts as changed, and this run waits no more.
+"""
+
+_PAUSE: Final = 0.01
+
+
+class Calls:
+    """The open calls of one function. `changed` is called when the run has something to do."""
+
+    def __init__(self, run: TaskRun, call: Call, changed: Callable[[], None]) -> None:
+        self.open: dict[str, OpenCall] = {}
+        self.activity = Activity(changed, self._cancel_timer)
+        self.work = Work(run, call, self.activity, self._stored, changed)
+        self.restart: Callable[[], None] | None = None
+        self.step_timeout: str | None = None
+        """The timer that has cancelled a step, if the function has made no call since."""
+        self.is_stuck = False
+        """Whether a branch has made a call that never returns."""
+        self._run, self._call, self._changed = run, call, changed
+        self._replay = Replay(run.memory.history)
+        self._spawning: list[tuple[Callable[[], Any] | None, asyncio.Future[Any]]] = []
+        self._cancelled_before: dict[str, OpenCall] = {}
+        self._closed = asyncio.Event()
+        self._fired: str | None = None
+        self._patient_until: float | None = None
+        self._is_patient = True
+
+    # --- called by the function ---------------------------------------------------------------------------------------
+
+    def refuse_in_step(self, name: str, what: str) -> None:
+        """Raise if this is called inside a step, and `Stop` if the function has ended."""
+        if attempt_in(self._run) is not None:
+            raise self._run.asked_in_step(name, what)
+        if self.activity.closed:
+            raise Stop
+
+    async def step(self, step: StepCall) -> tuple[Stored, BaseException | None]:
+        """A step's outcome, and the exception of its last attempt if that was in this run."""
+        self.refuse_in_step(step.name, "step")
+        name = self._run.begin(step.name, "step", step.was, (step.args, step.kwargs))
+        if (outcome := self._at_once(name, step.first_name)) is not None:
+            return outcome, None
+        call = OpenCall(name, step if name == step.name else step._replace(name=name), copy_context())
+        return await self._outcome(call), call.error
+
+    async def wait(self, what: str, wanted: Wait, *, again: bool = False) -> Stored:
+        """A waiting step's outcome. `again` allows repeated calls."""
+        name = wanted.step
+        try:
+            self.refuse_in_step(name, what)
+            self._run.begin(name, what, arguments=wanted.question, again=again)
+        except Stop:
+            await self.never()
+        return self._at_once(name, name) or await self._outcome(
+            self.open.get(name) or OpenCall(name, wait=wanted)
+        )
+
+    async def spawn(self, name: str, request: Callable[[], Spawn]) -> Spawn:
+        """Spawn a task."""
+        try:
+            self.refuse_in_step(name, "task")
+            spawn = request()
+        except Stop:
+            await self.never()
+        if self._run.replaying and not spawn.task_id and self._run.spawns.is_due():
+            await self.skipped(name)
+        await self.first(None)
+        return spawn
+
+    async def skipped(self, name: str) -> None:
+        """Wait until a call is skipped that may not be made."""
+        await self._outcome(self.open.get(name) or OpenCall(name))
+
+    async def first(self, function: Callable[[], R] | None) -> R:
+        """Call a function that waits for the store, before any outcome is delivered. So the time that it takes decides no race."""
+        if self.activity.closed:
+            await self.never()
+        done: asyncio.Future[R] = self.activity.loop.create_future()
+        self._spawning.append((function, done))
+        self._changed()
+        try:
+            return await done
+        except Stop:
+            await self.never()
+
+    def passed(self, name: str) -> None:
+        """Note that the function has registered an undo step, which may have an outcome."""
+        self._replay.drop(name)
+
+    async def never(self) -> NoReturn:
+        """Wait until the function is cancelled."""
+        self.give_up()
+        # Without a loop, this ends a function that is garbage and catches everything. It would run for ever.
+        await asyncio.sleep(0)
+        await self._closed.wait()
+        # A function that goes on although it was cancelled must not keep the loop from others.
+        await asyncio.sleep(_PAUSE)
+        raise asyncio.CancelledError
+
+    def give_up(self) -> None:
+        """Note that a branch has met `Stop`."""
+        self.is_stuck = True
+        self._changed()
+
+    def _at_once(self, name: str, anchor: str) -> Stored | None:
+        """The outcome that `deliver` would give to this call if it waited. This spares a replay two turns of the loop for each step."""
+        replay, activity = self._replay, self.activity
+        activity.called(anchor)
+        self.step_timeout = None
+        outcome = replay.outcomes.get(name)
+        if outcome is None or outcome.kind == OutcomeKind.CANCELLED or self._spawning or name in self.open:
+            return None
+        if not activity.is_alone() or not replay.is_next(name) or replay.is_after_wanted(name):
+            return None
+        task = asyncio.current_task()
+        return None if task is None or task.cancelling() else self._take(name)
+
+    async def _outcome(self, call: OpenCall) -> Stored:
+        if call.name not in self.open:
+            self._open(call)
+        waiter: asyncio.Future[Stored] = self.activity.loop.create_future()
+        call.waiters.append(waiter)
+        try:
+            return await waiter
+        except asyncio.CancelledError:
+            call.waiters.remove(waiter)
+            if self.open.get(call.name) is call and not call.waiters:
+                self._cancel(call)
+                while self.open.get(call.name) is call:
+                    call.waiters[:] = [self.activity.loop.create_future()]
+                    with suppress(asyncio.CancelledError):
+                        await call.waiters[0]
+            raise
+
+    def _open(self, call: OpenCall) -> None:
+        name, outcome = call.name, self._replay.outcomes.get(call.name)
+        self.open[name] = call
+        if outcome is None:
+            if self._run.may_run(name) and (call.step or call.wait):
+                self.work.add(call)
+        elif outcome.kind == OutcomeKind.CANCELLED:
+            self._cancelled_before[name] = call
+        else:
+            self._replay.want(name)
+        self._changed()
+
+    def _cancel(self, call: OpenCall) -> None:
+        name, call.cancelled = call.name, True
+        self.work.cancel(call)
+        was_cancelled = self._cancelled_before.pop(name, None)
+        if call.step is None:
+            del self.open[name]
+            self._replay.drop(name)
+        else:
+            self.step_timeout = self._fired
+            if was_cancelled:
+                self._replay.want(name)
+        self._changed()
+
+    def _cancel_timer(self, name: str) -> None:
+        self._replay.drop(name)
+        self.work.cancel_timer(name)
+
+    # --- called by the run, while the function waits ------------------------------------------------------------------
+
+    async def serve_spawns(self) -> bool:
+        """Do what `first` was asked for. Returns whether there was anything."""
+        if not self._spawning:
+            return False
+        run, count = self._run, len(self._spawning)
+        decide = partial(run.decide, run.spawns, everything=False) if run.spawns.is_due() else None
+        functions = [function or decide for function, _ in self._spawning]
+        results: dict[object, Any] = {}
+        for function in filter(None, dict.fromkeys(functions)):
+            try:
+                results[function] = await self._call(function)
+            except (Stop, Exception) as error:  # noqa: BLE001 - it belongs to the caller
+                results[function] = error
+        for function, (_, done) in zip(functions, self._spawning, strict=False):
+            _resolve(done, results.get(function))
+        del self._spawning[:count]
+        return True
+
+    def deliver(self, *, is_patient: bool) -> float | None:
+        """Give the function its next outcome. Returns how long to wait before the next call; None if it can reach no stored outcome."""
+        replay, activity = self._replay, self.activity
+        if activity.unnamed and self.open:
+            for name in activity.name_timers():
+                self._run.memory.asked.add(name)
+                if name in replay.outcomes:
+                    replay.want(name)
+        wanted = replay.first_wanted()
+        if not replay.is_next(wanted) and (pause := self._bridge_gap(is_patient=is_patient)) is not None:
+            return pause
+        if wanted is None:
+            if activity.fire_unrecorded():
+                return 0.0
+            if self.open:
+                replay.skip_rest()
+            return 0.0 if self._revive() else None
+        outcome = self._take(wanted)
+        if wanted in activity.named:
+            activity.fire(activity.named[wanted])
+            self._fired = wanted
+        else:
+            self._return(wanted, outcome)
+        return 0.0
+
+    def skip(self) -> bool:
+        """Help a function on that is replayed for its undo steps. Returns False if it has come as far as it has to."""
+        run = self._run
+        assert run.skipping is not None
+        if self._release_cancelled():
+            return True
+        names = [name for name in self.open if name not in self._cancelled_before]
+        name = min(names, key=run.memory.was_open, default=None)
+        if name is None or not run.skipping.skips(name):
+            return not self.open and self._fire_sleep()
+        self._return(name, SKIPPED)
+        return True
+
+    def close(self) -> None:
+        """Cancel all calls."""
+        self.activity.close()
+        self._closed.set()
+        for waiter in [
+            *(each for call in self.open.values() for each in call.waiters),
+            *(done for _, done in self._spawning),
+        ]:
+            waiter.cancel()
+        self.open.clear()
+
+    def _bridge_gap(self, *, is_patient: bool) -> float | None:
+        """Help the function to the next outcome, which it does not wait for. Returns as `deliver`."""
+        activity = self.activity
+        # Versions before 8 have recorded neither cancellations nor timers.
+        if (
+            activity.fire_unrecorded()
+            or self._release_cancelled()
+            or self._fire_sleep()
+            or self._fire_renamed()
+        ):
+            return 0.0
+        if not (is_patient and self._is_patient and activity.has_branches and (self.open or activity.named)):
+            return None
+        if self._patient_until is None or activity.unnamed:
+            self._patient_until = monotonic() + _PATIENCE
+        left = self._patient_until - monotonic()
+        self._is_patient = left > 0
+        return left if self._is_patient else None
+
+    def _release_cancelled(self) -> bool:
+        """End a step that the function has cancelled before it began, and that has no outcome."""
+        for name, call in self.open.items():
+            if call.cancelled and name not in self._replay.outcomes and name not in self.work.executing:
+                self.work.unstored.pop(name, None)
+                self._return(name, CANCELLED)
+                return True
+        return False
+
+    def _fire_sleep(self) -> bool:
+        for name, timer in self.activity.named.items():
+            if timer.is_sleep and timer.has_rung and name not in self._replay.outcomes:
+                self.work.cancel_timer(name)
+                self.activity.fire(timer)
+                return True
+        return False
+
+    def _fire_renamed(self) -> bool:
+        """Fire the timeout that has cancelled a call in an earlier run, and has another name since a deploy."""
+        replay = self._replay
+        timers = [
+            each
+            for name, each in self.activity.named.items()
+            if not each.is_sleep and name not in replay.outcomes
+        ]
+        for name in self._cancelled_before if timers else ():
+            if (recorded := replay.unreached_timer_before(name)) is not None:
+                replay.drop(recorded)
+                self.work.cancel_timer(timers[-1].name)
+                self.activity.fire(timers[-1])
+                return True
+        return False
+
+    def _revive(self) -> bool:
+        """Make the calls anew that were cancelled before, if the function will not cancel them again."""
+        if not self._cancelled_before:
+            return False
+        if self._fire_renamed():
+            return True
+        is_busy, unreached = self.work.has_calls(), self._replay.first_unreached()
+        for name, call in list(self._cancelled_before.items()):
+            if self._run.may_run(name) and not (is_busy and self._replay.is_after(name, unreached)):
+                del self._cancelled_before[name], self._replay.outcomes[name]
+                self._replay.drop(name)
+                self.work.add(call)
+        return False
+
+    def _take(self, name: str) -> Stored:
+        self.activity.resumed()
+        self._fired = self._patient_until = None
+        if self._run.skipping is not None:
+            self._run.skipping.reached_outcome()
+        return self._replay.take(name)
+
+    def _return(self, name: str, outcome: Stored | Exception) -> None:
+        if (call := self.open.pop(name, None)) is not None:
+            if call.step is not None:
+                self._replay.outcomes.pop(name, None)  # It may be large, and only waits are asked for again.
+            for waiter in call.waiters:
+                _resolve(waiter, outcome)
+
+    def _stored(self, name: str, outcome: Stored | Exception) -> None:
+        if isinstance(outcome, Exception):
+            self._return(name, outcome)
+            return
+        call = self.open.get(name)
+        if outcome.kind == OutcomeKind.CANCELLED and (call is None or not call.cancelled):
+            return  # A wait, which the function may ask for again.
+        self._replay.append(name, outcome)
+        if call is not None or name in self.activity.named:
+            self._replay.want(name)
+
+
+def _resolve(future: asyncio.Future[Any], result: object) -> None:
+    if not future.done():
+        if isinstance(result, BaseException):
+            future.set_exception(result)
+        else:
+            future.set_result(result)

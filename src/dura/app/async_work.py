@@ -1,0 +1,294 @@
+"""The calls of an async function that have no outcome yet: executing steps, watching waits, storing outcomes, and parking the run.
+
+One write is in progress at a time, so outcomes are reported in the order of their rows. The run is only parked when no step executes: the
+step would have its effect, but lose its result and run again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from contextvars import Context
+from dataclasses import dataclass, field
+from functools import partial
+from time import monotonic
+from typing import Final
+
+from dura.app.activity import Activity
+from dura.app.async_attempt import AsyncAttempt
+from dura.app.retrying import Retry, pending_retry
+from dura.app.run import Stop, TaskRun
+from dura.app.steps import StepCall
+from dura.clock import FOREVER, seconds_between
+from dura.store.events import SLEEP_EVENT, Look, Wait
+from dura.store.history import Entry
+from dura.store.outcomes import CANCELLED, POLL_EVENT, TIMED_OUT, Stored
+from dura.workers.async_runs import Call
+from dura.workers.event_loop import observer
+
+_LOOK_SECONDS: Final = 1.0
+"""How often to check whether waits are over while steps execute."""
+
+_FEW_WAITS: Final = 16
+"""Up to so many waits, each look stores one outcome. The function may then wait for something that has happened before the next one."""
+
+_PARKING_SECONDS: Final = 0.01
+"""What it costs to park a run and claim it again, without its replay. Also how often a run that stays looks for events."""
+
+_LONGEST_STAY: Final = 1.0
+
+
+@dataclass(slots=True, eq=False)
+class OpenCall:
+    """A call that the function waits for."""
+
+    name: str
+    step: StepCall | None = None
+    variables: Context | None = None
+    """The context variables of a step."""
+    wait: Wait | None = None
+    waiters: list[asyncio.Future[Stored]] = field(default_factory=list)
+    cancelled: bool = False
+    error: BaseException | None = None
+    """Of a step's last attempt."""
+
+
+class Work:
+    """Brings calls to their outcomes.
+
+    Args:
+        run: The run.
+        call: Calls a function that waits for the store, on another thread.
+        activity: Has the function's timers.
+        stored: Is given each outcome after its commit, or an error that belongs to the call.
+        changed: Is called when a step has ended.
+    """
+
+    def __init__(
+        self,
+        run: TaskRun,
+        call: Call,
+        activity: Activity,
+        stored: Callable[[str, Stored | Exception], None],
+        changed: Callable[[], None],
+    ) -> None:
+        self.new: dict[str, OpenCall] = {}
+        """Steps that can begin."""
+        self.executing: dict[str, tuple[AsyncAttempt, asyncio.Task[None]]] = {}
+        self.retrying: dict[str, tuple[OpenCall, Retry]] = {}
+        self.waiting: dict[str, OpenCall] = {}
+        self.unstored: dict[str, Entry] = {}
+        self.is_catching_up = bool(run.memory.history.waits)
+        """Whether waits may have ended while no worker looked. They come before new steps."""
+        self._run, self._call, self._activity, self._stored, self._changed = (
+            run,
+            call,
+            activity,
+            stored,
+            changed,
+        )
+        self._noted = set(run.memory.history.waits)
+        """Waits and timers that have a row."""
+        self._committed = False
+        """Whether a transaction has stored its own outcome."""
+        self._look_at, self._rested_at, self._due_at = monotonic() + _LOOK_SECONDS, 0.0, FOREVER
+        self._stays_until: float | None = None
+
+    def has_calls(self) -> bool:
+        """Whether any call is on its way to an outcome."""
+        return bool(self.new or self.executing or self.retrying or self.waiting or self.has_results())
+
+    def has_results(self) -> bool:
+        """Whether steps have ended whose outcomes were not reported yet."""
+        return self._committed or any(
+            each.outcome not in (None, CANCELLED) for each in self.unstored.values()
+        )
+
+    def add(self, call: OpenCall) -> None:
+        """Take on a call."""
+        self.unstored.pop(call.name, None)  # The function has cancelled it before.
+        if call.step is None:
+            self.waiting[call.name], self._look_at = call, 0.0
+        elif (retry := pending_retry(self._run, call.step)) is not None:
+            self.retrying[call.name] = call, retry
+        else:
+            self.new[call.name] = call
+
+    def cancel(self, call: OpenCall) -> None:
+        """End a call that the function has cancelled. Its outcome says so, unless its function still returns."""
+        name = call.name
+        if name in self.executing:
+            self.executing[name][0].interrupt()
+        elif self.new.pop(name, None) or self.retrying.pop(name, None) or self.waiting.pop(name, None):
+            self.unstored[name] = Entry(name, CANCELLED, call.step and call.step.was)
+
+    def cancel_timer(self, name: str) -> None:
+        """Remove the wait of a timer."""
+        if name in self._noted:
+            self.unstored[name] = Entry(name, None)
+
+    # --- steps --------------------------------------------------------------------------------------------------------
+
+    def begin_steps(self) -> None:
+        """Call the functions of the steps that are due."""
+        if self.retrying:
+            now = self._run.engine.database.now()
+            for name in [name for name, (_, retry) in self.retrying.items() if retry.due_at <= now]:
+                self.new[name] = self.retrying.pop(name)[0]
+        if self.new and not self._run.is_draining():
+            for name, call in self.new.items():
+                assert call.step is not None
+                assert call.variables is not None
+                attempt, variables = AsyncAttempt(self._run, call.step, self._call), call.variables.copy()
+                variables.run(observer.set, None)
+                self.executing[name] = (
+                    attempt,
+                    asyncio.create_task(self._execute(call, attempt), context=variables),
+                )
+            self.new.clear()
+
+    async def _execute(self, call: OpenCall, attempt: AsyncAttempt) -> None:
+        name = call.name
+        try:
+            result = await attempt.execute()
+        except Stop:
+            return
+        except Exception as error:  # noqa: BLE001 - it belongs to the caller
+            self._stored(name, error)
+            return
+        finally:
+            self.executing.pop(name, None)
+            self._changed()
+        call.error = attempt.error
+        if attempt.is_stored:
+            self._committed = True
+        elif isinstance(result, Stored):
+            self.unstored[name] = Entry(name, result, attempt.step.was)
+        elif call.cancelled:
+            self.unstored[name] = Entry(name, CANCELLED, attempt.step.was)
+        elif isinstance(result, Retry):
+            self.retrying[name] = call, result
+        elif result is not None:
+            call.wait, self.waiting[name], self._look_at = result, call, 0.0
+
+    def interrupt(self) -> None:
+        """Cancel the async code of all steps."""
+        for attempt, _ in self.executing.values():
+            attempt.interrupt()
+
+    async def abandon(self) -> None:
+        """Stop waiting for the steps that still execute."""
+        for name, (attempt, _) in list(self.executing.items()):
+            if await self._call(partial(attempt.abandon, keeps_result=True)):
+                self.executing.pop(name, None)
+
+    async def store(self) -> bool:
+        """Store the outcomes that have come up. Returns whether there were any."""
+        if not self.unstored and not self._committed:
+            return False
+        entries, self.unstored, self._committed = list(self.unstored.values()), {}, False
+        await self._report(await self._call(self._run.keep, entries) if entries else {})
+        return True
+
+    async def _report(self, outcomes: dict[str, Stored]) -> None:
+        run = self._run
+        if run.committing:
+            # Only the store knows whether those transactions came before these outcomes.
+            outcomes = await self._call(run.holding, run.store.outcomes_of, [*outcomes, *run.committing])
+            run.committing.difference_update(outcomes)
+        for name, outcome in outcomes.items():
+            self._stays_until = None
+            self._stored(name, outcome)
+
+    # --- waits --------------------------------------------------------------------------------------------------------
+
+    def seconds_to_look(self) -> float:
+        """How long until a wait or a timer may be over."""
+        if not self.waiting and not self._activity.named:
+            return math.inf
+        due_at = 0.0 if self._activity.has_rung or self.is_catching_up else self._look_at
+        return max(due_at, self._rested_at) - monotonic()
+
+    def seconds_to_retry(self) -> float:
+        """How long until a step may be due again. The store's clock need not be the real one."""
+        if not self.retrying or self._run.is_draining():
+            return math.inf
+        return min(seconds_between(self._run.engine.database.now(), self._retry_at()), _LOOK_SECONDS)
+
+    def _retry_at(self) -> str:
+        return min((retry.due_at for _, retry in self.retrying.values()), default=FOREVER)
+
+    async def look(self, *, parks: bool | None = False) -> bool:
+        """Store the outcomes of waits and timers that are over. Returns whether there were any. `parks`: see `RunStore.look`."""
+        run, activity, began = self._run, self._activity, monotonic()
+        calls, now = self.waiting.copy(), activity.loop.time()
+        waits = [call.wait for call in calls.values() if call.wait is not None] + [
+            run.wanted(
+                name, SLEEP_EVENT, min(timer.when() - now, 0 if timer.has_rung else math.inf), is_timer=True
+            )
+            for name, timer in activity.named.items()
+            if name not in run.memory.finished
+        ]
+        activity.has_rung, self._look_at, self._due_at = False, began + _LOOK_SECONDS, FOREVER
+        was_catching_up, self.is_catching_up = self.is_catching_up, False
+        if not waits:
+            return False
+        self._noted.update(each.step for each in waits)
+        few = len(waits) <= _FEW_WAITS
+        try:
+            found: Look = await self._call(
+                partial(run.look, waits, parks=parks, until=self._retry_at(), first_only=few)
+            )
+        except Exception as error:
+            if not calls:
+                raise
+            for name in calls:
+                self.waiting.pop(name, None)
+                self._stored(name, error)
+            return True
+        ended = monotonic()
+        self._rested_at = 0.0 if few else 2 * ended - began
+        self._due_at, self.is_catching_up = found.due_at, was_catching_up and bool(found.outcomes)
+        self._look_at = min(self._look_at, ended + seconds_between(run.engine.database.now(), found.due_at))
+        outcomes = {}
+        for name, outcome in found.outcomes.items():
+            self._noted.discard(name)
+            call = self.waiting.pop(name, None)
+            if name not in calls or calls[name].step is None or outcome == TIMED_OUT:
+                self.unstored.pop(name, None)
+                outcomes[name] = outcome
+            elif call is not None:
+                self.new[name], self._stays_until = call, None  # A poll asks again.
+        await self._report(outcomes)
+        return bool(found.outcomes)
+
+    async def rest(self, replay_seconds: float) -> float:
+        """End a run that has nothing to do now, unless a wait is over or it pays to stay. Returns how long to stay at most."""
+        run = self._run
+        failed = next((retry.failed for _, retry in self.retrying.values() if retry.failed), None)
+        waits = [call.wait for call in self.waiting.values() if call.wait is not None]
+        has_events = any(each.event not in (SLEEP_EVENT, POLL_EVENT) for each in waits)
+        if failed or self.new or not waits:
+            if await self.look():
+                return 0.0
+            # Events do not end the pause after a failed attempt. The next run parks itself instead.
+            raise run.pause(None if self.new or has_events else min(self._retry_at(), self._due_at), failed)
+        stay = min(_PARKING_SECONDS + replay_seconds, _LONGEST_STAY)
+        if self._stays_until is None:
+            ends_soon = any(
+                each.timeout_seconds is not None and each.timeout_seconds <= stay for each in waits
+            )
+            stays = ends_soon or (has_events and replay_seconds > _PARKING_SECONDS)
+        else:
+            stays = monotonic() < self._stays_until
+        stays = stays and self._may_stay()
+        if (not stays or monotonic() >= self._rested_at) and await self.look(parks=None if stays else True):
+            return 0.0
+        # The first look starts the waits, so the stay is counted from its end.
+        self._stays_until = self._stays_until or monotonic() + stay
+        return min(self.seconds_to_look(), _PARKING_SECONDS)
+
+    def _may_stay(self) -> bool:
+        pool = self._run.claim.pool
+        return pool is not None and not pool.is_full() and not pool.is_stopping()

@@ -1,0 +1,171 @@
+"""One call of a step's function, in an ordinary task or an async one.
+
+Nothing can interrupt a thread. So a call that overruns its timeout or the task's deadline is abandoned: the store records that it still
+executes, and when it has returned. Undo steps wait for that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from threading import Lock
+from typing import Any, Final
+
+from dura.app.retrying import forgive
+from dura.app.run import Stop, TaskRun
+from dura.app.spawns import Spawns
+from dura.app.steps import StepCall
+from dura.codec import encode
+from dura.errors import EngineError, StepTimeout
+from dura.log import logger_of
+from dura.store import attempts, operators
+from dura.store.events import Wait
+from dura.store.history import Entry
+from dura.store.outcomes import POLL_EVENT, Stored
+from dura.store.spawn import NewTask
+from dura.store.transaction import Transaction
+
+logger = logger_of("dura.app")
+
+current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("dura_attempt", default=None)
+"""The step whose function is executing."""
+
+
+class Attempt:
+    """One call of a step's function."""
+
+    __slots__ = (
+        "_keeps_result",
+        "_lock",
+        "_polled_at",
+        "_spawns",
+        "has_returned",
+        "is_abandoned",
+        "is_stored",
+        "run",
+        "step",
+    )
+
+    def __init__(self, run: TaskRun, step: StepCall) -> None:
+        self.run, self.step = run, step
+        self.has_returned = self.is_abandoned = self._keeps_result = False
+        self.is_stored = False
+        """Whether the step's own transaction has stored its outcome."""
+        self._lock = Lock()
+        self._spawns: Spawns | None = None
+        self._polled_at = ""
+
+    @property
+    def spawns(self) -> Spawns:
+        """The spawns inside the function. Each call of a poll has its own."""
+        with self._lock:
+            if self._spawns is None:
+                scope = f"{self.step.first_name} {self._polled_at}".rstrip()
+                self._spawns = Spawns(self.run.store, self.run.memory, f"in {scope}: ")
+        return self._spawns
+
+    def can_begin(self) -> bool:
+        """Whether the function can be called without `prepare`."""
+        run, step = self.run, self.step
+        return run.store.is_live() and step.poll is None and step.name not in run.memory.history.waits
+
+    def prepare(self) -> Stored | Wait | None:
+        """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll that is not due."""
+        run, step = self.run, self.step
+        found = run.holding(run.store.find_step, step.name)
+        if found is None and step.poll is not None:
+            self._polled_at, next_at = run.holding(run.store.last_poll, step.name)
+            if run.engine.database.now() < next_at:
+                return run.wanted(step.name, POLL_EVENT, **step.poll, polled_at=self._polled_at)
+        return found
+
+    def next_poll(self) -> Wait:
+        """The wait of a poll whose function has returned no answer."""
+        run, step = self.run, self.step
+        assert step.poll is not None
+        forgive(run, step)
+        return run.wanted(step.name, POLL_EVENT, **step.poll, polled_at=run.engine.database.now())
+
+    def call(self) -> Any:
+        """Call the function. Returns the outcome to store; None for a poll without an answer; in an async task, perhaps an awaitable."""
+        step, outcome, is_over = self.step, None, True
+        reset = current_attempt.set(self)
+        try:
+            result = step.fn(*step.args, **step.kwargs)
+            if self.run.loop is not None and isinstance(result, Awaitable) and not self.is_abandoned:
+                is_over = False
+                return result
+            return (outcome := self.outcome_of(result))
+        finally:
+            current_attempt.reset(reset)
+            if is_over:
+                self.note_return(outcome)
+
+    def outcome_of(self, result: Any) -> Stored | None:
+        """What to store for a result; None for a poll without an answer."""
+        run, step = self.run, self.step
+        if self._spawns is not None:
+            run.decide(self._spawns)
+        if isinstance(result, Stored):
+            self.is_stored = True
+            return result
+        if step.poll is not None and (result is None or result is False):
+            return None
+        return Stored(
+            encode(
+                step.codec.dump(result, step.name), f"the result of step {step.name!r} of task {run.task_id}"
+            )
+        )
+
+    def too_slow(self, seconds: float) -> StepTimeout:
+        """The error for a call that has overrun its timeout."""
+        return StepTimeout(f"step {self.step.name!r} took longer than its timeout of {seconds:g} s")
+
+    def abandon(self, *, keeps_result: bool) -> bool:
+        """Stop waiting for the function. Returns False if it has returned meanwhile. `keeps_result`: store what it returns later."""
+        run = self.run
+        with self._lock:
+            if self.has_returned or self.is_abandoned:
+                return False
+            self.is_abandoned, self._keeps_result = True, keeps_result
+            self._write(lambda tx: attempts.abandon(tx, run.store.holder, self.step.first_name))
+        return True
+
+    def note_return(self, outcome: Stored | None) -> None:
+        """Note that the function has ended.
+
+        Raises:
+            Stop: It was abandoned, so nobody wants its result.
+        """
+        with self._lock:
+            self.has_returned = True
+        if self.is_abandoned:
+            run, step = self.run, self.step
+            late = Entry(step.name, outcome if self._keeps_result else None, step.was)
+            self._write(lambda tx: operators.note_late_return(tx, run.task_id, step.first_name, late))
+            run.engine.close()
+            raise Stop
+
+    def _write(self, operation: Callable[[Transaction], None]) -> None:
+        try:
+            self.run.engine.database.write(operation)
+        except EngineError as error:
+            task = self.run.claim.task
+            logger.warning(
+                "%s: cannot record whether step %r of task %s still executes: %s",
+                task.name,
+                self.step.name,
+                task.task_id,
+                error,
+            )
+
+
+def attempt_in(run: TaskRun) -> Attempt | None:
+    """The step of this run that the calling code belongs to."""
+    attempt = current_attempt.get()
+    return attempt if attempt is not None and attempt.run is run else None
+
+
+def keyed(run: TaskRun, new: NewTask) -> NewTask:
+    """See `Spawns.keyed`."""
+    return (attempt_in(run) or run).spawns.keyed(new)

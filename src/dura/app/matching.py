@@ -1,0 +1,79 @@
+"""Which of the tasks that an earlier run has spawned belongs to which call of this one, judged by their params (JSON).
+
+Equal params belong together. Params that have changed, say by a timestamp, are recognised by a field that tells the tasks apart.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+Pairs = dict[int, int]
+"""The position of the earlier task, by the position of the call."""
+
+
+def canonical(params: str) -> str:
+    """The same text for equal params, whatever the order of their keys."""
+    return json.dumps(json.loads(params), sort_keys=True)
+
+
+def match_items(earlier: Sequence[str], items: Sequence[str]) -> Pairs | None:
+    """Give each earlier task of a `map` its item. None if that would be a guess."""
+    in_place = {position: position for position in range(len(earlier))}
+    if earlier == items[: len(earlier)]:
+        return in_place
+    pairs = _equal(list(map(canonical, earlier)), list(map(canonical, items)))
+    if len(pairs) == len(earlier):
+        return pairs
+    recognised = by_fields(earlier, items)
+    if recognised is None:
+        return None
+    pairs |= recognised
+    if len(pairs) == len(set(pairs.values())) == len(earlier):
+        return pairs
+    return in_place if pairs.items() <= in_place.items() else None
+
+
+def by_fields(earlier: Sequence[str], calls: Sequence[str]) -> Pairs | None:
+    """The pairs by the fields that identify tasks; None if two such fields contradict each other.
+
+    Such a field has another value in each task and in each call, and more than half of the values of the shorter list are in the other one.
+    """
+    before, now = _distinct_fields(earlier), _distinct_fields(calls)
+    found: set[tuple[int, int]] = set()
+    for path in before.keys() & now.keys():
+        shared = before[path].keys() & now[path].keys()
+        if 2 * len(shared) > min(len(earlier), len(calls)):
+            found.update((now[path][value], before[path][value]) for value in shared)
+    pairs = dict(found)
+    return pairs if len(set(pairs.values())) == len(found) else None
+
+
+def _equal(earlier: Sequence[str], items: Sequence[str]) -> Pairs:
+    pairs = {position: position for position, params in enumerate(earlier) if items[position] == params}
+    moved: dict[str, list[int]] = {}
+    for position in reversed(range(len(earlier))):
+        if position not in pairs:
+            moved.setdefault(earlier[position], []).append(position)
+    for position, params in enumerate(items):
+        if position not in pairs and moved.get(params):
+            pairs[position] = moved[params].pop()
+    return pairs
+
+
+def _distinct_fields(documents: Sequence[str]) -> dict[tuple[Any, ...], dict[Any, int]]:
+    """The positions of the documents by field and value, for the fields that differ in all of them."""
+    fields: dict[tuple[Any, ...], dict[Any, int]] = {}
+    for position, document in enumerate(documents):
+        for path, value in _leaves(json.loads(document), ()):
+            fields.setdefault(path, {})[value] = position
+    return {path: values for path, values in fields.items() if len(values) == len(documents)}
+
+
+def _leaves(value: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    if isinstance(value, dict | list):
+        for key, part in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _leaves(part, (*path, key))
+    else:
+        yield path, value

@@ -1,0 +1,113 @@
+"""What follows an exception of a step, or of the code between the steps: another attempt, a pause, or the end."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dura.app.reasons import failure, in_one_line, trace
+from dura.app.run import TaskRun
+from dura.app.steps import ATTEMPTS, StepCall
+from dura.display import printable
+from dura.errors import GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, TaskFailed, Unfit
+from dura.log import logger_of
+from dura.store.attempts import Attempts
+from dura.store.outcomes import Stored, of_failure
+from dura.store.transitions import Settlement
+from dura.workers.executor import describe
+
+logger = logger_of("dura.app")
+
+_BETWEEN_STEPS: Final = ""
+"""Stands for a step's name in `step_attempts`."""
+
+_FINAL: Final = (GiveUp, StepFailed, TaskFailed, InvalidValue)
+"""Exceptions that end a task without another attempt. `InvalidValue` means that the function calls dura with wrong arguments."""
+
+
+class Retry(NamedTuple):
+    """A step has to be called again."""
+
+    due_at: str
+    failed: Settlement | None = None
+    """The failure that is the reason, if it has happened in this run."""
+
+
+def pending_retry(run: TaskRun, step: StepCall) -> Retry | None:
+    """The pause of a step whose next attempt is not due yet."""
+    attempts = run.memory.history.attempts.get(step.first_name)
+    if attempts is None or attempts.due_at is None or attempts.due_at <= run.engine.database.now():
+        return None
+    return Retry(attempts.due_at)
+
+
+def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | Retry:
+    """Count a step's exception. After its last attempt, returns the outcome that the caller has to store."""
+    if run.engine.database.was_unavailable(error):
+        raise run.lose(error) from error
+    task, before = run.claim.task, run.memory.history.attempts.get(step.first_name, Attempts())
+    named, made = (task.name, step.name, task.task_id), before.failures + 1
+    attempts = ATTEMPTS if step.options is None else step.options.attempts
+    if isinstance(error, RetryAfter) and not run.misused:
+        logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, error.seconds, error)
+        return Retry(_pause(run, step.first_name, error))
+    if isinstance(error, GiveUp | NotStorable) or run.misused or made >= attempts:
+        message = describe(error)["message"]
+        logger.warning("%s: step %r of task %s failed for good: %s", *named, message, exc_info=trace(error))
+        return of_failure(type(error).__name__, message, made, undoes=bool(run.claim.notes.ending))
+    delay, line = run.holding(run.store.retry_delay, made), in_one_line(error)
+    logger.warning(
+        "%s: step %r of task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
+        *(*named, made, attempts, delay, line),
+    )
+    due_at = _postpone(run, step.first_name, before._replace(failures=made), delay, line)
+    return Retry(due_at, failure(task, error, {"step": step.name}))
+
+
+def forgive(run: TaskRun, step: StepCall) -> None:
+    """Give a poll all its attempts again, after a call that did not fail."""
+    before = run.memory.history.attempts.get(step.first_name)
+    if before is not None and before.failures:
+        _postpone(run, step.first_name, before._replace(failures=0), 0, None)
+
+
+def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
+    """End a run whose function has raised an exception outside of its steps."""
+    error, task = decisive(error), run.claim.task
+    if run.engine.database.was_unavailable(error):
+        run.lose(error)
+    elif isinstance(error, _FINAL) or run.misused:
+        run.fail_for_good(error)
+    elif isinstance(error, Unfit):
+        # An answer, an event or the result of another task.
+        run.leave_to_others(error)
+    elif isinstance(error, RetryAfter):
+        logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, error.seconds, error)
+        run.pause(_pause(run, _BETWEEN_STEPS, error))
+    elif (made := 1 + run.store.failed_attempts()) >= attempts:
+        run.fail_for_good(error)
+    else:
+        delay = run.store.retry_delay(made)
+        logger.warning(
+            "%s: task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
+            *(task.name, task.task_id, made, attempts, delay, in_one_line(error)),
+        )
+        run.stop(failure(task, error, {}, delay=delay))
+
+
+def decisive(error: BaseException) -> BaseException:
+    """The exception that decides about the task, of those that a TaskGroup has raised together."""
+    while isinstance(error, BaseExceptionGroup):
+        final, _ = error.split(_FINAL)
+        error = (final or error).exceptions[0]
+    return error
+
+
+def _pause(run: TaskRun, name: str, asked: RetryAfter) -> str:
+    before = run.memory.history.attempts.get(name, Attempts())
+    return _postpone(run, name, before._replace(pauses=before.pauses + 1), asked.seconds, in_one_line(asked))
+
+
+def _postpone(run: TaskRun, name: str, counted: Attempts, delay: float, reason: str | None) -> str:
+    stored = run.insisting(name, run.store.postpone, name, counted, delay, reason and printable(reason))
+    run.memory.history.attempts[name] = stored
+    return stored.due_at or run.engine.database.now()

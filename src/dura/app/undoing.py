@@ -1,0 +1,121 @@
+"""The last run of a task that fails or is cancelled: which undo steps it calls, and how the task then ends.
+
+The store does not contain functions. So the task's function is replayed first, and registers them again.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from dura.app.reasons import UndoFailed
+from dura.app.retrying import decisive, function_failed
+from dura.app.run import TaskRun
+from dura.app.steps import ATTEMPTS, Undo
+from dura.clock import add_seconds
+from dura.codec import encode
+from dura.errors import DeadlineExceeded, StepFailed
+from dura.store.holders import pool_number
+from dura.store.transitions import Settlement
+
+ABANDONED_SECONDS: Final = 10.0
+"""How long undo steps wait for an abandoned step, from when it has overrun its time."""
+
+_LOOK_SECONDS: Final = 1.0
+
+
+class Undoing:
+    """What follows the replay of a function. `error`: what the function has raised."""
+
+    def __init__(self, run: TaskRun, error: BaseException | None) -> None:
+        assert run.skipping is not None
+        self.failures: list[StepFailed] = []
+        """Of the undo steps."""
+        self._run, self._skipping = run, run.skipping
+        self._ending = json.loads(run.claim.notes.ending)
+        self._error = error and decisive(error)
+
+    def steps(self) -> list[Undo]:
+        """The undo steps, the latest first.
+
+        Raises:
+            Stop: They cannot run now.
+        """
+        run = self._run
+        run.decide(run.spawns)
+        undos = run.begin_undoing()
+        executing = self._executing()
+        reason = self._ending["reason"] or {}
+        # After a deadline, the result of such a step is kept, and the function may register its undo step then.
+        if not executing or not (undos or reason.get("type") == DeadlineExceeded.__name__):
+            return undos
+        now = run.engine.database.now()
+        if undos and now < add_seconds(max(executing.values()), ABANDONED_SECONDS):
+            raise run.pause(add_seconds(now, _LOOK_SECONDS))
+        message = (
+            f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} still executes, so its outcome "
+            "is unknown, and nothing was undone. The task undoes its steps when that one returns, or when you requeue it."
+        )
+        kind = "UndoFailed" if undos else reason["type"]
+        raise run.stop(
+            self._failure(type=kind, message=message, step=next(iter(executing)), unknown=list(executing))
+        )
+
+    def end(self) -> None:
+        """End the task, whose steps were undone as far as possible."""
+        run, needs = self._run, self._skipping.needs
+        facts = {"needs": needs} if needs in self._skipping.inserted else {}
+        runs_it = f"Requeue it to run {needs!r}, which is new to this task, and then the undo steps."
+        cancelled = self._ending["state"] == "cancelled"
+        if (missed := self._missed()) is not None:
+            message = (
+                f"the task was to undo its steps, but its function ended before it came to {missed}. What it would have registered there "
+                f"with on_failure was not called. {runs_it if facts else 'Correct the function, so that it gets there, and requeue the task.'}"
+            )
+            function_failed(run, UndoFailed(message, facts), ATTEMPTS)
+        elif self.failures:
+            message = (
+                f"{'; '.join(map(str, self.failures))}. The task {'was cancelled' if cancelled else 'had failed'}, and this should have "
+                f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
+            )
+            run.stop(self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts))
+        else:
+            run.holding(run.store.end_undone, None if cancelled else json.dumps(self._ending["reason"]))
+            run.stop()
+
+    def _missed(self) -> str | None:
+        """What the replay has not come to, in words, if an undo step may be missing for that reason."""
+        memory, skipping = self._run.memory, self._skipping
+        unregistered, unreached = memory.unregistered(), memory.unreached()
+        if step := memory.missed() or (unregistered and unreached and unreached[-1]):
+            return f"{step!r}, which it had finished" + "".join(
+                f", and to the undo step {each!r}" for each in unregistered[:1]
+            )
+        # If the function has come to its end without one, a deploy has removed it on purpose.
+        was_cut = skipping.needs is not None or not self._has_ended_as_before()
+        if unregistered and was_cut:
+            return f"the undo step {unregistered[0]!r}"
+        if skipping.is_unsure or (was_cut and memory.is_behind()):
+            return "where it had stopped"
+        return None
+
+    def _has_ended_as_before(self) -> bool:
+        error = self._error
+        kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
+        return error is None or kind == (self._ending["reason"] or {}).get("type")
+
+    def _executing(self) -> dict[str, str]:
+        """The abandoned steps that may still have an effect, and when they were abandoned."""
+        history, found = self._run.memory.history, {}
+        for step, attempts in history.attempts.items():
+            if attempts.abandoned and attempts.abandoned_at is not None:
+                pool = pool_number(attempts.abandoned_by or "")
+                lives = None if pool is None else self._run.engine.database.living([pool]).get(pool)
+                has_succeeded = step in history.outcomes and history.outcomes[step].kind is None
+                if lives or (lives is None and not has_succeeded):
+                    found[step] = attempts.abandoned_at
+        return found
+
+    def _failure(self, **reason: Any) -> Settlement:
+        text = encode(reason | {"final": True, "cause": self._ending["reason"]}, "the failure reason")
+        return Settlement.of(self._run.claim.task, reason=text, retryable=False, undone=True)

@@ -1,0 +1,50 @@
+"""The event loop of async tasks. It tells each run when code of its function is ready to execute, and hands it the function's timers.
+
+All runs share the loop, so that they can share clients and locks. A callback belongs to the run in its context variable `observer`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, Final, Protocol
+
+
+class Observer(Protocol):
+    """Watches the code of one function."""
+
+    closed: bool
+
+    def scheduled(self, callback: Callable[..., object], context: Context | None) -> Callable[..., object]:
+        """Note that a callback is ready. Returns what the loop calls in its place."""
+
+    def timer(
+        self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: Context
+    ) -> asyncio.TimerHandle:
+        """Take over a timer."""
+
+
+observer: Final[ContextVar[Observer | None]] = ContextVar("dura_observer", default=None)
+
+
+class EventLoop(asyncio.SelectorEventLoop):
+    """An ordinary event loop for code without an observer, such as steps."""
+
+    def call_soon(  # type: ignore[override]  # The base class has the types of the arguments.
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.Handle:
+        """Schedule a callback. Every task and every future resumes through this."""
+        watching = observer.get() if context is None else context.get(observer)
+        if watching is not None and not watching.closed:
+            callback = watching.scheduled(callback, context)
+        return super().call_soon(callback, *args, context=context)
+
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        """Set a timer. `sleep`, `timeout`, `wait` and `wait_for` use this."""
+        watching = observer.get() if context is None else context.get(observer)
+        if watching is None or watching.closed:
+            return super().call_at(when, callback, *args, context=context)
+        return watching.timer(when, callback, args, copy_context() if context is None else context)
