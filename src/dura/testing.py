@@ -22,29 +22,41 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
 
 from dura.address import is_server
 from dura.app import application
 from dura.app.application import Dura
-from dura.current import CurrentClaim, current
+from dura.app.replay_check import ReplayCheck
+from dura.app.replay_check import ReplayDiverged as ReplayDiverged
+from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout
 from dura.records import ClaimedTask
+from dura.states import TERMINAL
+from dura.store.claim import claim_notes
 from dura.store.transitions import Settlement
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler
 from dura.workers.journal import RunLog, write_journals
 
 if TYPE_CHECKING:
-    from dura.app.handler import Handler
+    from dura.app.handle import Handle
     from dura.app.scheduler import Scheduler
+    from dura.app.task import Task
 
+P = ParamSpec("P")
 R = TypeVar("R")
 
 _MOST_RUNS: Final = 100_000
 """The most runs that one `drain` executes, in case a task spawns itself for ever."""
+
+_MOST_MOVES: Final = 500
+"""How often `check_replay` moves the clock, in case a task polls or restarts for ever."""
+
+_NEVER_SECONDS: Final = 1000 * 365 * 86_400.0
 
 
 class Sandbox:
@@ -65,6 +77,8 @@ class Sandbox:
         """By their paths. Those with the same path share a store, as versions of a program do."""
         self._open = application.open_store
         self._run_log = RunLog()
+        self._checks: dict[str, ReplayCheck] | None = None
+        """By run, once `check_replay` was called. A task that fails or restarts gets a new run, and may then go another way."""
 
     def __enter__(self) -> Self:
         application.open_store = self._open_store
@@ -123,6 +137,29 @@ class Sandbox:
         self.now = max(self.now, until)
         return runs + self.drain()
 
+    def check_replay(self, task: Task[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Run a task with an interruption after every step, and check that each replay of its function goes the same way.
+
+        The clock moves on until the task has ended, asks a question, or waits without end. The check stays on, for all tasks with a
+        context: answer the question, and continue with `drain` or `advance`.
+
+        Returns:
+            The task's handle.
+
+        Raises:
+            ReplayDiverged: A replay made other calls, with other arguments, returned something else, or read the clock. The message names
+                the line.
+        """
+        self._checks = self._checks or {}
+        handle, engine = task.spawn(*args, **kwargs), task.definition.app.engine
+        self.drain()
+        for _ in range(_MOST_MOVES):
+            due = engine.seconds_until_due()
+            if due is None or due > _NEVER_SECONDS or handle.status() in TERMINAL or engine.open_questions():
+                break
+            self.advance(seconds=max(due, 0))
+        return handle
+
     def _next_due(self) -> float | None:
         found = [
             due for apps in self._apps.values() if (due := apps[0].engine.seconds_until_due()) is not None
@@ -155,34 +192,43 @@ class Sandbox:
         if handler is None:
             engine.defer_run(run_id=task.run_id, claim_token=task.claim_token)
             return True
-        settlement = _execute(engine, handler, task)
+        definition, undoes = handler.definition, claim_notes(task.run_id, task.claim_token).ending
+        execute = partial(_run_async if definition.is_async else run_handler, engine, handler, task)
+        if self._checks is not None and definition.takes_context and not undoes:
+            check = self._checks.setdefault(task.run_id, ReplayCheck())
+            execute = partial(check.watch, task, definition.fn, partial(execute, pool=check))
+        # On a thread of its own, since the test may have an event loop itself.
+        settlement = _on_thread(engine, execute) if definition.is_async else execute()
         if settlement is not None:
             engine.settle(settlement)
         write_journals(engine)
         return True
 
 
-def _execute(engine: DurableEngine, handler: Handler, task: ClaimedTask) -> Settlement | None:
-    run = getattr(handler, "run", None)
-    if run is None:
-        return run_handler(engine, handler, task)
-
+def _run_async(
+    engine: DurableEngine, handler: Any, task: ClaimedTask, pool: Pool | None = None
+) -> Settlement | None:
     async def call(function: Callable[..., R], *args: Any) -> R:
         return function(*args)
 
-    outcome: Future[Settlement | None] = Future()
+    current.set(claim := CurrentClaim(engine, task))
+    claim.pool = pool
+    with asyncio.Runner(loop_factory=EventLoop) as runner:
+        settlement: Settlement | None = runner.run(handler.run(engine, claim, call))
+    return settlement
+
+
+def _on_thread(engine: DurableEngine, execute: Callable[[], R]) -> R:
+    outcome: Future[R] = Future()
 
     def work() -> None:
         try:
-            current.set(claim := CurrentClaim(engine, task))
-            with asyncio.Runner(loop_factory=EventLoop) as runner:
-                outcome.set_result(runner.run(run(engine, claim, call)))
+            outcome.set_result(execute())
         except BaseException as error:  # noqa: BLE001 - it is raised in the test
             outcome.set_exception(error)
         finally:
             engine.close()
 
-    # On a thread of its own, since the test may have an event loop itself.
     thread = threading.Thread(target=work)
     thread.start()
     thread.join()

@@ -74,6 +74,8 @@ class AsyncContext(BaseContext):
             self._run.register(Undo(full, fn, args, kwargs))
         except Stop:
             self._calls.give_up()
+            if self._run.has_all_undos():
+                raise
         return _Done()
 
     @overload

@@ -212,7 +212,9 @@ class Work:
 
     def seconds_to_retry(self) -> float:
         """How long until a step may be due again. The store's clock need not be the real one."""
-        if not self.retrying or self._run.is_draining():
+        if self.new:
+            return _LOOK_SECONDS  # The pool drains.
+        if not self.retrying:
             return math.inf
         return min(seconds_between(self._run.engine.database.now(), self._retry_at()), _LOOK_SECONDS)
 

@@ -77,7 +77,7 @@ class Context(BaseContext):
             result, cause = self._attempt(step)
             if isinstance(result, Stored):
                 stored = result
-            elif run.alone(run.look, [result]).outcomes[step.name] == TIMED_OUT:
+            elif run.threads.alone(run.look, [result]).outcomes[step.name] == TIMED_OUT:
                 stored = TIMED_OUT
         return self._result(step, stored, cause, default)
 
@@ -90,8 +90,10 @@ class Context(BaseContext):
             return found, None
         if run.is_draining():
             raise run.pause()
-        me = run.begin_step(attempt)
+        run.threads.enter(attempt)
         try:
+            if run.stopped:
+                raise Stop
             try:
                 outcome = attempt.call() if step.timeout is None else limited(attempt, step.timeout)
             except BaseException as error:
@@ -106,7 +108,7 @@ class Context(BaseContext):
                 step.name
             ], cause
         finally:
-            run.busy.pop(me, None)
+            run.threads.leave()
 
     def transaction(
         self,
@@ -315,7 +317,7 @@ class Context(BaseContext):
         run = self._run
         run.allow("restart", "call")
         if not run.replaying:
-            run.alone(run.restart, *new_params(run, args, kwargs))
+            run.threads.alone(run.restart, *new_params(run, args, kwargs))
         raise Stop
 
     def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:

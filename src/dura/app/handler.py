@@ -63,7 +63,7 @@ class Handler:
                     claim.notes.expire = partial(end_at_deadline, run)
                 return self._work(run, function)
         except Stop:
-            run.wait_for_steps()
+            run.threads.wait()
         finally:
             claim.notes.expire = claim.once = None
         return run.outcome()

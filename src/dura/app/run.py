@@ -16,7 +16,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial
-from threading import Lock, current_thread, get_ident, main_thread
+from threading import current_thread, get_ident, main_thread
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from dura.app.definition import Definition
@@ -25,6 +25,7 @@ from dura.app.reasons import failure, trace
 from dura.app.run_store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
 from dura.app.spawns import Spawn, Spawns
+from dura.app.step_threads import StepThreads
 from dura.app.steps import Undo
 from dura.clock import seconds_between
 from dura.codec import decode
@@ -54,7 +55,6 @@ R = TypeVar("R")
 
 logger = logger_of("dura.app")
 
-_POLL_SECONDS: Final = 0.005
 
 _KEEP_PAUSE: Final = 0.5
 """Seconds before a result that could not be stored is tried again."""
@@ -88,13 +88,6 @@ class Loop(Protocol):
         """Return the outcome of a wait."""
 
 
-class Abandonable(Protocol):
-    """A step's function that is executing."""
-
-    def abandon(self, *, keeps_result: bool) -> bool:
-        """Stop waiting for it. Returns False if it has returned meanwhile."""
-
-
 current_run: Final[ContextVar[TaskRun | None]] = ContextVar("dura_run", default=None)
 """The run whose function is executing, so that `task.spawn()` and `handle.result()` know that they belong to it."""
 
@@ -119,8 +112,7 @@ class TaskRun:
         """The steps that have waited in vain for the end of another task."""
         self.key_names: dict[str, str] = {}
         """The names from which the keys of steps were made."""
-        self.busy: dict[int, Abandonable] = {}
-        """The steps of an ordinary function that are executing, by their threads."""
+        self.threads = StepThreads()
         self.committing: set[str] = set()
         """The steps that store their outcomes in transactions of their own, from just before they do."""
         self.misused = False
@@ -133,8 +125,6 @@ class TaskRun:
         self._settlement: Settlement | None = None
         self._unfit: Exception | None = None
         self._hung = False
-        self._parking = Lock()
-        """Held while the run is being parked, so that no thread begins a step meanwhile."""
         self._process = os.getpid()
         self._watcher = watching_calls.get()
 
@@ -163,7 +153,7 @@ class TaskRun:
         phase = self._phase
         if phase is Phase.ENDED:
             raise Stop
-        if get_ident() in self.busy:
+        if get_ident() in self.threads.busy:
             raise self.asked_in_step(name, what)
         if phase is Phase.UNDOING and name not in self.memory.undos:
             raise Stop  # On a thread that the function has left behind.
@@ -331,6 +321,8 @@ class TaskRun:
 
     def look(self, waits: Sequence[Wait], **how: Any) -> Look:
         """Find out which waits have ended. If the run is parked instead, it stops. `how`: see `RunStore.look`."""
+        if self.stopped:
+            raise Stop  # A step on another thread has failed, and must be tried again first.
         found = self.holding(self.store.look, waits, self._note_parked, **how)
         if found.parked:
             self.note_unreached()
@@ -348,44 +340,18 @@ class TaskRun:
             tx, self.task_id, {step: not was for step, was in waits if was == (step in memory.asked)}
         )
 
-    # --- the threads of an ordinary function --------------------------------------------------------------------------
-
-    def begin_step(self, step: Abandonable) -> int:
-        """Note that this thread executes a step, unless the run is ending. Returns the thread's id."""
-        me = get_ident()
-        with self._parking:
-            # In this order: the thread that ends the run changes the phase first, and then waits for the busy threads.
-            self.busy[me] = step
-            if self._phase is Phase.ENDED:
-                del self.busy[me]
-                raise Stop
-        return me
-
-    def wait_for_steps(self) -> None:
-        """Wait for steps on other threads, so that none is repeated."""
-        while set(self.busy) - {get_ident()}:
-            time.sleep(_POLL_SECONDS)
-
-    def alone(self, call: Callable[..., R], *args: Any) -> R:
-        """Make a call that may end the run, while no step executes."""
-        with self._parking:
-            self.wait_for_steps()
-            if self.stopped:
-                raise Stop  # One of them has failed, and must be tried again first.
-            return call(*args)
-
     def wait_for_all(self, waits: Sequence[Wait]) -> list[Stored]:
         """The outcomes of steps that wait together. If one has none, park the run."""
         found = {each.step: outcome for each in waits if (outcome := self.recorded(each.step)) is not None}
         if wanted := [each for each in waits if each.step not in found]:
-            found |= self.alone(self.look, wanted).outcomes
+            found |= self.threads.alone(self.look, wanted).outcomes
         return [found[each.step] for each in waits]
 
     def wait(self, name: str, event: str, timeout: float | None, **how: Any) -> Stored:
         """A waiting step's outcome. If it has none, park the run. `how`: further fields of `Wait`."""
         return (
             self.recorded(name)
-            or self.alone(self.look, [self.wanted(name, event, timeout, **how)]).outcomes[name]
+            or self.threads.alone(self.look, [self.wanted(name, event, timeout, **how)]).outcomes[name]
         )
 
     # --- the end of the run -------------------------------------------------------------------------------------------
@@ -424,6 +390,8 @@ class TaskRun:
 
     def restart(self, params: str | None, limit_key: str | None) -> NoReturn:
         """Stop, and begin the task anew."""
+        if self.stopped:
+            raise Stop
         self.decide(self.spawns)
         self.holding(self.store.restart, params, limit_key)
         raise self.stop()
@@ -488,7 +456,7 @@ class TaskRun:
 
     def outcome(self) -> Settlement | None:
         """What becomes of a run that has stopped, once its steps have ended; None if its claim has ended."""
-        self.wait_for_steps()
+        self.threads.wait()
         task = self.claim.task
         if self.claim.ended:
             return None

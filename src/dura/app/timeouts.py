@@ -30,7 +30,7 @@ def limited(attempt: Attempt, seconds: float) -> Any:
                 run.keep([Entry(step.name, failed, step.was)])
                 run.pause()  # The next run gets `StepFailed`.
         finally:
-            run.busy.pop(thread, None)
+            run.threads.leave(thread)
 
     def expire() -> None:
         if attempt.abandon(keeps_result=False):
@@ -51,10 +51,10 @@ def end_at_deadline(run: TaskRun) -> None:
     """End a run that is still busy at its task's deadline. This does not block."""
 
     def fail() -> None:
-        run.expire(in_step=bool(run.busy))
-        for thread, attempt in run.busy.copy().items():
+        run.expire(in_step=bool(run.threads.busy))
+        for thread, attempt in run.threads.busy.copy().items():
             if attempt.abandon(keeps_result=True):
-                run.busy.pop(thread, None)
+                run.threads.leave(thread)
 
     Thread(target=_go_on_without, args=(run, fail), name="dura-deadline", daemon=True).start()
 

@@ -1,0 +1,182 @@
+"""For `dura.testing`: interrupts a task after every step, and compares each replay of its function with the runs before it.
+
+What counts are the function's calls, their arguments and its result. The lines between them only show where two runs parted.
+"""
+
+from __future__ import annotations
+
+import json
+import linecache
+import sys
+import sysconfig
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from copy import deepcopy
+from datetime import date
+from inspect import unwrap
+from itertools import takewhile
+from pathlib import Path
+from threading import get_ident
+from types import FrameType
+from typing import Any, Final, NamedTuple
+
+from dura.app.attempt import current_attempt
+from dura.app.run import current_run, watching_calls
+from dura.errors import InvalidValue
+from dura.records import ClaimedTask
+from dura.store.transitions import Settlement
+from dura.values import as_json
+
+Line = tuple[str, int]
+
+_REPLAYS: Final = 20
+"""Replays before each of the first steps, and at the end. So a coin that is tossed between steps goes unnoticed once in a million tests."""
+
+_FIRST_CALLS: Final = 10
+
+_DRAIN_SECONDS: Final = 1.0
+"""After this time, other steps may begin beside one that does not end. It may be waiting for them."""
+
+_LIBRARIES: Final = (
+    "<",
+    f"{Path(__file__).parents[1]}/",
+    *(sysconfig.get_path(each) for each in ("stdlib", "purelib", "platlib")),
+)
+
+_ADVICE: Final = "The code between steps runs again after each wait and each crash. Put what depends on chance, the clock or a global into a step."
+
+
+class ReplayDiverged(AssertionError):  # noqa: N818 - a failed test
+    """A replay of a task's function went another way than an earlier run."""
+
+    def __init__(self, task: str, line: Line, what: str) -> None:
+        self.filename, self.lineno = line
+        source = linecache.getline(*line).strip()
+        super().__init__(
+            f"a replay of {task} went another way at {line[0]}:{line[1]}\n    {source}\n{what}\n{_ADVICE}"
+        )
+
+
+class _Event(NamedTuple):
+    what: str
+    values: object
+    lines: list[Line]
+    """The lines since the event before."""
+
+
+class ReplayCheck:
+    """Checks the replays of one run. To them, it is a pool that drains."""
+
+    def __init__(self) -> None:
+        self._longest: list[_Event] = []
+        self._events: list[_Event] = []
+        self._lines: list[Line] = []
+        self._clock_read: Line | None = None
+        self._own_file = ""
+        self._replays, self._ends, self._thread = 0, _REPLAYS, 0
+        self._step_at = 0.0
+
+    def is_stopping(self) -> bool:
+        """Let one step begin in a run that is not a mere replay."""
+        if self._replays or time.monotonic() < self._step_at:
+            return True
+        self._step_at = time.monotonic() + _DRAIN_SECONDS
+        return False
+
+    def is_full(self) -> bool:
+        """No run stays at a wait."""
+        return True
+
+    def watch(
+        self, task: ClaimedTask, function: Callable[..., Any], execute: Callable[[], Settlement | None]
+    ) -> Settlement | None:
+        """Execute a run on this thread. Returns what becomes of it.
+
+        Raises:
+            ReplayDiverged: It went another way than the runs before it.
+        """
+        self._events, self._lines, self._step_at, self._thread = [], [], 0.0, get_ident()
+        self._own_file = getattr(getattr(unwrap(function), "__code__", None), "co_filename", "")
+        tracer, profiler, reset = sys.gettrace(), sys.getprofile(), watching_calls.set(self._note_call)
+        sys.settrace(self._trace)
+        sys.setprofile(self._profile)
+        try:
+            settlement = execute()
+        finally:
+            sys.settrace(tracer)
+            sys.setprofile(profiler)
+            watching_calls.reset(reset)
+        has_returned = settlement is not None and settlement.result is not None
+        if settlement is not None and has_returned:
+            self._events.append(_Event("returned", json.loads(settlement.result or ""), self._lines))
+        self._compare(task.name)
+        self._replays = self._replays - 1 if self._replays else _REPLAYS * (len(self._events) <= _FIRST_CALLS)
+        if has_returned and self._ends:
+            self._ends -= 1
+            return Settlement.of(task, interrupted=True)
+        return settlement
+
+    def _compare(self, name: str) -> None:
+        if self._clock_read is not None:
+            raise ReplayDiverged(
+                name, self._clock_read, "It reads the clock, which shows another time in each run."
+            )
+        for before, now in zip(self._longest, self._events, strict=False):
+            if before[:2] != now[:2]:
+                shared = [
+                    one
+                    for one, _ in takewhile(
+                        lambda pair: pair[0] == pair[1], zip(before.lines, now.lines, strict=False)
+                    )
+                ]
+                line = (shared or now.lines or [(self._own_file, 0)])[-1]
+                raise ReplayDiverged(name, line, f"Before, it {_in_words(before)}. Now it {_in_words(now)}.")
+        self._longest = max(self._longest, self._events, key=len)
+
+    def _note_call(self, name: str, arguments: object) -> None:
+        if get_ident() == self._thread:  # Other threads have no fixed order.
+            self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
+            self._lines = self._lines[-1:]
+
+    def _is_between_steps(self, frame: FrameType) -> bool:
+        file = frame.f_code.co_filename
+        if file != self._own_file and file.startswith(_LIBRARIES):
+            return False
+        return current_run.get() is not None and current_attempt.get() is None
+
+    def _trace(self, frame: FrameType, event: str, _: Any) -> Any:
+        if event == "line":
+            self._lines.append((frame.f_code.co_filename, frame.f_lineno))
+        return self._trace if event != "call" or self._is_between_steps(frame) else None
+
+    def _profile(self, frame: FrameType, event: str, called: Any) -> None:
+        if event == "c_call" and _reads_clock(called) and self._is_between_steps(frame):
+            self._clock_read = self._clock_read or (frame.f_code.co_filename, frame.f_lineno)
+
+
+def _reads_clock(called: Any) -> bool:
+    owner = getattr(called, "__self__", None)
+    if isinstance(owner, type) and issubclass(owner, date):
+        return called.__name__ in ("now", "utcnow", "today")
+    return owner is time and called.__name__ in ("time", "time_ns")
+
+
+def _comparable(arguments: object) -> object:
+    """A copy of a call's arguments. Those that are not data, such as clients, count by their types."""
+    if not isinstance(arguments, tuple):
+        return arguments
+    args, kwargs = arguments
+    return [*map(_copy, args), *({name: _copy(value)} for name, value in kwargs.items())] or None
+
+
+def _copy(value: object) -> object:
+    with suppress(InvalidValue):
+        return deepcopy(as_json(value))
+    return f"<{type(value).__name__}>"
+
+
+def _in_words(event: _Event) -> str:
+    if event.what == "returned":
+        return f"returned {event.values!r:.200}"
+    return event.what if event.values is None else f"{event.what} with {event.values!r:.200}"

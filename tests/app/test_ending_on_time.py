@@ -1,0 +1,145 @@
+"""Runs are isolated, are handed back between steps when their pool drains, and end at their deadlines."""
+
+import asyncio
+import threading
+from contextvars import ContextVar
+
+import pytest
+
+from conftest import wait_until
+from dura import AsyncContext, Context, Dura, DurableEngine, Step, TaskFailed
+from dura.current import current
+
+
+@pytest.fixture
+def real(path, clock):
+    app = Dura(path)
+    app.use(DurableEngine(path, clock=clock))
+    yield app
+    assert app.engine.check() == ()
+    app.engine.close()
+
+
+@pytest.fixture
+def release():
+    """Ends the threads that hang."""
+    before = set(threading.enumerate())
+    yield (event := threading.Event())
+    event.set()
+    for thread in set(threading.enumerate()) - before:
+        if thread.name.startswith(("dura-worker", "dura-step", "dura-deadline")):
+            thread.join(60)
+
+
+def test_no_task_sees_the_context_variables_of_another(real):
+    tenant = ContextVar("tenant", default="nobody")
+
+    @real.task
+    def ordinary() -> str:
+        return (tenant.get(), tenant.set("acme"))[0]
+
+    @real.task
+    async def awaiting() -> str:
+        return ordinary()
+
+    with real.workers(1):
+        assert [task.spawn().result(60) for task in (ordinary, awaiting) * 2] == ["nobody"] * 4
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_draining_pool_finishes_the_step_in_hand_and_begins_no_other(real, done, is_async):
+    def first() -> None:
+        done.append("first")
+        wait_until(current.get().pool.is_stopping)
+
+    def ordinary(ctx: Context) -> int:
+        ctx.step("first", first)
+        ctx.step("second", done.append, "second")
+        return ctx.attempt
+
+    async def awaiting(ctx: AsyncContext) -> int:
+        await ctx.step("first", first)
+        await ctx.step("second", done.append, "second")
+        return ctx.attempt
+
+    handle = real.task(awaiting if is_async else ordinary).spawn()
+    with real.workers(1, grace=60):
+        wait_until(lambda: done)
+    assert (handle.status(), done) == ("pending", ["first"])
+    with real.workers(1):
+        assert (handle.result(60), done) == (1, ["first", "second"])
+
+
+@pytest.mark.parametrize(
+    "kind", ["plain", "async plain", "async step", "between steps", "async between steps"]
+)
+def test_a_deadline_ends_a_task_that_hangs(real, clock, done, release, kind):
+    def plain() -> None:
+        done.append("hangs")
+        release.wait(100)
+
+    async def async_plain() -> None:
+        done.append("hangs")
+        await asyncio.Event().wait()
+
+    def between_steps(ctx: Context) -> None:
+        ctx.step("charge", int)
+        ctx.on_failure("refund", done.append, "refund")
+        plain()
+
+    async def awaiting(ctx: AsyncContext) -> None:
+        await ctx.step("charge", int)
+        ctx.on_failure("refund", done.append, "refund")
+        await (ctx.step("hang", async_plain) if kind == "async step" else async_plain())
+
+    function = {"plain": plain, "async plain": async_plain, "between steps": between_steps}.get(
+        kind, awaiting
+    )
+    handle, other = real.task(deadline=30)(function).spawn(), real.task(name="other")(lambda: 1)
+    with real.workers(1):
+        wait_until(lambda: done)
+        clock.advance(30)
+        with pytest.raises(TaskFailed, match="DeadlineExceeded"):
+            handle.result(60)
+        assert other.spawn().result(60) == 1
+    assert done == ["hangs"] + ["refund"] * ("plain" not in kind)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("limit", "then"), [("deadline", "returns"), ("timeout", "returns"), ("deadline", "requeue")]
+)
+def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, is_async, limit, then):
+    step = Step("charge", attempts=1, timeout=0.01 if limit == "timeout" else None)
+
+    def charge() -> None:
+        done.append("begins")
+        release.wait(100)
+        done.append("charged")
+
+    def ordinary(ctx: Context) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        ctx.step(step, charge)
+        ctx.on_failure("apology", done.append, "apology")
+
+    async def awaiting(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        await ctx.step(step, charge)
+        ctx.on_failure("apology", done.append, "apology")
+
+    handle = real.task(deadline=30)(awaiting if is_async else ordinary).spawn()
+    with real.workers(1):
+        wait_until(lambda: done)
+        clock.advance(30 * (limit == "deadline"))
+        wait_until(lambda: handle.status() == "sleeping")
+        clock.advance(10)
+        with pytest.raises(TaskFailed, match="'charge' still executes, so its outcome is unknown"):
+            handle.result(60)
+        assert done == ["begins"]
+        if then == "returns":
+            release.set()
+        else:
+            real.engine.requeue_task(handle.task_id)
+        wait_until(lambda: "refund" in done and handle.status() == "failed")
+    late = ["charged"] + ["apology"] * (limit == "deadline")
+    assert done == ["begins", *late * (then == "returns"), "refund"]

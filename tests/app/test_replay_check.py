@@ -1,0 +1,84 @@
+"""`check_replay` names the line at which a replay goes another way, and passes functions that keep the rules."""
+
+import asyncio
+import linecache
+import random
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from dura import AsyncContext, Context, GiveUp
+from dura.testing import ReplayDiverged
+
+
+def line_of(sandbox, task):
+    with pytest.raises(ReplayDiverged) as raised:
+        sandbox.check_replay(task)
+    return linecache.getline(raised.value.filename, raised.value.lineno).strip(), str(raised.value)
+
+
+def test_a_branch_on_chance_is_found_at_its_condition(app, sandbox):
+    chance = random.Random(1)
+
+    @app.task
+    def job(ctx: Context) -> None:
+        ctx.step("charge", int)
+        if chance.random() < 0.5:
+            ctx.step("ship", int)
+        else:
+            ctx.step("refund", int)
+
+    line, message = line_of(sandbox, job)
+    assert line == "if chance.random() < 0.5:"
+    assert "Before, it called 'ship'. Now it called 'refund'." in message
+
+
+def test_a_global_that_a_step_changes_is_found_in_an_async_function(app, sandbox, done):
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        await ctx.sleep("first", 86_400)
+        if not done:
+            await ctx.step("greet", done.append, 1)
+
+    assert line_of(sandbox, job)[0] == "if not done:"
+
+
+def test_a_local_that_a_step_fills_is_found_in_the_next_arguments(app, sandbox):
+    @app.task
+    def job(ctx: Context) -> None:
+        cart = []
+        ctx.step("load", lambda: cart.append("tea"))
+        ctx.step("price", len, cart)
+
+    line, message = line_of(sandbox, job)
+    assert line == 'ctx.step("price", len, cart)'
+    assert "with [['tea']]. Now it called 'price' with [[]]" in message
+
+
+def test_the_clock_is_found_although_it_has_hardly_moved(app, sandbox):
+    @app.task
+    def job(ctx: Context) -> None:
+        if datetime.now(UTC).year > 2000:  # noqa: TID251
+            ctx.step("call", int)
+
+    assert line_of(sandbox, job)[0].startswith("if datetime.now(UTC)")
+
+
+def test_a_sound_task_runs_each_step_once_and_is_checked_beyond_its_question(app, sandbox, done):
+    @app.task
+    def child(ctx: Context, number: int) -> int:
+        return ctx.step("double", lambda: 2 * number)
+
+    @app.task
+    async def job(ctx: AsyncContext) -> int:
+        await ctx.step("now", lambda client: time.time(), object())  # noqa: TID251
+        await asyncio.gather(ctx.step("a", done.append, "a"), ctx.sleep("day", 86_400))
+        ctx.on_failure("undo", done.append, "undo")
+        if not await ctx.ask("ship", "Ship?", timeout=60):
+            raise GiveUp("no")
+        return sum(await ctx.map("children", child, [1, 2]))
+
+    handle = sandbox.check_replay(job)
+    app.answer(handle, True)
+    assert (handle.result(), done) == (6, ["a"])
