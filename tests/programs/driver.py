@@ -1,0 +1,168 @@
+"""Runs a batch of programs on two worker processes, and is the world around them.
+
+It replaces workers that have ended, emits events, answers questions, cancels tasks and cleans up.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from dura import ActionRefused, TaskNotFound
+from programs.interpreter import Interpreter
+from programs.ledger import Entry, Ledger
+from programs.worker import ENDINGS
+
+_SILENCE: Final = 40
+_LONGEST: Final = 300
+"""Tasks count as stuck after so many seconds without an entry in any ledger, or in all."""
+
+
+class Batch:
+    """`programs`: the sources by their names."""
+
+    def __init__(self, interpreter: Interpreter, programs: Mapping[str, str]) -> None:
+        self.tried: Counter[str] = Counter()
+        self._interpreter, self._app, self._programs = interpreter, interpreter.app, programs
+        self._random = Random(" ".join(programs))
+        self._ledgers = {name: Ledger(interpreter.folder, name) for name in programs}
+        # Each kill doubles the delay of a run's next takeover, so a batch has only a few.
+        self._endings = self._random.sample(ENDINGS, len(ENDINGS))
+        self._workers: list[subprocess.Popen[bytes]] = []
+        self._cancels: dict[str, tuple[str, int]] = {}
+        """The task of a program, and the size of its ledger at which it is cancelled."""
+        self._due: dict[str, float] = {}
+        self._emitted: set[str] = set()
+        self._ended = {task["task_id"] for task in interpreter.select("SELECT task_id FROM tasks")}
+
+    def run(self) -> dict[str, list[Entry]]:
+        """Returns the ledgers."""
+        with self._app.transaction() as tx:
+            tx.execute("CREATE TABLE program_rows (job TEXT, step TEXT, result TEXT)")
+        for name, source in self._programs.items():
+            self._spawn(name, source)
+        try:
+            self._disturb()
+            self._note_exits()
+        finally:
+            for worker in self._workers:
+                worker.kill()
+                worker.communicate()
+        self._note_ends(give_up=True)
+        with self._app.transaction() as tx:
+            for job, step, result in tx.execute("SELECT * FROM program_rows"):
+                self._interpreter.write(Entry("row", step, result, job))
+            tx.execute("DROP TABLE program_rows")
+        return {name: ledger.read() for name, ledger in self._ledgers.items()}
+
+    def _spawn(self, name: str, source: str) -> None:
+        job, random = f"{name}/main", Random(name)
+        (self._interpreter.folder / f"{name}.py").write_text(source)
+        self._ledgers[name].file.touch()
+        handle = self._interpreter.task(job).spawn(job)
+        if random.random() < 0.2:
+            self._cancels[name] = handle.task_id, random.randrange(2000)
+        self._emit([f"{job}/{event}" for event in sorted(set(re.findall(r"early\d+", source)))])
+
+    def _disturb(self) -> None:
+        began = changed = time.monotonic()
+        sizes: dict[str, int] = {}
+        while self._note_ends() and time.monotonic() < min(changed + _SILENCE, began + _LONGEST):
+            if self._random.random() < 0.1:
+                self.tried["tasks cleaned up meanwhile"] += self._app.engine.cleanup(timedelta(seconds=5))
+            before, sizes = sizes, {name: each.file.stat().st_size for name, each in self._ledgers.items()}
+            if sizes != before:
+                changed = time.monotonic()
+            self._replace_workers()
+            self._cancel(sizes)
+            self._end_waits()
+            # Idle workers wait by the machine's clock. A commit makes them look at the store's.
+            self._app.engine.set_state(namespace="programs", key="now", value=self._interpreter.seconds())
+            time.sleep(0.05)
+
+    def _note_ends(self, *, give_up: bool = False) -> bool:
+        """Write down how tasks have ended, before cleanup removes them. Returns whether any is live."""
+        live = False
+        for task in self._interpreter.select(
+            "SELECT t.task_id, params, t.state, terminal_at, completed_payload, failure_reason, unfit "
+            "FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run"
+        ):
+            if task["terminal_at"] is None:
+                live = True
+                if not give_up:
+                    continue
+                self._app.engine.cancel_task(task["task_id"], undo=False, children=False)
+            if task["task_id"] not in self._ended:
+                self._ended.add(task["task_id"])
+                value = task["unfit"] or json.loads(task["completed_payload"] or "null")
+                if task["state"] == "failed":
+                    value = "{type}: {message}".format_map(json.loads(task["failure_reason"]))
+                self._interpreter.write(Entry("end", task["state"], value, json.loads(task["params"])["job"]))
+        return live
+
+    def _replace_workers(self) -> None:
+        self._note_exits()
+        interpreter = self._interpreter
+        while len(self._workers) < 2:
+            ending = self._endings.pop() if self._endings else "never"
+            entries = self._random.randint(1, 10 * len(self._programs))
+            arguments = interpreter.store, interpreter.folder, interpreter.began, ending, entries
+            command = [sys.executable, str(Path(__file__).with_name("worker.py")), *map(str, arguments)]
+            self._workers.append(subprocess.Popen(command, stdin=subprocess.PIPE))
+
+    def _note_exits(self) -> None:
+        for worker in [worker for worker in self._workers if worker.poll() is not None]:
+            self._workers.remove(worker)
+            worker.communicate()
+            assert worker.returncode in (0, -signal.SIGKILL), f"a worker has exited with {worker.returncode}"
+            kind = "killed" if worker.returncode else "drained"
+            self.tried[f"processes {kind}"] += 1
+            for name in self._programs:
+                self._interpreter.write(Entry(kind, job=name, process=worker.pid))
+
+    def _cancel(self, sizes: Mapping[str, int]) -> None:
+        for name, (task_id, size) in list(self._cancels.items()):
+            if sizes[name] >= size and task_id not in self._ended:
+                del self._cancels[name]
+                self._interpreter.write(Entry("cancel", job=f"{name}/main"))
+                with suppress(TaskNotFound):
+                    self._app.engine.cancel_task(task_id)
+                self.tried["programs cancelled"] += 1
+
+    def _end_waits(self) -> None:
+        for wait in self._interpreter.select("SELECT event_name FROM waits"):
+            if re.fullmatch(r"\d.*/(event|early)\d+", wait["event_name"]):
+                self._is_due(wait["event_name"])
+        # Also those that nobody waits for any more.
+        events = [name for name in self._due if "/ask" not in name and name not in self._emitted]
+        self._emit(list(filter(self._is_due, events)))
+        for question in self._app.engine.open_questions():
+            if self._is_due(question.question):
+                with suppress(ActionRefused, TaskNotFound):  # Too late.
+                    self._app.answer(question.task_id, question.question, question=question)
+
+    def _is_due(self, name: str) -> bool:
+        """Whether an event or answer should come. Its delay begins with the first call."""
+        now = self._interpreter.seconds()
+        if name not in self._due:
+            self._due[name] = now + Random(name).choice([0, 0, 0, 5, 20])
+        return self._due[name] <= now
+
+    def _emit(self, events: list[str]) -> None:
+        """All at the same time."""
+        if events:
+            self._emitted.update(events)
+            with self._app.transaction() as tx:
+                for event in self._random.sample(events, len(events)):
+                    tx.emit(event, event)

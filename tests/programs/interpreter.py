@@ -1,0 +1,303 @@
+"""Executes generated programs as tasks, and writes their ledgers.
+
+Every task has one argument, its job (`Entry.job`), and returns it. The job names the program and its function.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from importlib import import_module
+from inspect import iscoroutinefunction
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+from dura import (
+    AsyncContext,
+    Context,
+    Dura,
+    DurableEngine,
+    GiveUp,
+    Handle,
+    Question,
+    RetryAfter,
+    Step,
+    StepFailed,
+    TaskFailed,
+    Transaction,
+)
+from programs.judge import PAUSES
+from programs.ledger import Entry, Ledger
+
+SPEED: Final = 50
+"""How much faster the store's clock is than the machine's."""
+
+_GLOBALS: Final = {
+    "asyncio": asyncio, "islice": itertools.islice, "GiveUp": GiveUp, "Question": Question, "Step": Step,
+    "coin": lambda value: Random(value).random() < 0.5,
+}  # fmt: skip
+
+
+class Flaky(Exception):  # noqa: N818 - named as programs and ledgers show it
+    """The failure of an attempt."""
+
+
+class Interpreter:
+    """The application. `folder` has the programs and ledgers; `began` is the zero of the clock, in `time.monotonic`."""
+
+    def __init__(self, store: str, folder: Path, began: float) -> None:
+        self.store, self.folder, self.began = store, folder, began
+        self.app = Dura(store)
+        self.app.use(DurableEngine(store, clock=self.clock, synchronous="NORMAL"))
+        self._programs: dict[str, dict[str, Any]] = {}
+        self._runs = itertools.count(1)
+        self._reading = threading.Lock()
+        url, _, schema = store.partition("&schema=")
+        self._connection = (
+            import_module("psycopg").connect(url, autocommit=True, options=f"-c search_path={schema}")
+            if schema
+            else sqlite3.connect(store, timeout=60, check_same_thread=False)
+        )
+
+        @self.app.task(attempts=3)
+        def ordinary(ctx: Context, job: str) -> str:
+            with self._running(job, ctx.task_id) as run:
+                self._function(job)(ctx, run)
+            return job.rstrip("+")
+
+        @self.app.task(attempts=3)
+        async def asynchronous(ctx: AsyncContext, job: str) -> str:
+            with self._running(job, ctx.task_id) as run:
+                await self._function(job)(ctx, run)
+            return job.rstrip("+")
+
+        @self.app.task
+        def plain(job: str) -> str:
+            with self._running(job, None):
+                if job.endswith(":c"):
+                    raise GiveUp("no")
+            return job
+
+    def close(self) -> None:
+        self._connection.close()
+        self.app.engine.close()
+
+    def seconds(self) -> float:
+        return (time.monotonic() - self.began) * SPEED
+
+    def clock(self) -> datetime:
+        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds())
+
+    def write(self, entry: Entry) -> None:
+        Ledger(self.folder, entry.job).write(entry._replace(at=round(self.seconds(), 3)))
+
+    def select(self, sql: str) -> list[dict[str, Any]]:
+        """Read what is committed, on a connection that the engine does not know."""
+        with self._reading:
+            cursor = self._connection.execute(sql)
+            names = [column[0] for column in cursor.description]
+            return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
+
+    def task(self, job: str) -> Any:
+        if (function := self._function(job)) is None:
+            return self.app.tasks["plain"]
+        return self.app.tasks["asynchronous" if iscoroutinefunction(function) else "ordinary"]
+
+    def _function(self, job: str) -> Any:
+        program, *_, last = job.split("/")
+        if program not in self._programs:
+            file, names = self.folder / f"{program}.py", dict(_GLOBALS)
+            exec(compile(file.read_text(), file, "exec", dont_inherit=True), names)
+            self._programs[program] = names
+        return self._programs[program].get(last.rstrip("+").partition(":")[0])
+
+    @contextmanager
+    def _running(self, job: str, task_id: str | None) -> Iterator[Run]:
+        run = Run(self, job, task_id, next(self._runs))
+        run.write("run", "", task_id)
+        try:
+            yield run
+            run.write("exit")
+        except Exception as error:
+            run.write("exit", "", _plain(error))
+            raise
+        finally:
+            run.ended = True
+
+
+@dataclass
+class Run:
+    """What a generated function is given beside its context."""
+
+    interpreter: Interpreter
+    job: str
+    task_id: str | None
+    number: int
+    ended: bool = False
+    """What branches see after the end of their function does not count."""
+
+    def write(self, kind: str, name: str = "", value: object = None) -> None:
+        self.interpreter.write(Entry(kind, name, value, self.job, os.getpid(), self.number))
+
+    def count(self, kind: str, name: str) -> int:
+        entries = Ledger(self.interpreter.folder, self.job).read(kind)
+        return sum((entry.job, entry.name) == (self.job, name) for entry in entries)
+
+    def saw(self, name: str, value: object) -> object:
+        if not self.ended:
+            self.write("saw", name, _plain(value))
+        return value
+
+    @contextmanager
+    def catching(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - the judge knows which are expected
+            self.saw(name, error)
+
+    def owes(self, name: str) -> None:
+        if not self.ended:
+            self.write("owes", name)
+
+    def fail_once(self, name: str) -> None:
+        if not self.count("raise", name):
+            self.write("raise", name, "Flaky")
+            raise Flaky
+
+    def effect(self, name: str, **options: Any) -> Effect:
+        return Effect(self, name, **options)
+
+    def item(self, name: str) -> str:
+        return f"{self.job}/{name}"
+
+    def items(self, name: str, number: int) -> list[str]:
+        return [self.item(f"{name}:{letter}") for letter in "abcd"[:number]]
+
+    def shuffled(self, items: list[str]) -> list[str]:
+        return Random(self.count("run", "")).sample(items, len(items))
+
+    def task(self, name: str) -> Any:
+        return self.interpreter.task(self.item(name))
+
+    def spawned(self, *jobs: str) -> None:
+        for job in jobs:
+            self.write("spawned", job)
+
+    def cancel(self, handle: Handle[str], job: str) -> None:
+        self.interpreter.write(Entry("cancel", job=job))
+        handle.cancel()
+
+    def got(self, items: list[str], results: Any) -> list[str]:
+        """Pair items with their results, or with the outcomes of `try_map`. Returns those that have one, sorted."""
+        if hasattr(results, "failures"):
+            failed = {failure.index for failure in results.failures}
+            items, results = (
+                [item for index, item in enumerate(items) if index not in failed],
+                results.results,
+            )
+        pairs = {item: result for item, result in zip(items, results, strict=True) if result is not None}
+        for item, result in pairs.items():
+            self.write("got", item, result)
+        return sorted(pairs)
+
+
+@dataclass
+class Effect:
+    """The function of a step. Each call has another result, so that a repetition shows."""
+
+    run: Run
+    name: str
+    attempts: int = 5
+    errors: Sequence[str] = ()
+    """What its first calls raise."""
+    unanswered: int = 0
+    """How many calls return None after those."""
+    takes: float = 0
+    """Seconds on the machine's clock."""
+    hangs: bool = False
+    spawns: str = ""
+    earns: str = ""
+
+    def call(self) -> str | None:
+        number = self._begin()
+        if self.spawns:
+            self.run.task(self.spawns).spawn(self.run.item(self.spawns))
+        time.sleep(self.takes)
+        return self._end(number)
+
+    async def acall(self) -> str | None:
+        number = self._begin()
+        try:
+            if self.spawns:
+                await self.run.task(self.spawns).aspawn(self.run.item(self.spawns))
+            if self.takes:
+                await asyncio.sleep(self.takes)
+        except asyncio.CancelledError:
+            if not self.hangs:
+                self.run.write("raise", self.name, "CancelledError")
+            raise
+        return self._end(number)
+
+    def transact(self, tx: Transaction) -> str | None:
+        number = self._begin()
+        tx.execute(
+            f"INSERT INTO program_rows VALUES ('{self.run.job}', '{self.name}', '{self.name}#{number}')"
+        )
+        if self.spawns:
+            tx.spawn(self.run.task(self.spawns), self.run.item(self.spawns))
+        return self._end(number)
+
+    def _begin(self) -> int:
+        run = self.run
+        number = run.count("call", self.name)
+        run.write("hang" if self.hangs else "call", self.name, self.attempts)
+        stored = run.interpreter.select(
+            f"SELECT * FROM checkpoints WHERE task_id = '{run.task_id}' AND checkpoint_name = '{self.name}'"
+        )
+        # A thread may get here after its step was cancelled, or has timed out.
+        if stored and stored[0].get("kind") != "cancelled" and not self.hangs:
+            run.write("committed", self.name)
+        return number
+
+    def _end(self, number: int) -> str | None:
+        if self.hangs:
+            raise Flaky  # On a busy machine, this may come before the timeout.
+        if number < len(self.errors):
+            error = self.errors[number]
+            self.run.write("raise", self.name, error)
+            raise {"Flaky": Flaky(), "GiveUp": GiveUp("no"), "RetryAfter": RetryAfter(PAUSES["RetryAfter"])}[
+                error
+            ]
+        result = None if number < len(self.errors) + self.unanswered else f"{self.name}#{number}"
+        self.run.write("return", self.name, result)
+        if self.earns:
+            self.run.write("earns", self.earns)
+        return result
+
+
+def _plain(value: object) -> object:
+    """An outcome as JSON. Errors that no program should meet are marked for the judge."""
+    match value:
+        case list() | tuple():
+            return [_plain(each) for each in value]
+        case ExceptionGroup():
+            return _plain(value.exceptions)
+        case StepFailed(kind="Flaky" | "GiveUp" | "StepTimeout"):
+            return f"StepFailed: {value.step}: {value.kind}"
+        case TaskFailed() | TimeoutError() | GiveUp() | Flaky():
+            return type(value).__name__
+        case Exception():
+            return f"unexpected {value!r}"
+        case BaseException():
+            raise value  # The run is ending, and `gather` has made a value of that.
+        case _:
+            return value

@@ -1,0 +1,155 @@
+"""Decides from a ledger alone whether a program has ended as if it had not been interrupted.
+
+A fault begins with the name of its rule. Only SIGKILL excuses anything, and only in the last run of a task in that process.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+from programs.ledger import Entry
+
+PAUSES: Final = {"Flaky": 1, "RetryAfter": 10}
+"""The least time between an error and the step's next call, in seconds."""
+
+_REASONS: Final = {"Flaky", "GiveUp", "StepTimeout", "TaskFailed", "TimeoutError", "EventTimeout"}
+"""What programs fail with."""
+
+
+def judge(ledger: Sequence[Entry]) -> list[str]:
+    faults = []
+    for job in dict.fromkeys(entry.job for entry in ledger):
+        task = _Task(job, ledger)
+        for rules in (task.steps, task.branches, task.children, task.undos, task.ending):
+            faults += [f"{fault} ({job})" for fault in rules()]
+    return list(dict.fromkeys(faults))
+
+
+class _Task:
+    """One round of one task."""
+
+    def __init__(self, job: str, ledger: Sequence[Entry]) -> None:
+        self.job, self.ledger = job, ledger
+        self.entries = [entry for entry in ledger if entry.job == job]
+        killed = {entry.process for entry in ledger if entry.kind == "killed"}
+        self.killed_runs = {entry.process: entry.run for entry in self.of("run") if entry.process in killed}
+
+    def of(self, *kinds: str, name: str | None = None) -> list[Entry]:
+        return [entry for entry in self.entries if entry.kind in kinds and name in (None, entry.name)]
+
+    def was_killed(self, entry: Entry) -> bool:
+        return self.killed_runs.get(entry.process) == entry.run
+
+    def was_cancelled(self, job: str) -> bool:
+        return any(entry.kind == "cancel" and job.startswith(entry.job) for entry in self.ledger)
+
+    def steps(self) -> Iterator[str]:
+        for name, attempts in {entry.name: entry.value for entry in self.of("call", "hang")}.items():
+            yield from self.repetitions(name)
+            yield from self.attempts(name, attempts)
+            yield from self.results(name)
+
+    def repetitions(self, name: str) -> Iterator[str]:
+        if self.of("committed", name=name):
+            yield f"repeated: {name} was called after its outcome was committed"
+        for last, call in pairwise(self.of("call", "return", "raise", "saw", name=name)):
+            if call.kind != "call":
+                continue
+            if last.kind == "saw":
+                yield f"repeated: {name} was called after the function had seen its outcome"
+            elif self.was_killed(last) and last.process != call.process:
+                continue
+            elif last.value in PAUSES:
+                if call.at < last.at + PAUSES[last.value] - 0.01:
+                    yield f"early: {name} was called {call.at - last.at:.2f} s after {last.value}"
+            elif last.value is not None:
+                yield f"repeated: {name} was called after `{last.kind} {last.value}`, without a kill"
+
+    def attempts(self, name: str, attempts: int) -> Iterator[str]:
+        calls = self.of("call", "hang", name=name)
+        ends = [entry.value for entry in self.of("return", "raise", name=name)]
+        kills = len({call.process for call in calls if self.was_killed(call)})
+        free = sum(end in ("RetryAfter", "CancelledError", None) for end in ends)
+        if len(calls) > attempts + kills + free:
+            yield f"attempts: {name} has {attempts}, and was called {len(calls)} times with {kills} kills"
+        failed = any(f"StepFailed: {name}: Flaky" in str(entry.value) for entry in self.of("saw", "exit"))
+        if failed and calls[0].kind == "call" and ends.count("Flaky") < attempts:
+            yield f"attempts: {name} has {attempts}, and failed for good after {ends.count('Flaky')}"
+
+    def results(self, name: str) -> Iterator[str]:
+        last = [entry.value for entry in self.of("return", name=name)][-1:]
+        rows = [entry.value for entry in self.of("row", name=name)]
+        seen = [entry.value for entry in self.of("saw", name=name) if "#" in str(entry.value)][:1]
+        if seen and seen != last:
+            yield f"result: {name} returned {last}, and the function saw {seen}"
+        if "transaction" in name and (rows or seen) and rows != last:
+            yield f"transaction: {name} returned {last}, and left the rows {rows}"
+
+    def branches(self) -> Iterator[str]:
+        first: dict[str, object] = {}
+        runs = defaultdict(list)
+        for entry in self.of("saw"):
+            runs[entry.process, entry.run].append(entry.name)
+            if first.setdefault(entry.name, entry.value) != entry.value:
+                yield f"branch: {entry.name} was {first[entry.name]}, and in a later run {entry.value}"
+        for (process, run), names in runs.items():
+            for before, now in zip(first, names, strict=False):
+                if before != now:
+                    yield f"order: run {process}.{run} saw {now} where an earlier one saw {before}"
+                    return
+
+    def children(self) -> Iterator[str]:
+        for entry in self.of("got"):
+            if entry.name != entry.value:
+                yield f"items: {entry.name} got the result of {entry.value}"
+        if len({entry.value for entry in self.of("run")}) > 1 or len(self.of("end")) > 1:
+            yield "spawn: the task exists more than once"
+        for job in sorted(
+            {entry.name for entry in self.of("spawned")} - {entry.job for entry in self.ledger}
+        ):
+            if not self.was_cancelled(job):
+                yield f"spawn: {job} never ran"
+
+    def undos(self) -> Iterator[str]:
+        registered = list(dict.fromkeys(entry.name for entry in self.of("owes")))
+        states = {entry.name for entry in self.of("end")}
+        work = [entry.name for entry in self.of("call", "return")]
+        undone = [registered.index(name) for name in work if name in registered]
+        if undone and ("completed" in states or any(entry.job == f"{self.job}+" for entry in self.ledger)):
+            yield "undo: the task was undone, but has completed or restarted"
+        if undone != sorted(undone, reverse=True):
+            yield "undo: the latest one did not run first"
+        for before, name in pairwise(work):
+            if "undo" in before and "undo" not in name:
+                yield f"undo: {name} executed after {before} had begun"
+        if states & {"failed", "cancelled"}:
+            earned = [entry.name for entry in self.of("earns") if not self.was_killed(entry)]
+            for name in registered + earned:
+                if not self.of("return", name=name) and not self.gave_up(name):
+                    yield f"undo: {name} is owed, and has not finished"
+
+    def gave_up(self, name: str) -> bool:
+        return any(entry.value == "GiveUp" for entry in self.of("raise", name=name))
+
+    def ending(self) -> Iterator[str]:
+        for entry in self.of("saw", "exit"):
+            if "unexpected" in str(entry.value):
+                yield f"error: {entry.value}"
+        exits = [entry.value for entry in self.of("exit")]
+        for end in self.of("end"):
+            if end.name == "completed":
+                right = None in exits and end.value == self.job.rstrip("+")
+            elif end.name == "cancelled":
+                right = self.was_cancelled(self.job)
+            elif end.name != "failed":
+                yield f"stuck: the task is still {end.name}"
+                continue
+            elif end.value.startswith("UndoFailed"):
+                right = any(self.gave_up(entry.name) for entry in self.of("owes"))
+            else:
+                right = any(exits) and end.value.partition(":")[0] in _REASONS
+            if not right:
+                yield f"ending: nothing explains that the task is {end.name}: {end.value}"

@@ -1,0 +1,97 @@
+"""The judge on made-up ledgers, and what the generator covers."""
+
+from __future__ import annotations
+
+import ast
+from inspect import isfunction
+
+import pytest
+
+from dura import AsyncContext, Context
+from programs.generator import generate
+from programs.judge import judge
+from programs.ledger import Entry
+
+
+def rules_broken_by(story: str) -> set[str]:
+    """The story has entries as `kind name value`, with `-` for no name. `later` moves the clock."""
+    ledger, process, run, at = [], 1, 0, 0
+    for line in f"run, {story}".split(", "):
+        kind, name, value = [*line.split(" ", 2), "", ""][:3]
+        run += kind == "run"
+        at += 60 * (kind == "later")
+        ledger.append(
+            Entry(kind, name, int(value) if value.isdigit() else value or None, "job", process, run, at)
+        )
+        process += kind in ("killed", "drained")
+    return {fault.partition(":")[0] for fault in judge(ledger)}
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        "call a 1, return a #0, saw a #0, run, saw a #0, exit, end completed job",
+        "call a 1, killed, run, call a 1, return a #1, killed, run, call a 1, return a #2, saw a #2",
+        "call a 1, raise a Flaky, killed, run, call a 1",
+        "call a 1, raise a RetryAfter, later, run, call a 1",
+        "call a 2, raise a Flaky, later, call a 2, raise a Flaky, saw a StepFailed: a: Flaky",
+        "call poll 1, return poll, run, call poll 1",
+        "saw a, saw b, run, saw a, killed, run, saw a, saw b, saw c",
+        "owes undo1, owes undo2, cancel, run, return undo2 #0, return undo1 #0, end cancelled",
+        "owes undo, exit - GiveUp, run, call undo 5, raise undo GiveUp, end failed UndoFailed: no",
+        "earns undo, killed, cancel, run, end cancelled",
+    ],
+)
+def test_judge_accepts_what_is_promised(story: str) -> None:
+    assert rules_broken_by(story) == set()
+
+
+@pytest.mark.parametrize(
+    ("rule", "story"),
+    [
+        ("repeated", "call a 5, return a #0, killed, run, call a 5, committed a"),
+        ("repeated", "call a 5, return a #0, saw a #0, killed, run, call a 5"),
+        ("repeated", "call a 5, drained, run, call a 5"),
+        ("repeated", "call a 5, return a #0, run, killed, run, call a 5"),
+        ("repeated", "call a 5, raise a GiveUp, run, call a 5"),
+        ("repeated", "call a 5, raise a CancelledError, run, call a 5"),
+        ("early", "call a 5, raise a RetryAfter, run, call a 5"),
+        ("attempts", "call a 1, raise a Flaky, later, run, call a 1"),
+        ("attempts", "hang a 1, killed, run, hang a 1, run, hang a 1"),
+        ("attempts", "call a 2, raise a Flaky, saw a StepFailed: a: Flaky"),
+        ("result", "call a 5, return a #0, killed, run, call a 5, return a #1, saw a #0"),
+        ("transaction", "call transaction 5, return transaction #0, saw transaction #0"),
+        ("transaction", "call transaction 5, raise transaction GiveUp, row transaction #0"),
+        ("branch", "saw race paid, killed, run, saw race left"),
+        ("order", "saw a, saw b, run, saw b, saw a"),
+        ("items", "got ada bob"),
+        ("spawn", "run - another id"),
+        ("spawn", "spawned job/child"),
+        ("undo", "owes undo, cancel, call undo 5, killed, end cancelled"),
+        ("undo", "earns undo, cancel, end cancelled"),
+        ("undo", "owes undo, call undo 5, exit, end completed job"),
+        ("undo", "owes undo1, owes undo2, call undo1 5, call undo2 5"),
+        ("undo", "owes undo, call a 5, call undo 5, return a #0"),
+        ("error", "saw a unexpected KeyError()"),
+        ("stuck", "end sleeping"),
+        ("ending", "end cancelled"),
+        ("ending", "exit - GiveUp, end completed job"),
+        ("ending", "exit, end failed GiveUp: no"),
+        ("ending", "exit - GiveUp, end failed UndoFailed: no"),
+    ],
+)
+def test_judge_names_the_rule_that_is_broken(rule: str, story: str) -> None:
+    assert rules_broken_by(story) == {rule}
+
+
+def test_a_seed_gives_one_program() -> None:
+    assert generate(1) == generate(1) != generate(2)
+
+
+@pytest.mark.parametrize(
+    ("context", "kind"), [(Context, ast.FunctionDef), (AsyncContext, ast.AsyncFunctionDef)]
+)
+def test_programs_make_every_call_of_a_context(context: type, kind: type) -> None:
+    functions = [each for seed in range(100) for each in ast.parse(generate(seed)).body if type(each) is kind]
+    used = {node.attr for each in functions for node in ast.walk(each) if isinstance(node, ast.Attribute)}
+    assert used >= {name for name, value in vars(context).items() if isfunction(value) and name[0] != "_"}

@@ -1,0 +1,85 @@
+"""Generated programs run while their workers are killed and stopped. Their ledgers must satisfy the judge.
+
+    DURA_TEST_PROGRAMS=17 pytest tests/programs/test_search.py        one seed, in many copies
+    DURA_TEST_PROGRAMS=0-999 pytest tests/programs/test_search.py     a range
+
+A seed fixes the program, but not the timing of the processes. `DURA_TEST_WITHOUT=races,spawns` leaves out some of
+`generator.FEATURES`.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter, defaultdict
+from contextlib import closing
+from pathlib import Path
+from random import Random
+from typing import Final
+
+import pytest
+
+from conftest import Address
+from counts import Count
+from programs.driver import Batch
+from programs.generator import generate
+from programs.interpreter import Interpreter
+from programs.judge import judge
+
+pytestmark = pytest.mark.crash
+
+BATCH: Final = 50
+"""How many programs run at the same time."""
+
+SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK")) and "DURA_TEST_PROGRAMS" not in os.environ
+
+WITHOUT: Final = os.environ.get("DURA_TEST_WITHOUT", "").replace(",", " ").split()
+
+
+def seeds_for(path: Address, part: int) -> range:
+    if given := os.environ.get("DURA_TEST_PROGRAMS"):
+        low, _, high = given.partition("-")
+        return range(int(low), int(high or low) + 1)
+    if SOAK:
+        first = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6) + part * 2 * BATCH
+        return range(first, first + 2 * BATCH)
+    return range(2 * BATCH) if isinstance(path, Path) else range(2 * BATCH, 3 * BATCH)
+
+
+@pytest.mark.parametrize("part", range(20 if SOAK else 1))
+def test_generated_programs_end_as_if_they_had_not_been_interrupted(
+    path: Address, tmp_path: Path, count: Count, part: int
+) -> None:
+    seeds, tried, reports = seeds_for(path, part), Counter[str](), []
+    copies = [(seed, copy) for seed in seeds for copy in range(max(BATCH // len(seeds), 1))]
+    broken: dict[str, set[int]] = defaultdict(set)
+    with closing(Interpreter(str(path), tmp_path, time.monotonic())) as interpreter:
+        for start in range(0, len(copies), BATCH):
+            names = {f"{seed}.{copy}": seed for seed, copy in copies[start : start + BATCH]}
+            programs = {name: generate(seed, WITHOUT) for name, seed in names.items()}
+            batch = Batch(interpreter, programs)
+            for name, ledger in batch.run().items():
+                kinds = Counter(entry.kind for entry in ledger)
+                tried.update(
+                    {"programs": 1, "runs of programs": kinds["run"], "calls of steps": kinds["call"]}
+                )
+                if faults := judge(ledger):
+                    lines = [heading(names[name], path), *faults, "", programs[name], "", *map(str, ledger)]
+                    reports.append("\n".join(lines))
+                    (tmp_path / f"{name}.txt").write_text(reports[-1])
+                for fault in faults:
+                    broken[fault.partition(":")[0]].add(names[name])
+            tried += batch.tried
+        if reports:
+            summary = [f"{len(reports)} of {len(copies)} programs have faults. All reports: {tmp_path}/*.txt"]
+            summary += [f"{rule}: seeds {sorted(found)}" for rule, found in sorted(broken.items())]
+            pytest.fail("\n\n".join(["\n".join(summary), *sorted(reports, key=len)[:3]]), pytrace=False)
+        assert interpreter.app.engine.check() == ()
+    for what, number in tried.items():
+        count(what, number)
+
+
+def heading(seed: int, path: Address) -> str:
+    without = f" DURA_TEST_WITHOUT={','.join(WITHOUT)}" if WITHOUT else ""
+    option = "" if isinstance(path, Path) else " --postgres"
+    return f"Seed {seed}: DURA_TEST_PROGRAMS={seed}{without} pytest tests/programs/test_search.py{option}"
