@@ -38,7 +38,7 @@ class Batch:
         self._random = Random(" ".join(programs))
         self._ledgers = {name: Ledger(interpreter.folder, name) for name in programs}
         # Each kill doubles the delay of a run's next takeover, so a batch has only a few.
-        self._endings = self._random.sample(ENDINGS, len(ENDINGS))
+        self._endings = self._random.sample(ENDINGS, min(len(ENDINGS), len(programs) // 6))
         self._workers: list[subprocess.Popen[bytes]] = []
         self._cancels: dict[str, tuple[str, int]] = {}
         """The task of a program, and the size of its ledger at which it is cancelled."""

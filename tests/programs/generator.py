@@ -143,6 +143,11 @@ class _Writer:
         lines = [self.seen(name, f"{self.wait}{self.ctx}.{call}({step}, {function})"), *then]
         return self.caught(name, *lines) if errors else lines
 
+    def hopeless_step(self) -> Lines:
+        name = self.name("step")
+        function = self.effect(name, attempts=2, errors=["Flaky"] * 3)
+        return self.caught(name, self.seen(name, f"await {self.ctx}.step(Step({name!r}, 2), {function})"))
+
     def transaction(self) -> Lines:
         return self.step(call="transaction", method="transact")
 
@@ -256,6 +261,8 @@ class _Writer:
         names = [self.name("branch") for _ in range(number or self.random.choice([2, 2, 3]))]
         # Branches of one kind end at nearly the same time.
         body = self.random.choice([inner.block, inner.block, inner.block, inner.step, inner.event])
+        if self.chance(0.12, "retries"):
+            body = inner.hopeless_step
         for name in names:
             lines += _under(f"async def {name}():", [*body(), f"return {name!r}"])
         return lines, ", ".join(f"{name}()" for name in names)

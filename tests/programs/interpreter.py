@@ -56,6 +56,8 @@ class Interpreter:
 
     def __init__(self, store: str, folder: Path, began: float) -> None:
         self.store, self.folder, self.began = store, folder, began
+        self.delay = 0.0
+        """Seconds that each step takes in addition."""
         self.app = Dura(store)
         self.app.use(DurableEngine(store, clock=self.clock, synchronous="NORMAL"))
         self._programs: dict[str, dict[str, Any]] = {}
@@ -231,7 +233,7 @@ class Effect:
         number = self._begin()
         if self.spawns:
             self.run.task(self.spawns).spawn(self.run.item(self.spawns))
-        time.sleep(self.takes)
+        time.sleep(self._seconds())
         return self._end(number)
 
     async def acall(self) -> str | None:
@@ -239,8 +241,8 @@ class Effect:
         try:
             if self.spawns:
                 await self.run.task(self.spawns).aspawn(self.run.item(self.spawns))
-            if self.takes:
-                await asyncio.sleep(self.takes)
+            if seconds := self._seconds():
+                await asyncio.sleep(seconds)
         except asyncio.CancelledError:
             if not self.hangs:
                 self.run.write("raise", self.name, "CancelledError")
@@ -267,6 +269,9 @@ class Effect:
         if stored and stored[0].get("kind") != "cancelled" and not self.hangs:
             run.write("committed", self.name)
         return number
+
+    def _seconds(self) -> float:
+        return self.takes if self.hangs else self.takes + self.run.interpreter.delay
 
     def _end(self, number: int) -> str | None:
         if self.hangs:

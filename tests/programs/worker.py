@@ -42,6 +42,7 @@ class Worker(Interpreter):
             if self._ending == "anywhere":
                 threading.Timer(self._entries % 10 / 1000, self._reach, ["anywhere"]).start()
             elif self._ending == "sigterm":
+                self.delay = 0.5  # So that steps are in hand when the pool notices the signal.
                 os.kill(os.getpid(), signal.SIGTERM)
         self._reach(entry.kind)
 
