@@ -1,6 +1,6 @@
 """Decides from a ledger alone whether a program has ended as if it had not been interrupted.
 
-A fault begins with the name of its rule. Only SIGKILL excuses anything, and only in the last run of a task in that process.
+A fault begins with the name of its rule. SIGKILL excuses a repetition only in the last run of a task in that process, SIGTERM never.
 """
 
 from __future__ import annotations
@@ -46,6 +46,10 @@ class _Task:
     def was_cancelled(self, job: str) -> bool:
         return any(entry.kind == "cancel" and job.startswith(entry.job) for entry in self.ledger)
 
+    def timeouts(self) -> list[Entry]:
+        """Timeouts that the function has not caught. Its next attempt may call the steps that they have interrupted."""
+        return [entry for entry in self.of("exit") if "TimeoutError" in str(entry.value)]
+
     def steps(self) -> Iterator[str]:
         for name, attempts in {entry.name: entry.value for entry in self.of("call", "hang")}.items():
             yield from self.repetitions(name)
@@ -65,6 +69,8 @@ class _Task:
             elif last.value in PAUSES:
                 if call.at < last.at + PAUSES[last.value] - 0.01:
                     yield f"early: {name} was called {call.at - last.at:.2f} s after {last.value}"
+            elif last.value == "CancelledError" and any(each.at <= call.at for each in self.timeouts()):
+                continue
             elif last.value is not None:
                 yield f"repeated: {name} was called after `{last.kind} {last.value}`, without a kill"
 
@@ -73,6 +79,8 @@ class _Task:
         ends = [entry.value for entry in self.of("return", "raise", name=name)]
         kills = len({call.process for call in calls if self.was_killed(call)})
         free = sum(end in ("RetryAfter", "CancelledError", None) for end in ends)
+        if calls[0].kind == "hang":
+            free += len(self.timeouts())
         if len(calls) > attempts + kills + free:
             yield f"attempts: {name} has {attempts}, and was called {len(calls)} times with {kills} kills"
         failed = any(f"StepFailed: {name}: Flaky" in str(entry.value) for entry in self.of("saw", "exit"))

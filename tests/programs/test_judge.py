@@ -35,6 +35,7 @@ def rules_broken_by(story: str) -> set[str]:
         "call a 1, raise a Flaky, killed, run, call a 1",
         "call a 1, raise a RetryAfter, later, run, call a 1",
         "call a 2, raise a Flaky, later, call a 2, raise a Flaky, saw a StepFailed: a: Flaky",
+        "call a 1, raise a CancelledError, exit - TimeoutError, run, call a 1",
         "call poll 1, return poll, run, call poll 1",
         "saw a, saw b, run, saw a, killed, run, saw a, saw b, saw c",
         "owes undo1, owes undo2, cancel, run, return undo2 #0, return undo1 #0, end cancelled",
