@@ -126,9 +126,11 @@ class Sandbox:
                 )
         return runs
 
-    def advance(self, duration: timedelta | None = None, /, **units: float) -> int:
+    def advance(self, duration: timedelta | float | None = None, /, **units: float) -> int:
         """Move the clock, and run what becomes due on the way, at its time: `advance(days=1)`. Returns how many runs that took."""
-        until = self.now + (timedelta() if duration is None else duration) + timedelta(**units)
+        if not isinstance(duration, timedelta):
+            duration = timedelta(seconds=duration or 0)
+        until = self.now + duration + timedelta(**units)
         runs = self.drain()
         # A task that waits without end is due in the year 9999. Adding that time to `now` could overflow.
         while (due := self._next_due()) is not None and due <= (until - self.now).total_seconds():
@@ -253,7 +255,7 @@ class _Endings:
             future.set_exception(
                 EventTimeout(
                     f"task {task_id} has not ended, it is {task.state}. Move the clock with advance(), answer its question, or "
-                    "emit the event that it waits for."
+                    "emit the event that it waits for. If it does not fit the code, the log says why."
                 )
             )
         return future

@@ -1,9 +1,11 @@
 """Each race between the calls of an async function ends the same way in every run."""
 
 import asyncio
+import threading
 from collections import Counter
 from contextlib import suppress
 
+import anyio
 import pytest
 
 from app.conftest import stored
@@ -171,9 +173,7 @@ def test_a_result_can_be_awaited_again_after_a_timeout(app, sandbox, done):
     assert (handle.result(), done) == ([2, 7], [0, 1])
 
 
-def test_a_heartbeat_does_not_wake_its_task_for_ever(app, sandbox, monkeypatch):
-    monkeypatch.setattr("dura.app.activity._MOST_TICKS", 3)
-
+def test_a_heartbeat_does_not_wake_its_task_for_ever(app, sandbox):
     async def beat():
         while True:
             await asyncio.sleep(600)
@@ -183,7 +183,7 @@ def test_a_heartbeat_does_not_wake_its_task_for_ever(app, sandbox, monkeypatch):
         return await first_of(beat=beat(), go=ctx.wait_for_event("go"))
 
     handle = job.spawn()
-    assert sandbox.advance(days=7) == 4
+    assert sandbox.advance(days=7) == 6
     app.emit("go")
     assert handle.result() == ["go"]
 
@@ -304,3 +304,84 @@ def test_a_run_stays_at_short_waits_unless_its_queue_is_limited(path):
         for queue in ("default", "narrow"):
             job.options(queue=queue).spawn(queue).result(60)
     assert runs == {"default": 1, "narrow": 6}
+
+
+@pytest.mark.parametrize("undoes", [True, False])
+def test_a_thread_that_finishes_in_a_failing_task_group_is_undone_or_kept(app, sandbox, done, undoes):
+    began, failed = threading.Event(), threading.Event()
+
+    def charge() -> None:
+        began.set()
+        assert failed.wait(60)
+        done.append("charge")
+
+    async def pay(ctx):
+        await ctx.step("charge", charge)
+        if undoes:
+            ctx.on_failure("refund", done.append, "refund")
+
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(pay(ctx))
+            await ctx.step("book", began.wait, 60)
+            failed.set()
+            if ctx.attempt == 1:
+                raise GiveUp("full")
+
+    handle = job.spawn()
+    sandbox.drain()
+    assert handle.status() == "failed"
+    if not undoes:
+        app.engine.requeue_task(handle.task_id)
+        assert handle.result() is None
+    assert done == ["charge"] + ["refund"] * undoes
+
+
+def test_a_branch_that_awaits_a_thread_is_neither_parked_nor_overtaken(app, sandbox, done):
+    async def pay(ctx):
+        await asyncio.to_thread(int)
+        await ctx.step("charge", done.append, "charge")
+        await asyncio.to_thread(int)
+        ctx.on_failure("refund", done.append, "refund")
+
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        await asyncio.gather(pay(ctx), ctx.wait_for_event("never"))
+
+    handle = job.spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["charge", "refund"])
+
+
+def test_a_timeout_of_anyio_is_recorded_too(app, sandbox, done):
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        with anyio.move_on_after(3600) as scope:
+            await ctx.wait_for_event("paid")
+        done.append(scope.cancelled_caught)
+        await ctx.sleep("later", 60)
+
+    job.spawn()
+    sandbox.advance(3600)
+    app.emit("paid")
+    sandbox.advance(60)
+    assert done == [True, True]
+
+
+def test_several_steps_that_have_timed_out_all_run_again(app, sandbox):
+    @app.task(attempts=2)
+    async def job(ctx: AsyncContext) -> None:
+        takes, may_take = (60, 0.01) if ctx.attempt == 1 else (0, 60)
+        try:
+            await asyncio.gather(
+                *(asyncio.wait_for(ctx.step(name, asyncio.sleep, takes), may_take) for name in "abc")
+            )
+        except TimeoutError as error:
+            raise ConnectionError from error
+
+    handle = job.spawn()
+    sandbox.advance(minutes=1)
+    assert handle.result() is None

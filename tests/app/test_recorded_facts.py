@@ -226,3 +226,18 @@ def test_an_owed_undo_step_that_was_removed_with_its_step_is_named(deploy, app, 
     app.engine.requeue_task(handle.task_id)
     sandbox.drain()
     assert (handle.status(), done) == ("cancelled", ["pay", "pack", "unpay"])
+
+
+def test_a_branch_on_a_skipped_step_does_not_drop_a_refund(deploy, app, sandbox, done):
+    def checked(ctx):
+        yield ctx.step("pay", done.append, "pay")
+        if (yield ctx.step("fraud", done.append, "fraud")) is None:
+            yield from version(done, "unpay", "ask")(ctx)
+
+    handle = deploy(version(done, "pay", "unpay", "ask"))
+    sandbox.drain()
+    deploy(checked)
+    handle.cancel()
+    sandbox.advance(hours=1)
+    with pytest.raises(TaskFailed, match="undo step 'unpay'"):
+        handle.result()

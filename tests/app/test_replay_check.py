@@ -82,3 +82,15 @@ def test_a_sound_task_runs_each_step_once_and_is_checked_beyond_its_question(app
     handle = sandbox.check_replay(job)
     app.answer(handle, True)
     assert (handle.result(), done) == (6, ["a"])
+
+
+@pytest.mark.parametrize("call", ["lambda", "map"])
+def test_chance_is_found_in_a_lambda_and_in_items(app, sandbox, call):
+    chance, child = random.Random(1), app.task(name="child")(lambda item: item)
+
+    @app.task
+    def job(ctx: Context) -> None:
+        key = chance.random()
+        ctx.step("pay", lambda: key) if call == "lambda" else ctx.map("pay", child, [key])
+
+    assert "called 'pay' with [0.13" in line_of(sandbox, job)[1]

@@ -221,3 +221,23 @@ def test_explicit_options_of_a_spawn_by_name_win(app, sandbox, done):
     assert done == [0, 100, "refund"]
     with pytest.raises(TaskFailed, match="away"):
         order.handle(ref.task_id).result()
+
+
+@pytest.mark.parametrize("pages", [["a", "b", ""], ["ab", "cd", ""]])
+def test_a_step_that_spawns_other_tasks_in_its_next_attempt_does_not_lose_them_in_silence(
+    app, sandbox, mail, pages
+):
+    left = iter(pages)
+
+    def send() -> None:
+        if [mail.spawn(user) for user in next(left)]:
+            raise ConnectionError
+
+    @app.task
+    def job(ctx: Context) -> None:
+        ctx.step("send", send)
+
+    handle = job.spawn()
+    sandbox.advance(minutes=1)
+    with pytest.raises(TaskFailed, match="give each task a key"):
+        handle.result()

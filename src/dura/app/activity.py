@@ -7,19 +7,30 @@ call that its asyncio task makes after setting it, or else from the latest calls
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter, deque
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
+
+from dura.log import logger_of
+from dura.workers.event_loop import EventLoop
+
+logger = logger_of("dura.app")
 
 _MOST_TURNS: Final = 1_000
 """Turns of the event loop after which a function counts as idle. It may spin on `sleep(0)` until a step has ended."""
 
-_MOST_TICKS: Final = 100
+_HURRIED_TURNS: Final = 20
+"""The same, once a timer has rung that is not recorded."""
+
+_MOST_SLEEPS: Final = 5
+_MOST_TIMEOUTS: Final = 100
 """Timers that are recorded when each only leads to the next one. A heartbeat must not wake its task for ever."""
 
 _LONGEST_ANCHOR: Final = 200
+_MOST_NESTED: Final = 16
 
 _own_timers: Final[ContextVar[tuple[Timer, ...]]] = ContextVar("dura_own_timers", default=())
 """Timers that this asyncio task has set lately, or the one that has created it."""
@@ -42,6 +53,8 @@ class Timer(asyncio.TimerHandle):
         self.name = self.anchor = ""
         self.ticks = ticks
         self.is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
+        owner = type(getattr(callback, "__self__", None)).__module__.partition(".")[0]
+        self.is_of_library = owner not in ("asyncio", "_asyncio", "builtins")
         self.has_rung = False
         self._activity, self._action, self._variables = activity, partial(callback, *args), context
         self._alarm = loop.call_at(when, activity.ring, self, context=Context())
@@ -53,7 +66,12 @@ class Timer(asyncio.TimerHandle):
 
     def _call(self) -> None:
         if not self.cancelled():
-            self._action()
+            loop = self._activity.loop
+            loop.earliest = self.when()
+            try:
+                self._action()
+            finally:
+                loop.earliest = -math.inf
 
     def cancel(self) -> None:
         """Cancel it."""
@@ -66,7 +84,7 @@ class Activity:
     """Observes one function on the `EventLoop`. `changed` is called when the run has to look at a timer."""
 
     def __init__(self, changed: Callable[[], None], cancelled: Callable[[str], None]) -> None:
-        self.loop = asyncio.get_running_loop()
+        self.loop = cast("EventLoop", asyncio.get_running_loop())
         self.closed = False
         self.has_branches = False
         """Whether the function has created asyncio tasks or timers."""
@@ -75,6 +93,8 @@ class Activity:
         """The timers that are recorded when they fire."""
         self.has_rung = False
         """Whether one of those has rung. The run resets it."""
+        self.requests: set[int] = set()
+        """Signs that a branch awaits input or output: work on threads, and timeouts of libraries that enclose no call."""
         self._changed, self._cancelled = changed, cancelled
         self._rung: deque[Timer] = deque()
         self._counts: Counter[str] = Counter()
@@ -103,11 +123,21 @@ class Activity:
 
     async def idle(self) -> None:
         """Wait until all of the function's code waits for something."""
-        for _ in range(_MOST_TURNS):
-            if (seen := self._scheduled) == self._executed:
+        for turn in range(_MOST_TURNS):
+            if (seen := self._scheduled) == self._executed or (self._rung and turn > _HURRIED_TURNS):
                 return
             await asyncio.sleep(0)
             self._executed = max(self._executed, seen)  # Some may have been cancelled.
+
+    def on_thread(self, result: asyncio.Future[Any]) -> None:
+        """Note that the function has given work to an executor."""
+        self.requests.add(id(result))
+        result.add_done_callback(self._end_request)
+
+    def _end_request(self, request: object) -> None:
+        if id(request) in self.requests:
+            self.requests.remove(id(request))
+            self._changed()
 
     # --- timers -------------------------------------------------------------------------------------------------------
 
@@ -117,7 +147,9 @@ class Activity:
         """Take over a timer."""
         timer = Timer(self, when, callback, args, context, self._ticks)
         self.unnamed[id(timer)], self.has_branches = timer, True
-        _own_timers.set((*(each for each in _own_timers.get() if id(each) in self.unnamed), timer))
+        _own_timers.set(
+            (*(each for each in _own_timers.get()[-_MOST_NESTED:] if id(each) in self.unnamed), timer)
+        )
         if self._anchor:
             self._changed()
         return timer
@@ -140,7 +172,16 @@ class Activity:
         for timer in self.unnamed.values():
             if self._has_called:
                 timer.ticks = 0
-            if timer.ticks < _MOST_TICKS:
+            most = _MOST_SLEEPS if timer.is_sleep else _MOST_TIMEOUTS
+            if timer.is_of_library and not timer.anchor:
+                self.requests.add(id(timer))
+            elif timer.ticks == most and not timer.is_sleep:
+                logger.warning(
+                    "after %d timeouts in a row, those beside %r no longer wake their task. Use ctx.sleep there.",
+                    most,
+                    self._anchor,
+                )
+            elif timer.ticks < most:
                 kind = "asyncio.sleep" if timer.is_sleep else "asyncio.timeout"
                 name = f"{kind} at {(timer.anchor or self._anchor)[:_LONGEST_ANCHOR]}"
                 self._counts[name] += 1
@@ -167,6 +208,7 @@ class Activity:
         """Deliver a timer."""
         self.unnamed.pop(id(timer), None)
         self.named.pop(timer.name, None)
+        self._end_request(timer)
         self._has_called, self._ticks = False, timer.ticks + 1
         timer.fire()
 
@@ -182,6 +224,7 @@ class Activity:
     def forget(self, timer: Timer) -> None:
         """Note that the function has cancelled a timer."""
         self.unnamed.pop(id(timer), None)
+        self._end_request(timer)
         if self.named.pop(timer.name, None) is not None:
             self._cancelled(timer.name)
 

@@ -22,6 +22,7 @@ from dura.app.run import Stop, TaskRun
 from dura.app.skipping import SKIPPED
 from dura.app.spawns import Spawn
 from dura.app.steps import StepCall
+from dura.log import logger_of
 from dura.states import OutcomeKind
 from dura.store.events import Wait
 from dura.store.outcomes import CANCELLED, Stored
@@ -29,11 +30,16 @@ from dura.workers.async_runs import Call
 
 R = TypeVar("R")
 
+logger = logger_of("dura.app")
+
 _PATIENCE: Final = 1.0
 """How long a replay waits for the function to reach the next outcome, in case a branch awaits something that is not a call.
 
 After that, the code counts as changed, and this run waits no more.
 """
+
+_REQUEST_SECONDS: Final = 10.0
+"""How long a run waits instead, and puts off parking, if a branch visibly awaits input or output."""
 
 _PAUSE: Final = 0.01
 
@@ -46,8 +52,10 @@ class Calls:
         self.activity = Activity(changed, self._cancel_timer)
         self.work = Work(run, call, self.activity, self._stored, changed)
         self.restart: Callable[[], None] | None = None
-        self.step_timeout: str | None = None
-        """The timer that has cancelled a step, if the function has made no call since."""
+        self.step_timeouts: set[str] = set()
+        """The timers that have interrupted a step, or code between steps, since the function's last call."""
+        self.moved_at = monotonic()
+        """When the function last got an outcome."""
         self.is_stuck = False
         """Whether a branch has made a call that never returns."""
         self._run, self._call, self._changed = run, call, changed
@@ -71,7 +79,7 @@ class Calls:
     async def step(self, step: StepCall) -> tuple[Stored, BaseException | None]:
         """A step's outcome, and the exception of its last attempt if that was in this run."""
         self.refuse_in_step(step.name, "step")
-        name = self._run.begin(step.name, "step", step.was, (step.args, step.kwargs))
+        name = self._run.begin(step.name, "step", step.was, step)
         if (outcome := self._at_once(name, step.first_name)) is not None:
             return outcome, None
         call = OpenCall(name, step if name == step.name else step._replace(name=name), copy_context())
@@ -140,7 +148,7 @@ class Calls:
         """The outcome that `deliver` would give to this call if it waited. This spares a replay two turns of the loop for each step."""
         replay, activity = self._replay, self.activity
         activity.called(anchor)
-        self.step_timeout = None
+        self.step_timeouts.clear()
         outcome = replay.outcomes.get(name)
         if outcome is None or outcome.kind == OutcomeKind.CANCELLED or self._spawning or name in self.open:
             return None
@@ -163,7 +171,9 @@ class Calls:
                 while self.open.get(call.name) is call:
                     call.waiters[:] = [self.activity.loop.create_future()]
                     with suppress(asyncio.CancelledError):
-                        await call.waiters[0]
+                        outcome = await call.waiters[0]
+                        if outcome.kind is None and not call.timed_out and self._run.returns_cancelled():
+                            return outcome
             raise
 
     def _open(self, call: OpenCall) -> None:
@@ -186,7 +196,9 @@ class Calls:
             del self.open[name]
             self._replay.drop(name)
         else:
-            self.step_timeout = self._fired
+            if self._fired is not None:
+                self.step_timeouts.add(self._fired)
+                call.timed_out = True
             if was_cancelled:
                 self._replay.want(name)
         self._changed()
@@ -236,6 +248,8 @@ class Calls:
         if wanted in activity.named:
             activity.fire(activity.named[wanted])
             self._fired = wanted
+            if not self.open:
+                self.step_timeouts.add(wanted)
         else:
             self._return(wanted, outcome)
         return 0.0
@@ -249,9 +263,17 @@ class Calls:
         names = [name for name in self.open if name not in self._cancelled_before]
         name = min(names, key=run.memory.was_open, default=None)
         if name is None or not run.skipping.skips(name):
-            return not self.open and self._fire_sleep()
+            return (not self.open or run.memory.is_behind()) and self._fire_sleep()
         self._return(name, SKIPPED)
         return True
+
+    def awaits_request(self) -> bool:
+        """Whether a branch awaits input or output between its steps, and is worth waiting for."""
+        return bool(self.activity.requests) and monotonic() < self.moved_at + _REQUEST_SECONDS
+
+    def fire_harmless(self) -> bool:
+        """Deliver a timer that interrupts no call, without recording it. Returns whether there was one."""
+        return self.activity.fire_unrecorded() or self._fire_sleep()
 
     def close(self) -> None:
         """Cancel all calls."""
@@ -268,19 +290,22 @@ class Calls:
         """Help the function to the next outcome, which it does not wait for. Returns as `deliver`."""
         activity = self.activity
         # Versions before 8 have recorded neither cancellations nor timers.
-        if (
-            activity.fire_unrecorded()
-            or self._release_cancelled()
-            or self._fire_sleep()
-            or self._fire_renamed()
-        ):
+        if self._release_cancelled() or self.fire_harmless() or self._fire_renamed():
             return 0.0
         if not (is_patient and self._is_patient and activity.has_branches and (self.open or activity.named)):
             return None
-        if self._patient_until is None or activity.unnamed:
+        expected, is_on_its_way = self._replay.expected(), activity.unnamed or self.awaits_request()
+        if expected in self._cancelled_before and not is_on_its_way:
+            return None
+        if self._patient_until is None or is_on_its_way:
             self._patient_until = monotonic() + _PATIENCE
         left = self._patient_until - monotonic()
         self._is_patient = left > 0
+        if not self._is_patient:
+            logger.warning(
+                "%s: task %s does not come to %r as it did before, so its branches may take turns in another order",
+                *(self._run.claim.task.name, self._run.task_id, expected),
+            )
         return left if self._is_patient else None
 
     def _release_cancelled(self) -> bool:
@@ -332,7 +357,7 @@ class Calls:
 
     def _take(self, name: str) -> Stored:
         self.activity.resumed()
-        self._fired = self._patient_until = None
+        self._fired, self._patient_until, self.moved_at = None, None, monotonic()
         if self._run.skipping is not None:
             self._run.skipping.reached_outcome()
         return self._replay.take(name)

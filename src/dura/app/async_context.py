@@ -275,7 +275,7 @@ class AsyncContext(BaseContext):
         run, calls, step = self._run, self._calls, self._name(name)
         try:
             calls.refuse_in_step(step, "step")
-            run.begin(step)
+            run.begin(step, arguments=(items := list(items)))
         except Stop:
             await calls.never()
         if step not in run.memory.history.outcomes and not run.may_run(step):

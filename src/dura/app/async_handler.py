@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, ClassVar
@@ -54,6 +55,10 @@ class AsyncHandler(Handler):
             await _undo(loop, function)
         except Stop:
             pass
+        except asyncio.CancelledError:
+            if run.memory.undos:
+                await call(run.note_owed)
+            raise
         finally:
             notes.expire = claim.once = None
         return None if claim.ended else await call(run.outcome)
@@ -70,11 +75,15 @@ class AsyncHandler(Handler):
             return Settlement.of(task, result=encode(result, f"the result of run {task.run_id}"))
         except Exception as error:  # noqa: BLE001 - whatever the function raises fails its attempt
             await loop.call(function_failed, run, error, self.definition.attempts)
-            timer = loop.calls.step_timeout
-            if timer is not None and isinstance(decisive(error), TimeoutError) and not run.will_undo():
-                # The function has not handled the timeout of a step, so its next attempt tries that step again.
-                await loop.call(run.holding, run.store.forget, timer)
+            if _comes_from_timeout(decisive(error)) and not run.will_undo():
+                # The function has done nothing about these timeouts, so its next attempt may have more luck.
+                for timer in loop.calls.step_timeouts:
+                    await loop.call(run.holding, run.store.forget, timer)
         raise Stop
+
+
+def _comes_from_timeout(error: BaseException) -> bool:
+    return any(isinstance(each, TimeoutError) for each in (error, error.__cause__, error.__context__))
 
 
 async def _undo(replay: AsyncRun, function: Callable[[], Awaitable[Any]]) -> None:

@@ -37,6 +37,8 @@ _CANCEL_SECONDS: Final = 5.0
 _CLEAN_UP_SECONDS: Final = 1.0
 """How long steps may take to end after the deadline, before they are abandoned."""
 
+_LOOK_SECONDS: Final = 1.0
+
 _REPLAY_SECONDS: Final = 60.0
 """How long a function that is replayed for its undo steps may await something that is not a call."""
 
@@ -125,10 +127,7 @@ class AsyncRun:
             await self.call(run.decide, run.spawns)
             return 0.0
         if run.replaying and not work.has_calls():
-            if calls.skip():
-                return 0.0
-            left = self._began + _REPLAY_SECONDS - monotonic()
-            return None if main.done() or calls.open or calls.is_stuck or left <= 0 else left
+            return self._find_undos(main)
         if main.done() and (main.cancelled() or main.exception() is not None):
             self._may_begin = False
         if work.is_catching_up and work.new and not main.done():
@@ -143,7 +142,7 @@ class AsyncRun:
                 return None
             if calls.restart is not None and not work.new and not work.retrying:
                 await self.call(calls.restart)
-            if work.has_calls():
+            if work.has_calls() and (run.is_draining() or not calls.awaits_request()):
                 grown = _SECONDS_PER_OUTCOME * len(run.memory.finished) + _SECONDS_PER_WAIT * len(
                     work.waiting
                 )
@@ -151,14 +150,29 @@ class AsyncRun:
         if work.seconds_to_look() <= 0:
             await work.look()
             return 0.0
-        return (
-            0.0
-            if has_stored
-            else min(work.seconds_to_look(), work.seconds_to_retry() if self._may_begin else math.inf)
-        )
+        if has_stored:
+            return 0.0
+        retry = work.seconds_to_retry() if self._may_begin else math.inf
+        return min(work.seconds_to_look(), retry)
+
+    def _find_undos(self, main: asyncio.Future[Any]) -> float | None:
+        """`_advance`, for a function that is replayed for its undo steps and has had all outcomes that it can reach."""
+        run, calls = self.run, self.calls
+        if calls.awaits_request():
+            return _LOOK_SECONDS
+        if calls.skip():
+            return 0.0
+        if not (main.done() or calls.open or calls.is_stuck):
+            patience = _REPLAY_SECONDS
+        else:
+            patience = _LOOK_SECONDS if self._activity.has_branches and run.memory.unregistered() else 0.0
+        left = calls.moved_at + patience - monotonic()
+        return left if left > 0 else None
 
     async def _wind_down(self) -> float | None:
         """Keep the results of the steps that still execute after the run has ended."""
+        if self.calls.fire_harmless():  # Steps may depend on it, also those of other tasks.
+            return 0.0
         if self._work.has_results():
             await self._work.store()
             return 0.0

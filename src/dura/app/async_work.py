@@ -50,6 +50,8 @@ class OpenCall:
     wait: Wait | None = None
     waiters: list[asyncio.Future[Stored]] = field(default_factory=list)
     cancelled: bool = False
+    timed_out: bool = False
+    """Whether a timer has cancelled it."""
     error: BaseException | None = None
     """Of a step's last attempt."""
 

@@ -104,8 +104,6 @@ class Attempt:
     def outcome_of(self, result: Any) -> Stored | None:
         """What to store for a result; None for a poll without an answer."""
         run, step = self.run, self.step
-        if self._spawns is not None:
-            run.decide(self._spawns)
         if isinstance(result, Stored):
             self.is_stored = True
             return result
@@ -132,7 +130,7 @@ class Attempt:
         return True
 
     def note_return(self, outcome: Stored | None) -> None:
-        """Note that the function has ended.
+        """Note that the function has ended, with a result or not, and decide its spawns.
 
         Raises:
             Stop: It was abandoned, so nobody wants its result.
@@ -145,6 +143,8 @@ class Attempt:
             self._write(lambda tx: operators.note_late_return(tx, run.task_id, step.first_name, late))
             run.engine.close()
             raise Stop
+        if self._spawns is not None:
+            self.run.decide(self._spawns)
 
     def _write(self, operation: Callable[[Transaction], None]) -> None:
         try:

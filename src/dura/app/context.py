@@ -72,7 +72,7 @@ class Context(BaseContext):
 
     def _step(self, step: StepCall, default: Any = NO_DEFAULT) -> Any:
         run, cause = self._run, None
-        stored = run.recorded(run.begin(step.name, "step", step.was, (step.args, step.kwargs)))
+        stored = run.recorded(run.begin(step.name, "step", step.was, step))
         while stored is None:
             result, cause = self._attempt(step)
             if isinstance(result, Stored):
@@ -340,7 +340,7 @@ class Context(BaseContext):
     def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
         """`map`, which returns failures beside the results instead of raising one."""
         run, step = self._run, self._name(name)
-        run.begin(step)
+        run.begin(step, arguments=(items := list(items)))
         if (stored := run.recorded(step)) is SKIPPED:
             return run.placeholder(step)  # type: ignore[no-any-return]
         group = Children(run, step, task, items, stored)

@@ -65,6 +65,10 @@ class Memory:
         waits = self.history.waits
         return bool(waits) and not self.knows_owed() and self.asked.isdisjoint(waits)
 
+    def has_reached_all(self) -> bool:
+        """Whether the function has called the last finished step, and registered all that it owes."""
+        return self._last() in self.asked and not self.unregistered()
+
     def was_open(self, name: str) -> bool:
         """Whether an earlier run has made this call and not finished it."""
         history = self.history

@@ -65,6 +65,10 @@ class Replay:
             self._next += 1
         return position <= self._next
 
+    def expected(self) -> str:
+        """The outcome that comes first, after `is_next` has returned False."""
+        return self._order[self._next]
+
     def skip_rest(self) -> None:
         """Stop expecting the outcomes that the function has not reached. It still gets them if it does."""
         self._next = len(self._order)

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from dura.app.attempt import current_attempt
 from dura.app.run import current_run, watching_calls
+from dura.app.steps import StepCall, Undo
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
 from dura.store.transitions import Settlement
@@ -159,15 +160,23 @@ def _reads_clock(called: Any) -> bool:
     owner = getattr(called, "__self__", None)
     if isinstance(owner, type) and issubclass(owner, date):
         return called.__name__ in ("now", "utcnow", "today")
-    return owner is time and called.__name__ in ("time", "time_ns")
+    return owner is time and called.__name__ in ("time", "time_ns", "strftime")
 
 
 def _comparable(arguments: object) -> object:
     """A copy of a call's arguments. Those that are not data, such as clients, count by their types."""
-    if not isinstance(arguments, tuple):
-        return arguments
-    args, kwargs = arguments
-    return [*map(_copy, args), *({name: _copy(value)} for name, value in kwargs.items())] or None
+    if isinstance(arguments, StepCall | Undo):
+        arguments = [*arguments.args, *arguments.kwargs.values(), *_captured(arguments.fn)]
+    return (list(map(_copy, arguments)) or None) if isinstance(arguments, list) else arguments
+
+
+def _captured(function: Any) -> list[object]:
+    """The texts and numbers that a lambda takes from the code around it."""
+    values = []
+    for cell in (getattr(function, "__name__", "") == "<lambda>" and function.__closure__) or ():
+        with suppress(ValueError):  # It has no value yet.
+            values.append(cell.cell_contents)
+    return [value for value in values if isinstance(value, str | int | float)]
 
 
 def _copy(value: object) -> object:

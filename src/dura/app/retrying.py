@@ -73,6 +73,11 @@ def forgive(run: TaskRun, step: StepCall) -> None:
 def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
     """End a run whose function has raised an exception outside of its steps."""
     error, task = decisive(error), run.claim.task
+    if not run.claim.notes.ending and not isinstance(error, _FINAL):
+        try:
+            run.decide(run.spawns)
+        except GiveUp as ambiguous:
+            error = ambiguous
     if run.engine.database.was_unavailable(error):
         run.lose(error)
     elif isinstance(error, _FINAL) or run.misused:

@@ -124,7 +124,7 @@ class TaskRun:
             self.skipping = Skipping(self.memory, json.loads(self.claim.notes.ending).get("may_run", []))
         self._settlement: Settlement | None = None
         self._unfit: Exception | None = None
-        self._hung = False
+        self._hung = self._has_unseen = False
         self._process = os.getpid()
         self._watcher = watching_calls.get()
 
@@ -193,16 +193,31 @@ class TaskRun:
 
     def register(self, undo: Undo) -> None:
         """Register an undo step."""
-        self.begin(undo.step, arguments=(undo.args, undo.kwargs))
+        self.begin(undo.step, arguments=undo)
         if self.skipping is None or self.skipping.is_owed(undo):
             self.memory.undos[undo.step] = undo
         if self.has_all_undos():
             raise Stop
 
+    def returns_cancelled(self) -> bool:
+        """Note that a step has finished although its call was cancelled. Returns whether the function gets the result all the same.
+
+        It does at the end of the replay of a failed task, so that it can register the step's undo step.
+        """
+        self._has_unseen = True
+        reason = json.loads(self.claim.notes.ending)["reason"] if self.replaying else None
+        return bool(reason and reason.get("unseen")) and self.memory.has_reached_all()
+
     def has_all_undos(self) -> bool:
         """Whether the function has registered all that it had when it hung. If it went on, it would hang again."""
         owed = self.memory.history.owed
-        return self.replaying and owed is not None and owed.hung and not self.memory.is_behind()
+        return (
+            self.replaying
+            and owed is not None
+            and owed.hung
+            and self.memory.knows_owed()
+            and not self.memory.unregistered()
+        )
 
     def recorded(self, name: str) -> Stored | None:
         """The outcome that an earlier run has stored for a call; None if it has to be made now."""
@@ -331,6 +346,12 @@ class TaskRun:
             self.memory.finished[step] = outcome.kind
         return found
 
+    def note_owed(self) -> None:
+        """Store the undo steps of a run that ends without being parked."""
+        if (self.memory.undos or self._hung) and not self.claim.notes.ending:
+            with suppress(*NO_LONGER_HELD, StoreError):  # Then it is as after a crash.
+                self.store.note_owed(self.memory.owed(hung=self._hung))
+
     def _note_parked(self, tx: Transaction) -> None:
         memory = self.memory
         if self.definition.takes_context and not self.claim.notes.ending:
@@ -448,7 +469,8 @@ class TaskRun:
         logger.warning(
             "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=trace(error)
         )
-        return failure(task, error, {"final": True}, retryable=False, undone=undone)
+        facts = {"final": True} | ({"unseen": True} if self._has_unseen else {})
+        return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)
 
     def will_undo(self) -> bool:
         """Whether the task has failed for good, and its next run undoes its steps."""
@@ -460,9 +482,7 @@ class TaskRun:
         task = self.claim.task
         if self.claim.ended:
             return None
-        if (self.memory.undos or self._hung) and not self.claim.notes.ending:
-            with suppress(*NO_LONGER_HELD, StoreError):  # Then it is as after a crash.
-                self.store.note_owed(self.memory.owed(hung=self._hung))
+        self.note_owed()
         if self._unfit is None:
             return self._settlement
         delay = self.engine.defer_run(

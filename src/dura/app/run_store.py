@@ -203,5 +203,10 @@ class RunStore:
         )
         self.claim.ended = True
 
+    def fail_intact(self, reason: str) -> None:
+        """Fail a task that had nothing to undo, so that a requeue keeps its steps."""
+        self.engine.database.write(lambda tx: history.fail_intact(tx, self.holder, reason))
+        self.claim.ended = True
+
     def _held(self, tx: Transaction) -> str:
         return require_held(tx, self.holder.run_id, self.holder.token).task_id

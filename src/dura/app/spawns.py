@@ -15,9 +15,12 @@ from dura.app.matching import by_fields, canonical
 from dura.app.memory import Memory
 from dura.app.run_store import RunStore
 from dura.errors import InvalidValue, Unfit
+from dura.log import logger_of
 from dura.store.children import BATCH
 from dura.store.outcomes import Stored, child_in
 from dura.store.spawn import NewTask
+
+logger = logger_of("dura.app")
 
 
 @dataclass(slots=True)
@@ -50,7 +53,7 @@ class _Series:
 
     def ambiguous(self) -> Unfit:
         return Unfit(
-            f"{self.name!r} is spawned with other arguments than in an earlier run, so it is unclear which tasks exist already. Pass the "
+            f"{self.name!r} is spawned with other arguments than in an earlier run, so it is unclear which tasks exist already, and these calls spawn nothing. Pass the "
             "same arguments in each run, or give each task a key: task.options(key=...).spawn(...)."
         )
 
@@ -174,13 +177,19 @@ class Spawns:
 
     def _match_changed(self, series: _Series, undecided: list[int]) -> list[int]:
         """Give calls the tasks that they are recognised by. Returns the others."""
-        if len(series.earlier) == len(series.calls) == 1:
+        if len(series.earlier) == len(series.calls) == 1 and not self.scope:
             pairs = {0: 0}
         else:
             pairs = by_fields(series.earlier, [call.new.params for call in series.calls]) or {}
         for number in undecided:
             if number in pairs:
                 self._claim(series, pairs[number], series.calls[number])
+        if pairs:
+            logger.warning(
+                "task %s calls %r with other arguments than before, and gets what it spawned then. New tasks need keys",
+                self._store.task_id,
+                series.name,
+            )
         return [number for number in undecided if number not in pairs]
 
     def _spawn(self, new: dict[str, Spawn]) -> None:

@@ -122,9 +122,10 @@ class Task(Generic[F, P, R]):
     # --- as a step of another task ------------------------------------------------------------------------------------
 
     def _is_child_of(self, run: TaskRun) -> bool:
-        """Whether the run can record the spawn: it is in the same store, and no transaction may roll it back."""
-        joins = self.definition.app.engine.database.in_transaction() and attempt_in(run) is not None
-        return not joins and self.definition.is_in(run.engine)
+        """Whether the run can record the spawn as a step. Inside a step, a transaction or another application may be in between."""
+        if attempt_in(run) is None:
+            return self.definition.is_in(run.engine)
+        return self.definition.app is run.definition.app and not run.engine.database.in_transaction()
 
     def _spawn_child(self, run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle[R]:
         spawns = (attempt_in(run) or run).spawns
@@ -137,7 +138,7 @@ class Task(Generic[F, P, R]):
     def _request(self, run: TaskRun, spawns: Spawns, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Spawn:
         name = check_step_name(self._step_name())
         if not spawns.scope:
-            run.allow(name, "task", (args, kwargs))
+            run.allow(name, "task", [*args, *kwargs.values()])
         return run.matching(
             spawns, partial(spawns.request, current_prefix.get(), self.new(args, kwargs), self.definition.was)
         )

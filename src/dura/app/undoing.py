@@ -8,15 +8,18 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from dura.app.reasons import UndoFailed
+from dura.app.reasons import UndoFailed, in_one_line
 from dura.app.retrying import decisive, function_failed
 from dura.app.run import TaskRun
 from dura.app.steps import ATTEMPTS, Undo
 from dura.clock import add_seconds
 from dura.codec import encode
 from dura.errors import DeadlineExceeded, StepFailed
+from dura.log import logger_of
 from dura.store.holders import pool_number
 from dura.store.transitions import Settlement
+
+logger = logger_of("dura.app")
 
 ABANDONED_SECONDS: Final = 10.0
 """How long undo steps wait for an abandoned step, from when it has overrun its time."""
@@ -72,6 +75,8 @@ class Undoing:
                 f"the task was to undo its steps, but its function ended before it came to {missed}. What it would have registered there "
                 f"with on_failure was not called. {runs_it if facts else 'Correct the function, so that it gets there, and requeue the task.'}"
             )
+            if self._error is not None and not self._has_ended_as_before():
+                message += f" It raised {in_one_line(self._error)}"
             function_failed(run, UndoFailed(message, facts), ATTEMPTS)
         elif self.failures:
             message = (
@@ -79,7 +84,14 @@ class Undoing:
                 f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
             )
             run.stop(self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts))
+        elif not run.memory.undos and (self._ending["reason"] or {}).get("unseen"):
+            run.holding(run.store.fail_intact, json.dumps(self._ending["reason"]))
+            run.stop()
         else:
+            for step in run.memory.unregistered():
+                logger.warning(
+                    "%s: task %s no longer registers its undo step %r", run.claim.task.name, run.task_id, step
+                )
             run.holding(run.store.end_undone, None if cancelled else json.dumps(self._ending["reason"]))
             run.stop()
 
@@ -93,7 +105,7 @@ class Undoing:
             )
         # If the function has come to its end without one, a deploy has removed it on purpose.
         was_cut = skipping.needs is not None or not self._has_ended_as_before()
-        if unregistered and was_cut:
+        if unregistered and (was_cut or skipping.inserted):
             return f"the undo step {unregistered[0]!r}"
         if skipping.is_unsure or (was_cut and memory.is_behind()):
             return "where it had stopped"

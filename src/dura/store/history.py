@@ -18,6 +18,7 @@ from dura.store.checkpoints import Holder, check_holder
 from dura.store.connection import Connection
 from dura.store.outcomes import Stored, forget, write
 from dura.store.transaction import Transaction
+from dura.store.transitions import fail, require_held
 from dura.store.waking import AWAITED
 
 
@@ -142,6 +143,13 @@ def outcomes_of(connection: Connection, task_id: str, steps: Collection[str]) ->
 def note_owed(tx: Transaction, task_id: str, owed: Owed) -> None:
     """Store which undo steps a task owes."""
     tx.execute("UPDATE tasks SET owed = ? WHERE task_id = ?", (json.dumps(owed._asdict()), task_id))
+
+
+def fail_intact(tx: Transaction, holder: Holder, reason: str) -> None:
+    """Fail a task as if it had had no run for undoing, because it turned out to owe nothing."""
+    run = require_held(tx, holder.run_id, holder.token)
+    tx.execute("UPDATE tasks SET ending = NULL WHERE task_id = ?", (run.task_id,))
+    fail(tx, run, reason, retryable=False, undone=True)
 
 
 def note_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) -> None:

@@ -6,8 +6,10 @@ All runs share the loop, so that they can share clients and locks. A callback be
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextvars import Context, ContextVar, copy_context
+from time import monotonic
 from typing import Any, Final, Protocol
 
 
@@ -24,12 +26,29 @@ class Observer(Protocol):
     ) -> asyncio.TimerHandle:
         """Take over a timer."""
 
+    def on_thread(self, result: asyncio.Future[Any]) -> None:
+        """Note that the function has given work to an executor."""
+
 
 observer: Final[ContextVar[Observer | None]] = ContextVar("dura_observer", default=None)
 
 
 class EventLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop for code without an observer, such as steps."""
+
+    earliest = -math.inf
+    """Set while a recorded timer fires ahead of its time. anyio ignores such a timer unless the clock agrees."""
+
+    def time(self) -> float:
+        """The loop's clock."""
+        return max(monotonic(), self.earliest)
+
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        """Call a function on a thread. `to_thread` and the lookup of hosts use this."""
+        result = super().run_in_executor(executor, func, *args)
+        if (watching := observer.get()) is not None:
+            watching.on_thread(result)
+        return result
 
     def call_soon(  # type: ignore[override]  # The base class has the types of the arguments.
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
