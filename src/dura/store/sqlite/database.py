@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from _thread import start_new_thread
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -33,6 +32,7 @@ from dura.errors import (
 from dura.records import Finding
 from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
 from dura.store.counts import has_triggers
+from dura.store.interrupts import start_clean_up
 from dura.store.schema_version import VERSION
 from dura.store.sqlite import liveness, upkeep
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
@@ -89,7 +89,7 @@ class Database(Backend):
             # Until it is done, the operation may have been committed.
             claims_version.value += 1
             try:
-                start_new_thread(self._clean_up, (request,))
+                start_clean_up((self._clean_up, (request,)))
             except RuntimeError:
                 self._clean_up(request)
             raise
@@ -317,7 +317,7 @@ class Database(Backend):
                     self._queue.leave(request)
         except BaseException:
             if not request.finished:
-                start_new_thread(self._clean_up, (request,))
+                start_clean_up((self._clean_up, (request,)))
             raise
 
     def require_open(self, transaction: Transaction) -> None:
@@ -360,7 +360,7 @@ class Database(Backend):
         except BaseException:
             if slot.transaction is None:
                 # An interrupted query may leave a transaction open, in which the thread would see an old state for ever.
-                start_new_thread(slot.disconnect, ())
+                start_clean_up((slot.disconnect, ()))
             raise
 
     def watcher(self) -> AbstractContextManager[Watcher]:
