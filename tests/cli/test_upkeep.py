@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import sqlite3
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -68,8 +69,9 @@ def test_a_sound_store_is_said_to_be_sound(dura: Command, shop: Shop) -> None:
     done = dura("check", shop.path)
     assert (done.code, done.err) == (0, "")
     assert f"{shop.path} is sound" in done.out
+    notes = [line.removeprefix("note: ") for line in done.out.splitlines()[1:]]
     assert dura("check", shop.path, "--json").json == {
-        "path": str(shop.path), "sound": True, "findings": [], "repaired": [], "as_text": [],
+        "path": str(shop.path), "sound": True, "notes": notes, "findings": [], "repaired": [], "as_text": [],
     }  # fmt: skip
 
 
@@ -116,3 +118,14 @@ def test_cleanup_finds_the_file_as_old_as_its_tasks_say(dura: Command, shop: Sho
         old = datetime(2020, 1, 1, tzinfo=UTC).isoformat(timespec="microseconds")
         connection.execute("UPDATE tasks SET terminal_at = ? WHERE task_id = ?", (old, shop.failed))
     assert dura("cleanup", shop.path).out.startswith("removed 1 task ")
+
+
+def test_check_names_the_risks_of_an_old_sqlite(
+    dura: Command, shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    affected = [(3, 40, 1), (3, 44, 5), (3, 45, 0), (3, 50, 6), (3, 51, 0), (3, 51, 2)]
+    for version in [*affected, (3, 44, 6), (3, 50, 7), (3, 51, 3), (3, 53, 0)]:
+        monkeypatch.setattr(sqlite3, "sqlite_version_info", version)
+        done = dura("check", shop.path)
+        assert (done.code, done.err) == (0, "")
+        assert ("Litestream" in done.out) == (version in affected and not is_server(str(shop.path))), version

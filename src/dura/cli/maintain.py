@@ -92,10 +92,13 @@ def check(args: Namespace) -> Exit:
     with open_engine(args, writes=args.repair) as engine, progress(f"checking {args.path}"):
         findings = engine.check(repair=args.repair)
         remaining = engine.check() if args.repair and findings else findings
+        notes = engine.database.notes()
     broken = {finding.rule for finding in remaining}
     repaired = tuple(finding for finding in findings if finding.rule not in broken)
     if args.json:
-        say_json(document(path=args.path, sound=not remaining, findings=remaining, repaired=repaired))
+        say_json(
+            document(path=args.path, sound=not remaining, findings=remaining, repaired=repaired, notes=notes)
+        )
     else:
         for finding in repaired:
             say(f"repaired: {finding.rule}")
@@ -106,6 +109,8 @@ def check(args: Namespace) -> Exit:
         if not remaining:
             of_file = "" if is_server(args.path) else "SQLite's integrity check passes and "
             say(f"{printable(args.path)} is sound: {of_file}every rule holds")
+        for text in notes:
+            say(f"note: {text}")
     if broken == {COUNTERS}:
         note(f"only the counters are wrong: `dura check {shlex.quote(args.path)} --repair` recounts them")
     elif broken:

@@ -168,6 +168,10 @@ class Backend(ABC):
     def findings(self) -> tuple[Finding, ...]:
         """What is wrong with the store. Reads all of it."""
 
+    def notes(self) -> tuple[str, ...]:
+        """Risks that an operator should know of, even if the store is sound."""
+        return ()
+
     @abstractmethod
     def compact(self) -> tuple[int, int]:
         """Rewrite the store without its free space. Returns its size before and after, in bytes."""

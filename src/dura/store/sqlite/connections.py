@@ -1,4 +1,4 @@
-"""Connections to the file: one per thread for reading, and one that all threads share for writing.
+"""Connections to the file: one per thread for reading, and one that all threads share for writing. One more checkpoints; see `wal`.
 
 The page cache of a connection is valid until another connection commits, so one connection writes for all. Connections open when they
 are first used. They close with their threads, the writer's with the last of them.
@@ -86,6 +86,8 @@ def connect(path: str, mode: str, timeout: float) -> sqlite3.Connection:
     # On macOS, a plain fsync leaves the data in the drive's cache, where a power cut destroys it. No effect elsewhere.
     connection.execute("PRAGMA fullfsync=ON")
     connection.execute("PRAGMA checkpoint_fullfsync=ON")
+    # SQLite's own checkpoints can lose commits; see `wal`.
+    connection.execute("PRAGMA wal_autocheckpoint=0")
     return connection
 
 
@@ -168,7 +170,10 @@ class Connections:
         self._synchronous = synchronous
         self.calling_thread = _CallingThread()
         self.writer = ConnectionSlot(None)
-        self._slots = [self.writer]
+        self.checkpointer = ConnectionSlot(None)
+        self.log_path = b""
+        """The write-ahead log of the file that was opened last."""
+        self._slots = [self.writer, self.checkpointer]
         self._slots_lock = threading.RLock()
         self.counted_by_triggers = False
         """Whether triggers of the file keep its task counters, and not the engine."""
@@ -216,7 +221,7 @@ class Connections:
             self._slots.append(slot)
         try:
             with slot.busy:
-                slot.connection = connect(self._path, mode, self._busy_seconds)
+                slot.connection = self._connect(mode)
                 yield slot.connection
         finally:
             slot.disconnect()
@@ -236,7 +241,7 @@ class Connections:
     def open(self, slot: ConnectionSlot) -> sqlite3.Connection:
         """The slot's connection, which is opened if needed."""
         if slot.connection is None:
-            connection = connect(self._path, "rw", self._busy_seconds)
+            connection = self._connect("rw")
             try:
                 self._set_up(connection, slot)
                 slot.identity = self._identity()
@@ -252,6 +257,14 @@ class Connections:
                 slot.disconnect()
                 raise
         return slot.connection
+
+    def _connect(self, mode: str) -> sqlite3.Connection:
+        connection = connect(self._path, mode, self._busy_seconds)
+        # SQLite follows symbolic links, and keeps the log beside the file itself.
+        connection.text_factory = bytes
+        self.log_path = connection.execute("PRAGMA database_list").fetchall()[0][2] + b"-wal"
+        connection.text_factory = str
+        return connection
 
     def _set_up(self, connection: sqlite3.Connection, slot: ConnectionSlot) -> None:
         connection.execute(f"PRAGMA synchronous={self._synchronous}")
@@ -315,3 +328,4 @@ class Connections:
                     slot.unclosed = False
                 if not any(other.unclosed for other in self.all()):
                     self.writer.disconnect()
+                    self.checkpointer.disconnect()

@@ -39,6 +39,7 @@ from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_w
 from dura.store.sqlite.faults import translate_error, translating_errors
 from dura.store.sqlite.forks import opening_and_closing, owners
 from dura.store.sqlite.versions import NEWER_OR_MARKED, has_application_tables, refuse_write
+from dura.store.sqlite.wal import WriteAheadLog
 from dura.store.transaction import (
     Batch,
     RetryIndividually,
@@ -71,6 +72,7 @@ class Database(Backend):
         self._connections = Connections(
             self.path, busy_seconds=self.busy_seconds, synchronous=self._synchronous
         )
+        self._log = WriteAheadLog(self._connections)
         self._queue = WriteQueue()
 
     def _serve(self, request: WriteRequest[R]) -> R:
@@ -172,19 +174,24 @@ class Database(Backend):
                 if not connections.inherited:
                     connection.execute("ROLLBACK")
 
-    def _begin(self, connection: sqlite3.Connection, batch: Batch) -> Transaction:
-        """Begin a write transaction once no other process has one, and check that the file is still at its path."""
+    def _begin(self, connection: sqlite3.Connection, batch: Batch, *, checkpoint: bool = True) -> Transaction:
+        """Begin a write transaction once no other process has one, and check that the file is still at its path.
+
+        A full log is checkpointed first. After the commit, a busy process could keep this one from ever getting the lock for that.
+        """
         leader = batch.leader
         if connection.in_transaction:
             # A read of this thread's was interrupted.
             connection.execute("ROLLBACK")
-        timeout = min(self.busy_seconds, leader.give_up_at - monotonic())
+        began = monotonic()
+        timeout = min(self.busy_seconds, leader.give_up_at - began)
         if leader.alone:
             execute_when_free(connection, "BEGIN IMMEDIATE", timeout, self._refuse_deadlock)
         else:
             try:
                 connection.execute("BEGIN IMMEDIATE")
             except sqlite3.OperationalError:
+                self._log.contended_at = began
                 execute_when_free(connection, "BEGIN IMMEDIATE", timeout, self._refuse_deadlock)
         try:
             replaced = os.stat(self.path)[1:3] != batch.slot.identity
@@ -194,6 +201,12 @@ class Database(Backend):
             self._connections.check_identity(batch.slot)
         if connection.execute(NEWER_OR_MARKED, (VERSION,)).fetchone():
             refuse_write(connection, self.path, ignores_mark=self.ignores_mark)
+        if began >= self._log.next_check and checkpoint and self._log.is_full():
+            self._log.checkpoint_under_lock()
+            # Only a new transaction restarts the log. The two waits share one timeout.
+            connection.execute("ROLLBACK")
+            leader.give_up_at = began + timeout
+            return self._begin(connection, batch, checkpoint=False)
         # The time is read with the lock held: a lease must not run while its claim waits in the queue.
         by_triggers = self._connections.counted_by_triggers
         return Transaction(connection, self.now(), self.due_timer, counted_by_triggers=by_triggers)
@@ -336,6 +349,9 @@ class Database(Backend):
             transaction = Transaction(own, self.now(), self.due_timer, counted_by_triggers=has_triggers(own))
             result = operation(transaction)
             transaction.write_counters()
+            full = monotonic() >= self._log.next_check and self._log.is_full()
+            if full and not own.execute("PRAGMA wal_autocheckpoint").fetchone()[0]:
+                self._log.checkpoint_in_background()
             return result
 
     def in_transaction(self) -> bool:
@@ -377,15 +393,25 @@ class Database(Backend):
     def findings(self) -> tuple[Finding, ...]:
         return self.read(upkeep.findings)
 
-    def compact(self) -> tuple[int, int]:
-        return self.read(partial(upkeep.compact, timeout=self.busy_seconds))
+    def notes(self) -> tuple[str, ...]:
+        return upkeep.notes()
 
-    def temporary_connection(self, *, mode: str) -> AbstractContextManager[sqlite3.Connection]:
+    def compact(self) -> tuple[int, int]:
+        return self.read(partial(upkeep.compact, log=self._log, timeout=self.busy_seconds))
+
+    @contextmanager
+    def temporary_connection(self, *, mode: str) -> Iterator[sqlite3.Connection]:
         """A connection for the block alone, opened with the mode `rw`, or `rwc` to make the file if needed."""
-        return self._connections.temporary_connection(mode=mode)
+        with self._connections.temporary_connection(mode=mode) as connection:
+            yield connection
+        # An upgrade may have filled the log, or processes that ended before their background checkpoints.
+        if self._log.is_full():
+            self._log.checkpoint(0)
+        self._log.next_check = 0.0  # The first write may be the only one of this process.
 
     def close(self) -> None:
         """Close the calling thread's connection. The next call opens it again."""
+        self._log.wait_for_background()
         self._connections.close()
 
     def before_fork(self, patience: float, resumptions: list[Callable[[], None]]) -> bool:

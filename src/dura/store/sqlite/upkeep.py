@@ -7,6 +7,7 @@ import sqlite3
 from dura.records import Finding
 from dura.store.invariants import broken_rules
 from dura.store.sqlite.connections import execute_when_free
+from dura.store.sqlite.wal import WriteAheadLog, has_reset_bug
 
 
 def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:
@@ -24,20 +25,32 @@ def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:
     return tuple(found)
 
 
-def compact(connection: sqlite3.Connection, timeout: float) -> tuple[int, int]:
+def notes() -> tuple[str, ...]:
+    """Risks that dura cannot remove, and that no check of the file would find."""
+    if not has_reset_bug(sqlite3.sqlite_version_info):
+        return ()
+    return (
+        f"SQLite {sqlite3.sqlite_version} has the WAL-reset bug, which in rare cases loses commits. dura's connections avoid it, "
+        "but an application's own connections to this file, and Litestream, checkpoint by themselves. If you have those, run "
+        "`PRAGMA wal_autocheckpoint=0` on each of your connections or use SQLite 3.51.3 or later, and use a Litestream that "
+        "is built with such a version.",
+    )
+
+
+def compact(connection: sqlite3.Connection, log: WriteAheadLog, timeout: float) -> tuple[int, int]:
     """VACUUM the file, which returns freed pages from then on. Returns its size before and after, in bytes.
 
     The connection must be in autocommit mode.
     """
     before = _size(connection)
     execute_when_free(connection, "PRAGMA auto_vacuum=INCREMENTAL", timeout)
-    execute_when_free(connection, "PRAGMA wal_checkpoint(TRUNCATE)", 0).fetchall()
+    log.truncate(0)
     connection.execute("PRAGMA temp_store=FILE")
     try:
         execute_when_free(connection, "VACUUM", timeout)
     finally:
         connection.execute("PRAGMA temp_store=MEMORY")
-    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    log.truncate(timeout)
     return before, _size(connection)
 
 

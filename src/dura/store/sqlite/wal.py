@@ -1,0 +1,146 @@
+"""WAL checkpoints: copying the write-ahead log into the file, so that the next writer can start the log again.
+
+Many versions of SQLite lose commits if a writer restarts the log while another connection begins a checkpoint
+(https://sqlite.org/wal.html#walresetbug). So dura turns automatic checkpoints off, and has one rule for all versions: one connection
+holds the write lock while a second one runs a PASSIVE checkpoint. A connection cannot checkpoint inside its own transaction.
+
+- The modes FULL, RESTART and TRUNCATE are not safe: if they do not get the write lock, they continue without it.
+- The checkpoint of the last connection that closes is safe: SQLite holds an exclusive lock on the file.
+- Only a transaction that begins after a complete checkpoint restarts the log. The one that held the lock would append to it.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import sqlite3
+import struct
+import threading
+from contextlib import suppress
+from time import monotonic, sleep
+from typing import Final
+
+from dura.errors import StoreError, raised_by_dura
+from dura.store.sqlite.connections import Connections, execute_when_free
+
+_FULL_PAGES: Final = 1000
+"""Pages in the log at which a checkpoint is due; SQLite's own default."""
+
+_CONTENDED_PAGES: Final = 8000
+_CONTENDED_SECONDS: Final = 1.0
+"""For so long after a wait for another process, the log may have so many pages. Each checkpoint stops all writers, and one for
+every 1,000 pages costs four busy processes up to a fifth of their rate."""
+
+_CHECK_SECONDS: Final = 0.005
+"""The shortest time between two checks of the log's length. A check for every write would slow small writes down."""
+
+_BACKGROUND_SECONDS: Final = 2.0
+"""How long a background checkpoint waits for the write lock. A fork waits for it, and must not give up first."""
+
+_READERS_PAUSE: Final = 0.02
+"""Seconds between two attempts to empty a log that readers still need."""
+
+_HEADER: Final = struct.Struct(">8xI4x8s8x")
+"""The log's header, with the page size and the salt (https://sqlite.org/fileformat2.html#walformat)."""
+_FRAME_HEADER: Final = struct.Struct(">8x8s8x")
+"""What precedes each page in the log, with the salt."""
+
+
+def has_reset_bug(version: tuple[int, int, int]) -> bool:
+    """Whether this release of SQLite has the WAL-reset bug."""
+    return not (version >= (3, 51, 3) or (3, 50, 7) <= version < (3, 51) or (3, 44, 6) <= version < (3, 45))
+
+
+class WriteAheadLog:
+    """Keeps the log of one file short. As in SQLite, a checkpoint that fails raises nothing: the commits stay in the log."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        self._background: threading.Thread | None = None
+        self.contended_at = -math.inf
+        """When a writer last found the lock taken, on the monotonic clock."""
+        self.next_check = 0.0
+        """When a writer should call `is_full` again, on the monotonic clock."""
+
+    def is_full(self) -> bool:
+        """Whether a checkpoint is due. The log itself is read, so the writes of all processes count."""
+        now = monotonic()
+        self.next_check = now + _CHECK_SECONDS
+        pages = _CONTENDED_PAGES if now - self.contended_at < _CONTENDED_SECONDS else _FULL_PAGES
+        opened: list[int] = []
+        try:
+            # SQLite has no locks on the log that closing it could drop. With `extend`, no interrupt can lose the descriptor.
+            opened.extend(map(os.open, [self._connections.log_path], [os.O_RDONLY]))
+            return _has_pages(opened[0], pages)
+        except raised_by_dura(OSError):
+            return False
+        finally:
+            if opened:
+                os.close(opened[0])
+
+    def checkpoint_under_lock(self) -> None:
+        """Checkpoint while the caller leads the write queue and holds the write lock."""
+        slot = self._connections.checkpointer
+        with suppress(sqlite3.Error), slot.busy:
+            _checkpoint(self._connections.open(slot))
+
+    def checkpoint(self, timeout: float, *, truncate: bool = False) -> bool:
+        """Take the write lock within `timeout` seconds, and checkpoint. Returns whether readers kept a part from being copied.
+
+        With `truncate`, the log's disk space is returned too.
+        """
+        connect = self._connections.temporary_connection
+        with suppress(sqlite3.Error, StoreError), connect(mode="rw") as holder, connect(mode="rw") as second:
+            execute_when_free(holder, "BEGIN IMMEDIATE", timeout)
+            complete = _checkpoint(second)
+            holder.execute("ROLLBACK")
+            if complete and truncate:
+                _restart(holder, timeout)
+            return not complete
+        return False
+
+    def truncate(self, timeout: float) -> None:
+        """Checkpoint and return the log's disk space, if other connections allow it within `timeout` seconds."""
+        deadline = monotonic() + timeout
+        while self.checkpoint(deadline - monotonic(), truncate=True) and monotonic() < deadline:
+            sleep(_READERS_PAUSE)
+
+    def checkpoint_in_background(self) -> None:
+        """Checkpoint once the application has ended its transaction. SQLite does not report that, so a thread waits for the lock."""
+        if self._background is None or not self._background.is_alive():
+            thread = threading.Thread(
+                target=self.checkpoint, args=(_BACKGROUND_SECONDS,), name="dura-wal", daemon=False
+            )
+            with suppress(RuntimeError):  # No thread can be started. A later write tries again.
+                thread.start()
+                self._background = thread
+
+    def wait_for_background(self) -> None:
+        """Let a background checkpoint end and close its connections."""
+        if self._background is not None:
+            self._background.join(2 * _BACKGROUND_SECONDS)
+
+
+def _has_pages(log: int, pages: int) -> bool:
+    """The log's size does not say this: a restart only changes the salt, and old frames stay until they are overwritten."""
+    header = os.pread(log, _HEADER.size, 0)
+    if len(header) < _HEADER.size:
+        return False
+    page_size, salt = _HEADER.unpack(header)
+    frame = os.pread(log, _FRAME_HEADER.size, _HEADER.size + (pages - 1) * (_FRAME_HEADER.size + page_size))
+    return len(frame) == _FRAME_HEADER.size and _FRAME_HEADER.unpack(frame) == (salt,)
+
+
+def _checkpoint(connection: sqlite3.Connection) -> bool:
+    """Returns whether the whole log was copied. Another connection of the caller must hold the write lock."""
+    [(busy, pages, copied)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+    return not busy and pages == copied
+
+
+def _restart(connection: sqlite3.Connection, timeout: float) -> None:
+    """Cut a log that has been copied down to one page, by a write that changes no value."""
+    connection.execute("PRAGMA journal_size_limit=0")
+    execute_when_free(connection, "BEGIN IMMEDIATE", timeout)
+    [(version,)] = connection.execute("PRAGMA user_version").fetchall()
+    connection.execute(f"PRAGMA user_version={version}")
+    connection.execute("COMMIT")
