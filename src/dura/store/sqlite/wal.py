@@ -31,7 +31,7 @@ _CONTENDED_SECONDS: Final = 1.0
 """For so long after a wait for another process, the log may have so many pages. Each checkpoint stops all writers, and one for
 every 1,000 pages costs four busy processes up to a fifth of their rate."""
 
-_CHECK_SECONDS: Final = 0.005
+_CHECK_SECONDS: Final = 0.02
 """The shortest time between two checks of the log's length. A check for every write would slow small writes down."""
 
 _BACKGROUND_SECONDS: Final = 2.0
