@@ -359,9 +359,9 @@ def test_a_branch_that_awaits_a_thread_is_neither_parked_nor_overtaken(app, sand
 def test_a_timeout_of_anyio_is_recorded_too(app, sandbox, done):
     @app.task
     async def job(ctx: AsyncContext) -> None:
-        with anyio.move_on_after(3600) as scope:
+        with pytest.raises(TimeoutError), anyio.fail_after(3600):
             await ctx.wait_for_event("paid")
-        done.append(scope.cancelled_caught)
+        done.append(True)
         await ctx.sleep("later", 60)
 
     job.spawn()

@@ -7,15 +7,14 @@ call that its asyncio task makes after setting it, or else from the latest calls
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import Counter, deque
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
-from typing import Any, Final, cast
+from time import monotonic
+from typing import Any, Final
 
 from dura.log import logger_of
-from dura.workers.event_loop import EventLoop
 
 logger = logger_of("dura.app")
 
@@ -57,7 +56,9 @@ class Timer(asyncio.TimerHandle):
         self.is_of_library = owner not in ("asyncio", "_asyncio", "builtins")
         self.has_rung = False
         self._activity, self._action, self._variables = activity, partial(callback, *args), context
-        self._alarm = loop.call_at(when, activity.ring, self, context=Context())
+        self.due_at = when - activity.ahead
+        """On the monotonic clock."""
+        self._alarm = loop.call_at(self.due_at, activity.ring, self, context=Context())
 
     def fire(self) -> None:
         """Schedule its callback."""
@@ -66,12 +67,10 @@ class Timer(asyncio.TimerHandle):
 
     def _call(self) -> None:
         if not self.cancelled():
-            loop = self._activity.loop
-            loop.earliest = self.when()
-            try:
-                self._action()
-            finally:
-                loop.earliest = -math.inf
+            if self.is_of_library and not self._activity.closed:
+                # A replay fires it early, and anyio only believes a timeout if the clock agrees.
+                self._activity.ahead = max(self.when() - monotonic(), 0.0)
+            self._action()
 
     def cancel(self) -> None:
         """Cancel it."""
@@ -84,7 +83,8 @@ class Activity:
     """Observes one function on the `EventLoop`. `changed` is called when the run has to look at a timer."""
 
     def __init__(self, changed: Callable[[], None], cancelled: Callable[[str], None]) -> None:
-        self.loop = cast("EventLoop", asyncio.get_running_loop())
+        self.loop = asyncio.get_running_loop()
+        self.ahead = 0.0
         self.closed = False
         self.has_branches = False
         """Whether the function has created asyncio tasks or timers."""
@@ -230,7 +230,7 @@ class Activity:
 
     def close(self) -> None:
         """Let the timers be ordinary ones from now on. They may belong to a client that outlives the run."""
-        self.closed = True
+        self.closed, self.ahead = True, 0.0
         while self.fire_unrecorded():
             pass
         for timer in list(self.named.values()):

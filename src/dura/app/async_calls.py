@@ -230,6 +230,8 @@ class Calls:
     def deliver(self, *, is_patient: bool) -> float | None:
         """Give the function its next outcome. Returns how long to wait before the next call; None if it can reach no stored outcome."""
         replay, activity = self._replay, self.activity
+        if activity.ahead and not any(call.cancelled for call in self.open.values()):
+            activity.ahead = 0.0  # The function has handled its timeout.
         if activity.unnamed and self.open:
             for name in activity.name_timers():
                 self._run.memory.asked.add(name)

@@ -226,10 +226,10 @@ class Work:
     async def look(self, *, parks: bool | None = False) -> bool:
         """Store the outcomes of waits and timers that are over. Returns whether there were any. `parks`: see `RunStore.look`."""
         run, activity, began = self._run, self._activity, monotonic()
-        calls, now = self.waiting.copy(), activity.loop.time()
+        calls = self.waiting.copy()
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
             run.wanted(
-                name, SLEEP_EVENT, min(timer.when() - now, 0 if timer.has_rung else math.inf), is_timer=True
+                name, SLEEP_EVENT, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True
             )
             for name, timer in activity.named.items()
             if name not in run.memory.finished

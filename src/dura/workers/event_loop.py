@@ -6,7 +6,6 @@ All runs share the loop, so that they can share clients and locks. A callback be
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Callable
 from contextvars import Context, ContextVar, copy_context
 from time import monotonic
@@ -17,6 +16,8 @@ class Observer(Protocol):
     """Watches the code of one function."""
 
     closed: bool
+    ahead: float
+    """Seconds by which the function's clock is ahead."""
 
     def scheduled(self, callback: Callable[..., object], context: Context | None) -> Callable[..., object]:
         """Note that a callback is ready. Returns what the loop calls in its place."""
@@ -36,12 +37,10 @@ observer: Final[ContextVar[Observer | None]] = ContextVar("dura_observer", defau
 class EventLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop for code without an observer, such as steps."""
 
-    earliest = -math.inf
-    """Set while a recorded timer fires ahead of its time. anyio ignores such a timer unless the clock agrees."""
-
     def time(self) -> float:
-        """The loop's clock."""
-        return max(monotonic(), self.earliest)
+        """The loop's clock, as the calling code sees it."""
+        watching = observer.get()
+        return monotonic() if watching is None else monotonic() + watching.ahead
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         """Call a function on a thread. `to_thread` and the lookup of hosts use this."""
