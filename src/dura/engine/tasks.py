@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from _thread import start_new_thread
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
@@ -46,6 +45,7 @@ from dura.store.claim import (
     take_turns,
 )
 from dura.store.counts import counts
+from dura.store.interrupts import start_clean_up
 from dura.store.spawn import NewTask, spawn
 from dura.store.transaction import Transaction, claims_version
 from dura.store.transitions import NO_LONGER_HELD, Claim, Settlement, require_held
@@ -219,7 +219,7 @@ class TaskCalls(OpenedStore):
         try:
             task = self._claimed_task(claim, before)
         except BaseException:
-            start_new_thread(self.return_claim, (claim,))
+            start_clean_up((self.return_claim, (claim,)))
             raise
         return lost, task, task is None
 
@@ -302,7 +302,7 @@ class TaskCalls(OpenedStore):
     def return_claim(self, claim: Claim | ClaimedTask | None) -> None:
         """Give back a claim whose holder was interrupted, on a thread of its own, if the claim is live still.
 
-        Call it by `start_new_thread` in the handler of the interrupt, so that another one cannot prevent it. If the store
+        Call it by `start_clean_up` in the handler of the interrupt, so that another one cannot prevent it. If the store
         cannot be written, or the process ends at once, the run is due again when its lease expires.
         """
 

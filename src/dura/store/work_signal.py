@@ -6,8 +6,9 @@ import math
 import sys
 import threading
 import time
-from _thread import start_new_thread
 from typing import Final
+
+from dura.store.interrupts import start_clean_up
 
 _MARGIN_SECONDS: Final = 1.0
 """How late the worker that looks on behalf of others may be before one of them looks itself."""
@@ -68,7 +69,7 @@ class WorkSignal:
                     seconds = self._seconds_to_wait(waiter)
             self._leave(waiter)
         except BaseException:
-            start_new_thread(self._pass_on, (waiter,))
+            start_clean_up((self._pass_on, (waiter,)))
             raise
 
     def notify(self, runs: int = 1) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from _thread import start_new_thread
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from typing import Final
@@ -14,6 +13,7 @@ from dura.errors import InvalidValue, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.store.claim import DEFAULT_LEASE_SECONDS
+from dura.store.interrupts import start_clean_up
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
 from dura.workers.signals import SignalCounter
@@ -84,7 +84,7 @@ def run_worker(
         worker.work()
     except BaseException:
         # Ctrl-C on the main thread. On a thread of its own, the clean-up cannot be interrupted by another one.
-        start_new_thread(end, ())
+        start_clean_up((end, ()))
         # If the program ends now, a thread that is inside SQLite would crash it.
         with suppress(RuntimeError):  # It has not been started.
             supervisor.join(_END_SECONDS)

@@ -11,7 +11,6 @@ import os
 import socket
 import threading
 import time
-from _thread import start_new_thread
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,6 +24,7 @@ from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.backend import PoolLock
 from dura.store.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
+from dura.store.interrupts import start_clean_up
 from dura.store.transitions import Settlement
 from dura.store.work_signal import WorkSignal
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
@@ -160,7 +160,7 @@ class Worker:
         except BaseException:
             # Ctrl-C on the main thread. On a thread of its own, giving back cannot be interrupted by another one.
             if self.task is not None:
-                start_new_thread(self.engine.return_claim, (self.task,))
+                start_clean_up((self.engine.return_claim, (self.task,)))
             raise
         finally:
             self.engine.close()

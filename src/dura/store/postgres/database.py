@@ -13,7 +13,6 @@ from __future__ import annotations
 import math
 import os
 import threading
-from _thread import start_new_thread
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
@@ -36,6 +35,7 @@ from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
 from dura.store.checkpoints import keep_all
 from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
+from dura.store.interrupts import start_clean_up
 from dura.store.postgres import checking, hot_path, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
@@ -470,11 +470,11 @@ def _on_another_thread(finish: Callable[[], None], request: WriteRequest[Any]) -
                 request.undo(request.result)
 
     try:
-        start_new_thread(run, ())
+        start_clean_up((run, ()))
         request.woken.acquire()
     except BaseException:
         request.finished = True
-        start_new_thread(undo, ())
+        start_clean_up((undo, ()))
         raise
 
 
