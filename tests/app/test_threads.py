@@ -194,6 +194,7 @@ def test_a_step_that_fails_while_another_thread_begins_to_wait_is_tried_again(
 
     @app.task
     def job(ctx: Context) -> str:
+        requesting.clear()
         with ThreadPoolExecutor(1) as pool:
             requested = pool.submit(ctx.step, "request", request)
             assert requesting.wait(60)

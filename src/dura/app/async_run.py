@@ -143,9 +143,8 @@ class AsyncRun:
             if calls.restart is not None and not work.new and not work.retrying:
                 await self.call(calls.restart)
             if work.has_calls() and (run.is_draining() or not calls.awaits_request()):
-                grown = _SECONDS_PER_OUTCOME * len(run.memory.finished) + _SECONDS_PER_WAIT * len(
-                    work.waiting
-                )
+                grown = _SECONDS_PER_OUTCOME * len(run.memory.finished)
+                grown += _SECONDS_PER_WAIT * len(work.waiting)
                 return await work.rest(grown + (0.0 if run.claim.notes.fresh else self._replay_seconds))
         if work.seconds_to_look() <= 0:
             await work.look()

@@ -84,16 +84,14 @@ class Context(BaseContext):
     def _attempt(self, step: StepCall) -> tuple[Stored | Wait, BaseException | None]:
         """Call a step's function. Returns the stored outcome or the wait of a poll, and what the function has raised."""
         run, attempt, cause = self._run, Attempt(self._run, step), None
-        if (retry := pending_retry(run, step)) is not None:
-            raise run.pause(*retry)
-        if not attempt.can_begin() and (found := attempt.prepare()) is not None:
-            return found, None
-        if run.is_draining():
-            raise run.pause()
         run.threads.enter(attempt)
         try:
-            if run.stopped:
-                raise Stop
+            if (retry := pending_retry(run, step)) is not None:
+                raise run.pause(*retry)
+            if not attempt.can_begin() and (found := attempt.prepare()) is not None:
+                return found, None
+            if run.stopped or run.is_draining():
+                raise run.pause()
             try:
                 outcome = attempt.call() if step.timeout is None else limited(attempt, step.timeout)
             except BaseException as error:
@@ -104,11 +102,13 @@ class Context(BaseContext):
                     raise run.pause(*outcome) from error
             if outcome is None:
                 return attempt.next_poll(), None
-            return outcome if attempt.is_stored else run.keep([Entry(step.name, outcome, step.was)])[
-                step.name
-            ], cause
+            if not attempt.is_stored:
+                outcome = run.keep([Entry(step.name, outcome, step.was)])[step.name]
+            return outcome, cause
         finally:
             run.threads.leave()
+            if not attempt.has_returned:
+                attempt.note_return(None)  # It was never called, but the deadline may have abandoned it.
 
     def transaction(
         self,
