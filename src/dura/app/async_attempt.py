@@ -26,12 +26,10 @@ R = TypeVar("R")
 class AsyncAttempt(Attempt):
     """An attempt that can be interrupted while it awaits something."""
 
-    __slots__ = ("_awaiting", "_interrupted", "_store", "error")
+    __slots__ = ("_awaiting", "_interrupted", "_store")
 
     def __init__(self, run: TaskRun, step: StepCall, call: Call) -> None:
         super().__init__(run, step)
-        self.error: BaseException | None = None
-        """What the function has raised."""
         self._store = call
         self._interrupted = False
         self._awaiting: asyncio.Task[Any] | None = None

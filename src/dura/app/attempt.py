@@ -15,7 +15,7 @@ from dura.app.retrying import forgive
 from dura.app.run import Stop, TaskRun
 from dura.app.spawns import Spawns
 from dura.app.steps import StepCall
-from dura.codec import encode
+from dura.codec import encode, is_scalar
 from dura.errors import EngineError, StepTimeout
 from dura.log import logger_of
 from dura.store import attempts, operators
@@ -39,6 +39,8 @@ class Attempt:
         "_lock",
         "_polled_at",
         "_spawns",
+        "as_is",
+        "error",
         "has_returned",
         "is_abandoned",
         "is_stored",
@@ -51,6 +53,10 @@ class Attempt:
         self.has_returned = self.is_abandoned = self._keeps_result = False
         self.is_stored = False
         """Whether the step's own transaction has stored its outcome."""
+        self.as_is: tuple[Stored, Any] | None = None
+        """The outcome and the result, if that need not be decoded again."""
+        self.error: BaseException | None = None
+        """What the function has raised."""
         self._lock = Lock()
         self._spawns: Spawns | None = None
         self._polled_at = ""
@@ -109,11 +115,11 @@ class Attempt:
             return result
         if step.poll is not None and (result is None or result is False):
             return None
-        return Stored(
-            encode(
-                step.codec.dump(result, step.name), f"the result of step {step.name!r} of task {run.task_id}"
-            )
-        )
+        dumped = step.codec.dump(result, step.name)
+        outcome = Stored(encode(dumped, f"the result of step {step.name!r} of task {run.task_id}"))
+        if dumped is result and is_scalar(result):
+            self.as_is = outcome, result
+        return outcome
 
     def too_slow(self, seconds: float) -> StepTimeout:
         """The error for a call that has overrun its timeout."""

@@ -74,22 +74,26 @@ class Context(BaseContext):
         run, cause = self._run, None
         stored = run.recorded(run.begin(step.name, "step", step.was, step))
         while stored is None:
-            result, cause = self._attempt(step)
+            attempt = Attempt(run, step)
+            result = self._attempt(attempt)
+            if attempt.as_is is not None and result is attempt.as_is[0]:
+                return attempt.as_is[1]
+            cause = attempt.error
             if isinstance(result, Stored):
                 stored = result
             elif run.threads.alone(run.look, [result]).outcomes[step.name] == TIMED_OUT:
                 stored = TIMED_OUT
         return self._result(step, stored, cause, default)
 
-    def _attempt(self, step: StepCall) -> tuple[Stored | Wait, BaseException | None]:
-        """Call a step's function. Returns the stored outcome or the wait of a poll, and what the function has raised."""
-        run, attempt, cause = self._run, Attempt(self._run, step), None
+    def _attempt(self, attempt: Attempt) -> Stored | Wait:
+        """Call a step's function. Returns the stored outcome or the wait of a poll."""
+        run, step = self._run, attempt.step
         run.threads.enter(attempt)
         try:
             if (retry := pending_retry(run, step)) is not None:
                 raise run.pause(*retry)
             if not attempt.can_begin() and (found := attempt.prepare()) is not None:
-                return found, None
+                return found
             if run.stopped or run.is_draining():
                 raise run.pause()
             try:
@@ -97,14 +101,14 @@ class Context(BaseContext):
             except BaseException as error:
                 if not run.is_failure(error):
                     raise
-                outcome, cause = step_failed(run, step, error), error
+                outcome, attempt.error = step_failed(run, step, error), error
                 if isinstance(outcome, Retry):
                     raise run.pause(*outcome) from error
             if outcome is None:
-                return attempt.next_poll(), None
+                return attempt.next_poll()
             if not attempt.is_stored:
                 outcome = run.keep([Entry(step.name, outcome, step.was)])[step.name]
-            return outcome, cause
+            return outcome  # type: ignore[no-any-return]
         finally:
             run.threads.leave()
             if not attempt.has_returned:

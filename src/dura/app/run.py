@@ -14,10 +14,9 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
-from enum import Enum, auto
 from functools import partial
 from threading import current_thread, get_ident, main_thread
-from typing import Any, Final, NoReturn, Protocol, TypeVar
+from typing import Any, Final, Literal, NoReturn, Protocol, TypeVar
 
 from dura.app.definition import Definition
 from dura.app.memory import Memory
@@ -67,15 +66,8 @@ class Stop(BaseException):
     """Ends the function of a task whose run has ended. Do not catch it."""
 
 
-class Phase(Enum):
-    """What the function of a run may do."""
-
-    WORKING = auto()
-    REPLAYING = auto()
-    """Only what it has done before, to find out what has to be undone."""
-    UNDOING = auto()
-    """Only its undo steps run."""
-    ENDED = auto()
+Phase = Literal["working", "replaying", "undoing", "ended"]
+"""While replaying, the function only repeats what it has done, to register its undo steps. While undoing, only those run."""
 
 
 class Loop(Protocol):
@@ -118,9 +110,9 @@ class TaskRun:
         self.misused = False
         """Whether the function has used its context in a way that is not allowed, which another attempt would only repeat."""
         self.skipping: Skipping | None = None
-        self._phase = Phase.WORKING
+        self._phase: Phase = "working"
         if self.claim.notes.ending:
-            self._phase = Phase.REPLAYING
+            self._phase = "replaying"
             self.skipping = Skipping(self.memory, json.loads(self.claim.notes.ending).get("may_run", []))
         self._settlement: Settlement | None = None
         self._unfit: Exception | None = None
@@ -131,12 +123,12 @@ class TaskRun:
     @property
     def stopped(self) -> bool:
         """Whether nothing more can be done in this run."""
-        return self._phase is Phase.ENDED
+        return self._phase == "ended"
 
     @property
     def replaying(self) -> bool:
         """Whether the function only runs to register its undo steps."""
-        return self._phase is Phase.REPLAYING
+        return self._phase == "replaying"
 
     # --- calls --------------------------------------------------------------------------------------------------------
 
@@ -151,11 +143,11 @@ class TaskRun:
     def allow(self, name: str, what: str, arguments: object = None) -> None:
         """Check that the function may make a call now."""
         phase = self._phase
-        if phase is Phase.ENDED:
+        if phase == "ended":
             raise Stop
         if get_ident() in self.threads.busy:
             raise self.asked_in_step(name, what)
-        if phase is Phase.UNDOING and name not in self.memory.undos:
+        if phase == "undoing" and name not in self.memory.undos:
             raise Stop  # On a thread that the function has left behind.
         if self.engine.database.in_transaction():
             self.misused = True
@@ -163,7 +155,7 @@ class TaskRun:
                 f"{what} {name!r} was called inside a transaction, whose rollback would undo it. Call it after the block, or "
                 "use ctx.transaction(...) and tx.spawn(...)."
             )
-        if self.claim.notes.deadline_at and phase is Phase.WORKING:
+        if self.claim.notes.deadline_at and phase == "working":
             self.check_deadline()
         if self._watcher is not None:
             self._watcher(name, arguments)
@@ -392,14 +384,14 @@ class TaskRun:
         """End the replay. Returns the undo steps, the latest first."""
         if self.stopped:
             raise Stop
-        self._phase, self.misused = Phase.UNDOING, False
+        self._phase, self.misused = "undoing", False
         self.memory.asked.difference_update(self.memory.undos)
         return list(reversed(self.memory.undos.values()))
 
     def stop(self, settlement: Settlement | None = None) -> Stop:
         """End the run. Returns the exception that ends the function."""
         if not self.stopped:
-            self._phase, self._settlement = Phase.ENDED, settlement
+            self._phase, self._settlement = "ended", settlement
         return Stop()
 
     def pause(self, until: str | None = None, failed: Settlement | None = None) -> Stop:
@@ -449,7 +441,7 @@ class TaskRun:
         """End a run that is still busy at its deadline, whatever else was to become of it."""
         self._hung = not in_step
         self._phase, self._unfit, self._settlement = (
-            Phase.ENDED,
+            "ended",
             None,
             self._final(self._late(), undone=False),
         )
