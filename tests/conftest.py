@@ -315,11 +315,12 @@ TABLES = ("tasks", "runs", "checkpoints", "events", "waits", "state", "step_atte
 
 
 def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:
-    """Every row of the six tables, to compare before and after."""
+    """Every row of the tables, to compare before and after. An older file lacks some of them."""
     with _briefly(path) as connection:
         return {
             table: connection.execute(f"SELECT rowid, * FROM {table} ORDER BY 1").fetchall()
             for table in TABLES
+            if is_server(str(path)) or connection.execute(f"PRAGMA table_info({table})").fetchall()
         }
 
 

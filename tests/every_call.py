@@ -8,8 +8,10 @@ from typing import Any
 
 from conftest import ManualClock
 from dura import DurableEngine, EngineError, RetryStrategy
-from dura.store import events
-from dura.store.checkpoints import Result, keep_all
+from dura.store import attempts, children, definitions, events, history, operators
+from dura.store.checkpoints import Holder, Result, keep_all
+from dura.store.outcomes import Stored, of_group
+from dura.store.transaction import Transaction
 from dura.workers import takeover
 from model.limits import spawn_limited
 from scheduling import scheduled
@@ -127,7 +129,31 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     scheduled(engine)
     engine.run_schedule("nightly", actor="ana")
     engine.delete_schedule("nightly")
+    _steps(engine)
     clock.advance(10**7)
     batches: list[int] = []
     engine.cleanup(progress=batches.append, stopped=lambda: len(batches) > 1)
     engine.cleanup(timedelta(days=3650))
+
+
+def _steps(engine: DurableEngine) -> None:
+    """The statements about a task's history, and about the attempts of its steps."""
+    engine.spawn_task(name="steps", params=None, queue="steps")
+    task = engine.claim_task(worker_id="w", queue="steps")
+    assert task is not None
+    task_id, holder = task.task_id, Holder(task.run_id, task.claim_token or 0, False)
+
+    def record(tx: Transaction) -> None:
+        definitions.fill_in(tx, holder, definitions.Rules(undoes=False))
+        attempts.postpone(tx, holder, "a", attempts.Attempts(failures=1), 5, "no")
+        attempts.abandon(tx, holder, "a")
+        operators.note_late_return(tx, task_id, "a", history.Entry("a", Stored("1")))
+        history.append(tx, task_id, holder, [history.Entry("a", Stored("2"))])
+        history.note_owed(tx, task_id, history.Owed())
+        history.note_unreached_waits(tx, task_id, {"w": True})
+        history.read_history(tx.connection, task_id, task.run_id)
+        children.first_params(tx.connection, children.Group.read(task_id, "g", of_group("g", 1)))
+        attempts.make_due(tx, task_id)
+
+    engine.database.write(record)
+    engine.cancel_task(task_id)

@@ -10,6 +10,7 @@ from dura.records import AuditQuery, FailureKey, TaskQuery, Want
 OVERVIEW = Want(
     leases=5,
     sleepers=5,
+    retrying=True,
     events=5,
     waiting=True,
     approvals=5,

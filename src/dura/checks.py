@@ -16,11 +16,10 @@ from typing import Final, TypeVar
 from dura.address import is_mistyped, is_server, without_password
 from dura.clock import Clock, system_clock
 from dura.errors import InvalidValue, StoreNotFound, shown
+from dura.reserved import RESERVED, RESERVED_STEPS
 
 T = TypeVar("T")
 
-RESERVED: Final = "dura."
-"""The beginning of the engine's own event names and state namespaces."""
 
 _LARGEST: Final = 2**63 - 1
 """The largest integer that SQLite can store."""
@@ -116,7 +115,7 @@ def check_unreserved_name(value: str, what: str) -> str:
 
 def check_step_name(name: str) -> str:
     """Refuse the names that the engine gives its own waits."""
-    if name in {"dura.awaited", "dura.limit"}:
+    if name in RESERVED_STEPS:
         raise InvalidValue(f"{name!r} is reserved for the engine. Give the step another name.")
     return name
 

@@ -181,8 +181,10 @@ class MainScreen(Screen[None]):
         reason = self.dura_app.trouble
         self._trouble.display = reason is not None
         if reason is not None:
-            # The title has the path in full; here it would leave no room for the reason.
-            reason = reason.replace(absolute(self.dura_app.path), short_name(self.dura_app.path))
+            # The title has the path in full; here it would leave no room for the reason. A command to run keeps it.
+            path, parts = self.dura_app.path, reason.split("`")
+            parts[::2] = [part.replace(absolute(path), short_name(path)) for part in parts[::2]]
+            reason = "`".join(parts)
             self._trouble.update(trouble_text(self.size.width, reason, freshness, now))
 
     def _draw_status(self, now: datetime) -> None:

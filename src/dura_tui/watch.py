@@ -24,8 +24,9 @@ from dura.lists.cells import FAINT, Cell, cell
 from dura.lists.detail import summary
 from dura.lists.journal import added, latest_log, log_lines, progress_line
 from dura.lists.printing import to_text
+from dura.lists.steps import failure_of_step, outcome, retry_wait
 from dura.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
-from dura.lists.text import at, awaited, failure, failure_of_step, took, who_lost, whole_duration
+from dura.lists.text import at, awaited, failure, took, who_lost, whole_duration
 from dura.monitor import Monitor
 from dura.records import AttemptRow, Progress, TaskDetail, Want
 from dura.states import TERMINAL, State
@@ -160,11 +161,13 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
     if task.state == State.SLEEPING:
         due = f", until {at(task.due_at, now)}" if task.due_at else ""
         asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
-        on = (
+        on: Cell = (
             ((f" on {awaited(task.wake_event, asked, task.remaining)}", "cyan"),)
             if task.sleep_cause == "event" and task.wake_event
             else ()
         )
+        if task.next_retry is not None:
+            on = ((" for ", ""), *retry_wait(task.next_retry))
         key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at)
         yield Happening(key, now, (*cells.cause(task.sleep_cause, task.wake_event), *on, (due, "")))
 
@@ -203,14 +206,16 @@ def _steps(detail: TaskDetail) -> Iterator[Happening]:
         end, style = "finished", ""
         if step.timed_out:
             end, style = "timed out", "yellow"
-        elif (why := failure_of_step(step.value)) is not None:
+        elif (why := failure_of_step(step)) is not None:
             end, style = f"failed: {failure(why)}", "red"
         elif step.seconds is not None:
             end = f"finished in {took(step.seconds, step.seconds_exact)}"
         yield Happening(
             ("step", step.name, step.finished_at),
             step.finished_at,
-            cell(f"step {printable(step.name)} {end}", style),
+            cell(f"step {printable(step.name)} {end}", style)
+            if step.is_step
+            else ((f"{printable(step.name)}: ", ""), *outcome(step)),
         )
 
 

@@ -16,10 +16,10 @@ import pytest
 
 from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
+from dura.reserved import POLL_EVENT
 from dura.store import schedules
 from dura.store.claim import ClaimRequest
 from dura.store.events import Wait, wait_for_any
-from dura.store.outcomes import POLL_EVENT
 from dura.store.restart import restart
 from dura.store.transitions import Settlement
 from model.families import PARTS, Program

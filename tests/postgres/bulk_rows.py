@@ -32,6 +32,7 @@ _BELONGINGS: Final = {
     "sleeping": [f"INSERT INTO waits SELECT run, 'pay', task, 'paid:' || task, {_FAR} FROM made"],
     "failed": [
         "INSERT INTO checkpoints SELECT task, 'pay', '1', run, at FROM made",
+        "INSERT INTO step_attempts (task_id, step_name, failures, reason) SELECT task, 'pay', 1, 'no' FROM made",
         "INSERT INTO events SELECT 'paid:' || task, '1', at FROM made",
         "INSERT INTO state SELECT 'orders', task, '1', at FROM made",
     ],

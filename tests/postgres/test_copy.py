@@ -20,13 +20,16 @@ from typing import Any
 import psycopg
 import pytest
 
+import stalled
 from cli.shop import Command, run_command, stock
-from conftest import TABLES, claim, dump, rows, started, wait_until
-from dura import ActionRefused, Dura, DurableEngine, EventTimeout, LeaseLost, StoreMoved
+from conftest import TABLES, ManualClock, claim, dump, rows, started, wait_until
+from dura import ActionRefused, Context, Dura, DurableEngine, EventTimeout, LeaseLost, RetryAfter, StoreMoved
 from dura.address import is_server
 from dura.store.audit import Actor
 from dura.store.backend import Backend
 from dura.store.copying import Copy
+from dura.store.damage import columns_of
+from dura.store.sqlite.versions import newest_schema
 from dura.workers.executor import run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
@@ -58,8 +61,11 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path, path: str) -> Pair:
 
 def content(address: Any) -> dict[str, list[tuple[Any, ...]]]:
     """All rows with their rowids, except for those that describe the store itself and its copies."""
-    end = -1 if is_server(str(address)) else None
-    found = {table: [row[:end] for row in each] for table, each in dump(address).items()}
+    with closing(newest_schema()) as schema:
+        columns = {table: ", ".join(each.name for each in columns_of(schema, table)) for table in TABLES}
+    found = {
+        table: rows(address, f"SELECT rowid, {columns[table]} FROM {table} ORDER BY 1") for table in TABLES
+    }
     own = ("dura.schema", "dura.counts", "dura.copy")
     found["state"] = [row for row in found["state"] if row[1] not in own and '"action": "copy"' not in row[3]]
     return found
@@ -120,6 +126,32 @@ def test_every_row_arrives_with_its_rowid_and_comes_back(
     assert content(target) == content(file) == before
     assert [accepts_work(each) for each in addresses] == [False, False, False, True]
     assert dura("audit", target).out.count("copy") >= 3
+
+
+def test_the_history_of_steps_arrives_and_their_keys_stay(
+    dura: Command, pair: Pair, clock: ManualClock
+) -> None:
+    keys: list[str] = []
+
+    def bill(ctx: Context, month: int = 1) -> None:
+        keys.append(ctx.step_key("charge"))
+        if month == 1:
+            ctx.restart(2)
+        ctx.step("charge", stalled.throw, RetryAfter(60))
+
+    with closing(DurableEngine(pair[0], clock=clock)) as source:
+        stalled.abandoned(source, clock.advance)
+        stalled.branching(source, clock.advance)
+        task_id, app = stalled.begin(source, bill)
+    before = content(pair[0])
+    assert dura("copy", *pair, "--json").json["rows"]["step_attempts"] == 4
+    assert content(pair[1]) == before
+    with closing(DurableEngine(pair[1], clock=clock)) as target:
+        app.use(target)
+        target.wake_task(task_id)
+        stalled.work(target, app)
+        stalled.throttled(target)  # Its row needs a new rowid.
+    assert keys[0] != keys[1] == keys[2]
 
 
 def test_running_run_arrives_pending_and_its_holder_can_settle_nowhere(dura: Command, pair: Pair) -> None:

@@ -17,11 +17,13 @@ from urllib.parse import quote
 
 import pytest
 
+import stalled
 from conftest import TABLES, ManualClock, plain
 from dura import DurableEngine, Monitor
 from dura.filters import parse
 from dura.records import Want
 from dura.store.claim import ClaimRequest, Turn, take_turns
+from dura.store.outcomes import Stored
 from dura.store.queries.tasks import StepTotals
 from dura.store.transitions import Settlement
 from dura.store.waking import wake_waiting
@@ -154,6 +156,7 @@ def test_no_statement_of_engine_or_monitor_reads_much(
             on_each_table(path, "VACUUM ANALYZE")
         with reading_at_most(MOST_ROWS, server), Monitor(path + EXPLAINED, clock=clock) as monitor:
             work(engine, clock)
+            monitor.snapshot(Want(task_id=stalled.throttled(engine)))
             look(monitor)
     on_each_table(path, "TRUNCATE")
 
@@ -164,7 +167,7 @@ def test_the_first_of_a_crowd_is_woken_without_reading_older_waits(server: Local
         connection.execute("UPDATE waits SET event_name = 'go' WHERE rowid > 1500")
         connection.execute("ANALYZE waits")
         with reading_at_most(MOST_ROWS, server):
-            engine.database.write(lambda tx: wake_waiting(tx, "go", lambda: None, tx.now, most=1))
+            engine.database.write(lambda tx: wake_waiting(tx, "go", lambda: Stored("null"), tx.now, most=1))
 
 
 def test_check_and_cleanup_get_through_a_large_store_with_stale_statistics(

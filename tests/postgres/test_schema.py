@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
-from conftest import TABLES, plain, rows, wait_until
+import stalled
+from cli.shop import run_command
+from conftest import TABLES, ManualClock, plain, rows, wait_until
 from dura import (
     DamagedValue,
     DurableEngine,
+    Monitor,
     NotADuraStore,
     StoreBusy,
     StoreNeedsUpgrade,
@@ -26,6 +30,7 @@ from dura.store.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
 from released.dumps import restore
+from tui.harness import running, says, text, until
 
 
 def test_the_tables_have_the_columns_of_a_file(engine: DurableEngine, path: str, empty_store: Path) -> None:
@@ -68,6 +73,13 @@ def test_a_missing_store_and_a_schema_with_other_tables_are_refused(path: str) -
         DurableEngine(path)
 
 
+def test_a_store_whose_state_was_emptied_is_not_upgraded_again(path: str) -> None:
+    DurableEngine(path).close()
+    rows(path, "DELETE FROM state")
+    with closing(DurableEngine(path)) as engine:
+        assert not engine.upgrade_report
+
+
 def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path: Path) -> None:
     old = DurableEngine(path)
     old.spawn_task(name="job", params=None)
@@ -105,6 +117,53 @@ def test_an_upgrade_that_deadlocks_with_a_reader_is_repeated(path: str) -> None:
         reader.execute("ROLLBACK")
         assert upgraded.result().upgrade_report
         upgraded.result().close()
+
+
+def test_readers_refuse_an_older_store_until_their_advice_is_followed(
+    path: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    restore("store-11dd368-postgres", path)
+    with Monitor(path) as monitor:
+        with pytest.raises(StoreNeedsUpgrade) as refused:
+            monitor.snapshot()
+        for command in ("status", "tasks", "check"):
+            done = run_command(capsys, command, path)
+            assert (done.code, "dura upgrade" in done.err) == (3, True)
+        _, *advice = shlex.split(str(refused.value).split("`")[1])
+        assert "from version 7" in run_command(capsys, *advice).out
+        assert monitor.snapshot().counts
+
+
+async def test_the_monitor_shows_an_older_store_once_it_is_upgraded(path: str, clock: ManualClock) -> None:
+    restore("store-11dd368-postgres", path)
+    async with running(path, clock, size=(200, 50)) as pilot:
+        await until(pilot, lambda: f"duraupgrade'{path}'" in "".join(text(pilot).split()))
+        DurableEngine(path).close()
+        await says(pilot, "● live")
+
+
+def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(path: str) -> None:
+    restore("store-11dd368-postgres", path)
+    name = Server(path).schema
+    for statement in (
+        f'CREATE ROLE "Owner of {name}"',
+        f"CREATE ROLE worker_{name} LOGIN",
+        f'ALTER TABLE checkpoints OWNER TO "Owner of {name}"',
+        f"GRANT USAGE ON SCHEMA {name} TO PUBLIC",
+        f"GRANT SELECT ON ALL TABLES IN SCHEMA {name} TO PUBLIC",
+        f"GRANT INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {name} TO worker_{name} WITH GRANT OPTION",
+        f"GRANT SELECT ON ALL SEQUENCES IN SCHEMA {name} TO worker_{name}",
+    ):
+        rows(path, statement)
+    DurableEngine(path).close()
+    rights = "SELECT relowner::regrole::text, unnest(relacl)::text FROM pg_class WHERE oid = '{}'::regclass ORDER BY 2"
+    for suffix in ("", "_rowid_seq"):
+        assert rows(path, rights.format(f"step_attempts{suffix}")) == rows(
+            path, rights.format(f"checkpoints{suffix}")
+        )
+    with closing(DurableEngine(path.replace("dura@", f"worker_{name}@"))) as engine:
+        task_id = stalled.throttled(engine)
+    assert (task_id,) in rows(path, "SELECT task_id FROM step_attempts")
 
 
 def test_a_program_without_psycopg_is_told_what_to_install() -> None:

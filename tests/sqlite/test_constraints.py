@@ -146,10 +146,13 @@ BREACHES = {
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) SELECT last_attempt_run, 's', task_id, 'e', NULL FROM tasks WHERE task_name = 'failed'",
     ],
     "a step that has its outcome waits no more": [
-        "INSERT INTO checkpoints SELECT task_id, 's', '1', NULL, '2026-01-01T00:00:00.000000+00:00' FROM tasks WHERE task_name = 'waiting'",
+        "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at) SELECT task_id, 's', '1', '2026-01-01T00:00:00.000000+00:00' FROM tasks WHERE task_name = 'waiting'",
+    ],
+    "the attempts of every step belong to a task": [
+        "INSERT INTO step_attempts (task_id, step_name) VALUES ('ghost', 's')"
     ],
     "every run and checkpoint belongs to a task": [
-        "INSERT INTO checkpoints VALUES ('ghost', 's', '1', NULL, '2026-01-01T00:00:00.000000+00:00')",
+        "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at) VALUES ('ghost', 's', '1', '2026-01-01T00:00:00.000000+00:00')",
         "INSERT INTO runs (run_id, task_id, attempt, state, available_at) "
         "VALUES ('r', 'ghost', 1, 'cancelled', '2026-01-01T00:00:00.000000+00:00')",
     ],

@@ -106,6 +106,7 @@ def take_back(path: Path, version: int) -> None:
             store.execute("DROP INDEX tasks_with_place")
         if version < 8:
             store.execute("DROP INDEX checkpoints_child")
+            store.execute("DROP INDEX checkpoints_kind")
             store.execute("DROP TABLE step_attempts")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+import stalled
 from conftest import ManualClock, started
 from dura import DurableEngine, WorkflowSuspended
 from dura.records import TaskQuery, Want
@@ -26,6 +27,7 @@ from dura.store.queries.tasks import StepTotals, find_tasks
 from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
 from every_view import BEFORE_ACTING, COMMON_LISTS, EVERY_FIELD, OTHER_LISTS, OVERVIEW
+from released.dumps import restore
 
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
@@ -89,7 +91,7 @@ def scans(found: Plans) -> list[str]:
             if step is None or step[1] in derived or " VIRTUAL TABLE" in step[2]:
                 continue
             if (
-                step[1] in ("tasks", "runs", "checkpoints", "t", "r", "c", "f")
+                step[1] in ("tasks", "runs", "checkpoints", "step_attempts", "a", "t", "r", "c", "f")
                 and " USING INDEX runs_" not in step[2]
             ):
                 walked.append(line)
@@ -188,6 +190,36 @@ def test_awaited_events_and_a_task_walk_through_no_whole_table(store: Path, cloc
         task_id = connection.execute("SELECT task_id FROM waits").fetchone()[0]
     connection.close()
     assert scans(plans(store, clock, wanted(Want(awaited=5, event="approved", task_id=task_id)))) == []
+
+
+def test_attempts_of_steps_are_found_by_their_task(
+    engine: DurableEngine, path: Path, clock: ManualClock
+) -> None:
+    want = Want(task_id=stalled.throttled(engine), sleepers=5, retrying=True)
+    found = plans(path, clock, wanted(want))
+    assert any("step_attempts" in sql for sql in found)
+    assert scans(found) == []
+
+
+def test_the_preview_of_a_cleanup_reads_no_outcomes_of_a_store_that_lacks_their_index(
+    path: Path, clock: ManualClock
+) -> None:
+    restore("store-11dd368", path)
+    found = plans(path, clock, wanted(Want(removable=clock())))
+    assert any("parent_id" in sql for sql in found)
+    assert scans(found) == []
+
+
+def test_steps_are_counted_without_reading_their_rows(store: Path, clock: ManualClock) -> None:
+    found = plans(store, clock, listed(TaskQuery(sort="progress")))
+    counts = [
+        line
+        for lines in found.values()
+        for line in lines
+        if line.startswith("SEARCH c ") and "checkpoint_name" not in line
+    ]
+    assert counts
+    assert all("COVERING INDEX" in line for line in counts)
 
 
 def test_waits_of_a_run_are_found_by_the_run(store: Path, clock: ManualClock) -> None:

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+import stalled
 from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, ids
 from dura.monitor import Monitor
@@ -250,8 +251,8 @@ def _ask(night: _Night) -> None:
     ask(night.engine, night.begin("book_trip", "web1:4711:1", queue="people"), "Which hotel?", form)
 
 
-def make(path: Path, *, asks: bool = False, schedules: bool = False) -> None:
-    """Make the store; one in which tasks ask people, or that has schedules, only for the pictures of that."""
+def make(path: Path, *, asks: bool = False, schedules: bool = False, stalls: bool = False) -> None:
+    """Make the store; one in which tasks ask people or are stalled, or that has schedules, only for the pictures of that."""
     clock = ManualClock()
     clock.moment = NOW - timedelta(hours=1)
     with _same_every_time(clock):
@@ -262,6 +263,10 @@ def make(path: Path, *, asks: bool = False, schedules: bool = False) -> None:
         if schedules:
             scheduled(engine)
             engine.run_schedule("nightly")
+        if stalls:
+            clock.moment = NOW - timedelta(seconds=11)
+            stalled.abandoned(engine, clock.advance)
+            stalled.throttled(engine)
         clock.moment = NOW
         assert engine.check() == ()
         engine.close()

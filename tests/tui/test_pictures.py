@@ -92,7 +92,19 @@ QUESTIONS: Final = (
     Scene("detail-question", "escape t"),
 )
 SCHEDULES: Final = (Scene("schedules", "h"), Scene("run-now", "N"))
-_TOURS: Final = {"views": VIEWS, "dialogs": DIALOGS, "questions": QUESTIONS, "schedules": SCHEDULES}
+STEPS: Final = (
+    Scene("sleeping-retries", "3"),
+    Scene("detail-throttled", "", "sync_contacts", "enter"),
+    Scene("detail-abandoned", "escape 4", "ship_order", "enter"),
+    Scene("requeue-abandoned", "R"),
+)
+_TOURS: Final = {
+    "steps": STEPS,
+    "views": VIEWS,
+    "dialogs": DIALOGS,
+    "questions": QUESTIONS,
+    "schedules": SCHEDULES,
+}
 
 
 @pytest.fixture(autouse=True)
@@ -194,6 +206,8 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("dialogs", (200, 50), THEMES[:1]),
         ("questions", (80, 24), THEMES),
         ("questions", (200, 50), THEMES[:1]),
+        ("steps", (80, 24), THEMES[:1]),
+        ("steps", (200, 50), THEMES[:1]),
         ("schedules", (80, 24), THEMES[:1]),
         ("schedules", (200, 50), THEMES[:1]),
     ],
@@ -202,7 +216,12 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
 async def test_every_view_and_dialog_looks_as_it_did(
     tour: str, size: tuple[int, int], themes: tuple[str, ...], tmp_path: Path
 ) -> None:
-    make(path := tmp_path / "orders.db", asks=tour == "questions", schedules=tour == "schedules")
+    make(
+        path := tmp_path / "orders.db",
+        asks=tour == "questions",
+        schedules=tour == "schedules",
+        stalls=tour == "steps",
+    )
     walks = {theme: await walk(path, _TOURS[tour], theme, size) for theme in themes}
     pictures = {
         scene.name: written({theme: taken[scene.name] for theme, taken in walks.items()})

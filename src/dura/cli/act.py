@@ -22,11 +22,12 @@ from dura.cli.show import open_monitor
 from dura.display import number, of_limit, plural, printable, short_id
 from dura.errors import InvalidRunState, StoreError, TaskCancelledError, TaskNotFound
 from dura.lists.documents import document
+from dura.lists.steps import after_requeue
 from dura.lists.text import ago, countdown, who_paused
 from dura.monitor import Monitor
 from dura.records import BulkAction, Want
+from dura.reserved import ANSWER
 from dura.states import TERMINAL, State
-from dura.store.events import ANSWER
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
@@ -123,8 +124,8 @@ def requeue(args: Namespace) -> Exit:
             message = (
                 f"the steps of {_title(found)} were undone, so it starts from scratch as task {ref.task_id}"
             )
-        elif found.task.ending is not None:
-            message = f"requeued {_title(found)}: attempt {ref.attempt} undoes the rest of its steps"
+        elif found.task.undo is not None:
+            message = f"requeued {_title(found)}: attempt {ref.attempt} {after_requeue(found.task.undo)}"
         return {"message": message, "run_id": ref.run_id, "attempt": ref.attempt}
 
     return _act_on_tasks(args, "requeue", act)

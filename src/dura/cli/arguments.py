@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any
 
 from dura.actor import present_actor
-from dura.checks import RESERVED
 from dura.cli import values
 from dura.durations import parse_duration
 from dura.records import TASK_SORTS
+from dura.reserved import RESERVED
 from dura.states import State
 
 # --- arguments of several commands ------------------------------------------------------------------------------------

@@ -19,6 +19,7 @@ from dura.codec import encode, is_scalar
 from dura.current import current
 from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, WorkflowSuspended
+from dura.reserved import SLEEP_EVENT
 from dura.store import checkpoints, events, outcomes
 from dura.store.checkpoints import Holder, Result, keep_all
 from dura.store.claim import ClaimNotes, claim_notes
@@ -255,7 +256,7 @@ class StepCalls(OpenedStore):
         """
         self._require_outside(task_id, step_name)
         check_seconds(seconds, "seconds")
-        if self._wait(run_id, task_id, step_name, events.SLEEP_EVENT, seconds, claim_token) is None:
+        if self._wait(run_id, task_id, step_name, SLEEP_EVENT, seconds, claim_token) is None:
             self._suspend(run_id, task_id)
 
     def _wait(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -12,18 +13,17 @@ from dura.durations import duration
 from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.error import step_under_way
-from dura.lists.family import about, branches, group_outcome, whose
+from dura.lists.family import about, branches, whose
+from dura.lists.steps import abandonment, failure_of_step, mark, outcome, retry_history, retry_wait
 from dura.lists.table import Column, Table
 from dura.lists.text import (
     ago,
-    answer_in,
     at,
     awaited,
     countdown,
     counted,
     details,
     failure,
-    failure_of_step,
     is_limit,
     is_poll,
     is_timer,
@@ -32,24 +32,25 @@ from dura.lists.text import (
     took,
     undoing,
     unfit,
-    value_line,
     what_remains,
     who_lost,
     who_paused,
 )
 from dura.records import (
+    AbandonedStep,
     AttemptRow,
     CheckpointRow,
     KeyLimit,
     Loss,
     PausedQueue,
     Question,
+    StepRetry,
     TaskDetail,
     TaskRow,
     Waiter,
 )
 from dura.retry import MOST_CRASHES
-from dura.states import State
+from dura.states import OutcomeKind, State
 
 # --- the summary -----------------------------------------------------------------------------------------------------
 
@@ -104,6 +105,8 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
         if task.wake_event and task.sleep_cause == "event":
             asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
             event = (("for ", FAINT), (awaited(task.wake_event, asked), "cyan"))
+        elif task.next_retry is not None:
+            event = retry_wait(task.next_retry)
         elif task.sleep_cause == "deferred" and detail.attempts and detail.attempts[-1].unfit:
             event = cell(unfit(detail.attempts[-1].unfit), "yellow")
         return (*cells.cause(task.sleep_cause), (" ", ""), *due, *event)
@@ -160,7 +163,11 @@ def _at_it_since(detail: TaskDetail) -> datetime | None:
     """Since when a worker has been at the present step: the start, a takeover, or the end of the step before."""
     last = detail.attempts[-1]
     begins = [last.started_at, last.loss.at if last.loss else None]
-    begins += [checkpoint.finished_at for checkpoint in detail.checkpoints]
+    begins += [
+        checkpoint.finished_at
+        for checkpoint in detail.checkpoints
+        if checkpoint.kind != OutcomeKind.STEP_SPAWN
+    ]
     return max((moment for moment in begins if moment is not None), default=None)
 
 
@@ -194,7 +201,10 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
     found += [_checkpoint(checkpoint, now, checkpoint.name in unreached) for checkpoint in detail.checkpoints]
     waiting = [wait for wait in detail.waits if wait.waiting or wait.question]
     found += [_wait(wait, now) for wait in waiting]
+    found += [_retry(retry, now) for retry in detail.retries]
+    found += [_abandoned(step, now) for step in detail.abandoned]
     seen = {checkpoint.name for checkpoint in detail.checkpoints} | {wait.step_name for wait in waiting}
+    seen |= {retry.step_name for retry in detail.retries} | {step.step_name for step in detail.abandoned}
     found += [
         _fact(f"step\0{name}", f"· {printable(name)}", FAINT)
         for name in dict.fromkeys(detail.steps)
@@ -221,28 +231,33 @@ def _fact(key: str, label: str, style: str = "") -> Fact:
 
 def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool) -> Fact:
     name = printable(checkpoint.name)
-    failed = failure_of_step(checkpoint.value)
-    outcome = _outcome(checkpoint) if failed is None else cell(failure(failed), "red")
+    failed, what, (glyph, style) = failure_of_step(checkpoint), outcome(checkpoint), mark(checkpoint)
     shown = (
-        (("  ✓ ", "green") if failed is None else ("  ✗ ", "red"), (name, "")),
-        (("no longer called by the code  ", "yellow"), *outcome) if unreached else outcome,
-        cell(size(checkpoint.size), FAINT),
-        cell(took(checkpoint.seconds, checkpoint.seconds_exact)),
+        ((f"  {glyph} ", style), (name, "" if checkpoint.is_step else FAINT)),
+        (("no longer called by the code  ", "yellow"), *what) if unreached else what,
+        cell(size(checkpoint.size), FAINT) if checkpoint.is_step else EMPTY,
+        cell(took(checkpoint.seconds, checkpoint.seconds_exact)) if checkpoint.is_step else EMPTY,
         cell(at(checkpoint.finished_at, now), FAINT),
     )
-    title, value = f"step {name}", checkpoint.value if failed is None else None
-    return Fact(f"step\0{checkpoint.name}", shown, title, value, failed)
+    key = f"step\0{checkpoint.name}"
+    if checkpoint.kind in (OutcomeKind.CANCELLED, OutcomeKind.TIMER):
+        return Fact(key, shown)
+    return Fact(key, shown, f"step {name}", checkpoint.value if failed is None else None, failed)
 
 
-def _outcome(checkpoint: CheckpointRow) -> Cell:
-    if checkpoint.timed_out:
-        return cell("timed out", "yellow")
-    given = answer_in(checkpoint.value)
-    if given is None:
-        return group_outcome(checkpoint) or cell(json_line(checkpoint.value))
-    return (
-        (value_line(given["answer"]), "bold"),
-        (f"  answered by {printable(str(given['by'] or 'a program'))}", FAINT),
+def _retry(retry: StepRetry, now: datetime) -> Fact:
+    name = printable(retry.step_name or "between steps")
+    due = f"in {countdown(retry.due_at, now)}" if retry.due_at and retry.due_at > now else "due"
+    shown = ((("  ↻ ", "magenta"), (name, "")), retry_history(retry), EMPTY, EMPTY, cell(due))
+    return Fact(
+        f"retry\0{retry.step_name}", shown, f"why {name} waits", json.dumps(retry.reason, ensure_ascii=False)
+    )
+
+
+def _abandoned(step: AbandonedStep, now: datetime) -> Fact:
+    name = (("  ! ", "yellow"), (printable(step.step_name), ""))
+    return Fact(
+        f"abandoned\0{step.step_name}", (name, abandonment(step), EMPTY, EMPTY, cell(at(step.at, now), FAINT))
     )
 
 

@@ -30,6 +30,7 @@ from dura.records import (
     TaskDetail,
     TaskPage,
 )
+from dura.reserved import StateNamespace
 from dura.states import State
 
 _STORED: Final[dict[type, frozenset[str]]] = {
@@ -87,7 +88,9 @@ def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any
             parts |= {"tasks": part.tasks, "next_page": part.next_page, "paused": snapshot.paused}
         elif isinstance(part, AuditPage):
             parts["audit"] = tuple(
-                StateRow(namespace="dura.audit", key=entry.key, value=entry.value, updated_at=entry.at)
+                StateRow(
+                    namespace=StateNamespace.AUDIT, key=entry.key, value=entry.value, updated_at=entry.at
+                )
                 for entry in part.entries
             )
         else:

@@ -11,7 +11,8 @@ from typing import Final
 from dura import jsontext
 from dura.display import plural, printable
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
-from dura.lists.text import ago, failure_of_step
+from dura.lists.steps import failure_of_step
+from dura.lists.text import ago
 from dura.records import AttemptRow, TaskDetail
 from dura.states import SleepCause, State
 
@@ -94,9 +95,10 @@ def _errors(traceback: str) -> list[_Raised]:
 def failed_attempt(detail: TaskDetail) -> AttemptRow | None:
     """The attempt whose error is shown first in a task's detail: the last one, if the task has failed or will be tried again."""
     task = detail.task
-    if not (
-        task.state == State.FAILED or task.ending == State.FAILED or task.sleep_cause == SleepCause.BACKOFF
-    ):
+    # A run that has begun sleeps for a reason of its own, whatever failed before it.
+    has_begun = bool(detail.attempts and detail.attempts[-1].started_at)
+    follows_failure = task.sleep_cause == SleepCause.BACKOFF and not has_begun
+    if not (task.state == State.FAILED or task.ending == State.FAILED or follows_failure):
         return None
     return next((attempt for attempt in reversed(detail.attempts) if attempt.failure_reason), None)
 
@@ -138,8 +140,7 @@ def _step(detail: TaskDetail, reason: str) -> tuple[Cell, int]:
     """The step that failed, and how often it was tried, if it has attempts of its own."""
     name = _named_step(reason)
     if name is not None:
-        stored = next((step.value for step in detail.checkpoints if step.name == name), None)
-        failed = failure_of_step(stored)
+        failed = next((failure_of_step(step) for step in detail.checkpoints if step.name == name), None)
         tries = next((part.text for part in jsontext.parts(failed or "") if part.name == "attempts"), "")
         return _in_step(name), int(tries) if tries.isdecimal() else 0
     return step_under_way(detail) or cell("before its first step"), 0
@@ -158,7 +159,7 @@ def _named_step(reason: str) -> str | None:
 
 def step_under_way(detail: TaskDetail) -> Cell:
     """Where a task is, or has failed: `in step load` if its steps are declared, else `after step fetch`; empty if nothing is known."""
-    finished = [step.name for step in detail.checkpoints]
+    finished = [step.name for step in detail.checkpoints if step.is_step]
     following = next((name for name in detail.steps if name not in finished), None)
     if following is not None:
         return _in_step(following)

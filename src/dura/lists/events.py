@@ -8,8 +8,9 @@ from typing import Final
 from dura.display import plural, printable
 from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
+from dura.lists.steps import answer_in
 from dura.lists.table import CellContext, Column, Table, free_text, latest_first
-from dura.lists.text import ago, answer_in, json_line, value_line
+from dura.lists.text import ago, json_line, value_line
 from dura.records import AwaitedEvent, EventRow, Waiter, Want
 
 EventLine = AwaitedEvent | Waiter | EventRow
@@ -37,7 +38,7 @@ def _kind(line: EventLine, _: CellContext) -> Cell:
 def _event(line: EventLine, context: CellContext) -> Cell:
     if isinstance(line, Waiter):
         return _waiter(line, context)
-    if isinstance(line, EventRow) and (given := answer_in(line.payload)) is not None:
+    if isinstance(line, EventRow) and (given := answer_in(line)) is not None:
         return (("answer to ", FAINT), (printable(str(given["question"])), ""))
     return cell(printable(line.event_name), "bold" if isinstance(line, AwaitedEvent) else "")
 
@@ -48,7 +49,7 @@ def _waiter(waiter: Waiter, context: CellContext) -> Cell:
 
 def _waiters_or_payload(line: EventLine, context: CellContext) -> Cell:
     if isinstance(line, EventRow):
-        given = answer_in(line.payload)
+        given = answer_in(line)
         return cell(json_line(line.payload) if given is None else value_line(given["answer"]), FAINT)
     if isinstance(line, Waiter):
         return cell(f"step {printable(line.step_name)}", FAINT)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 
 from dura.display import number, printable, short_id
 from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.text import at_least, bar, children, json_line, what_remains
-from dura.records import CheckpointRow, Descendant, Family, TaskDetail
+from dura.records import Descendant, Family, TaskDetail
 from dura.states import TERMINAL, State
 
 
@@ -63,23 +62,3 @@ def about(member: Descendant) -> Cell:
     if task.remaining is not None:
         return (params, (f"waits for {what_remains(task.remaining)}", "magenta"))
     return (params, (children(member.children) if member.children else "", FAINT))
-
-
-def group_outcome(step: CheckpointRow) -> Cell:
-    """What `map` has stored in one of its two steps; empty for other steps."""
-    value = step.value or ""
-    if not value.startswith('{"failed": [' if step.name.startswith("result of ") else '{"dura.group"'):
-        return EMPTY
-    try:
-        found = json.loads(value)
-    except (ValueError, RecursionError):
-        return EMPTY
-    match found:
-        case {"dura.group": {"size": int(size)}}:
-            return cell(f"spawned {children(size)}")
-        case {"failed": []}:
-            return cell("all children completed")
-        case {"failed": [*failed]}:
-            return cell(f"{children(len(failed))} did not complete", "red")
-        case _:
-            return EMPTY

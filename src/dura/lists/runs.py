@@ -8,6 +8,7 @@ from dura.display import of_limit, plural, printable
 from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.journal import percent
+from dura.lists.steps import retry_wait
 from dura.lists.table import CellContext, Column, Table, age, attempt, free_text, latest_first, task_id, text
 from dura.lists.text import awaited, countdown, details, is_limit, json_line, unfit
 from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
@@ -97,6 +98,8 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
             (awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"),
             (step, FAINT),
         )
+    if sleeper.resumes:
+        return retry_wait(sleeper.next_retry) if sleeper.next_retry else cell("its time to go on")
     if sleeper.cause == "backoff":
         return cell(f"attempt {sleeper.attempt}, after a failure")
     if sleeper.cause == "delay":

@@ -9,6 +9,7 @@ from dura.display import plural, printable
 from dura.lists import cells
 from dura.lists.cells import FAINT, Cell, cell
 from dura.lists.journal import in_list
+from dura.lists.steps import retry_wait
 from dura.lists.table import CellContext, Column, Table, age, count, task_id, text
 from dura.lists.text import NOTHING, ago, compact, is_limit, is_poll
 from dura.records import TaskQuery, TaskRow, Want
@@ -62,6 +63,8 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
         word = "lease" if task.state == State.RUNNING else _WAKES.get(task.sleep_cause or "", "wakes")
         if is_poll(task.wake_event):
             word = "polls"
+        elif task.next_retry is not None:
+            word = "waits"
         if task.due_at is None:
             return cell(f"an {word}" if word == "event" else word)
         # Once it is late there is no room for the word, and `overdue 4s` is what matters.
@@ -85,6 +88,8 @@ def _attempts(task: TaskRow, _: CellContext) -> Cell:
 
 
 def _latest_failure(task: TaskRow, _: CellContext) -> Cell:
+    if task.error is None and task.next_retry is not None:
+        return (("none; waits for ", FAINT), *retry_wait(task.next_retry))
     return cell(printable(task.error or ""), "red" if task.state == State.FAILED else FAINT)
 
 

@@ -14,21 +14,27 @@ from dura import jsontext
 from dura.display import number, plural, printable, printable_lines, short_id, size
 from dura.durations import duration
 from dura.records import Loss, PausedQueue, Question, Remaining
-from dura.store.checkpoints import FAILED_STEP
-from dura.store.events import ANSWER, SLEEP_EVENT
-from dura.store.outcomes import LIMIT_EVENT, POLL_EVENT
-from dura.store.waking import ALL_EVENTS, ANY_EVENT, CHILDREN_ENDED, ENDED
+from dura.reserved import (
+    POLL_EVENT,
+    SLEEP_EVENT,
+    WaitKind,
+    wait_target,
+)
 
 NOTHING: Final = "\N{EN DASH}"
 """Shown where there is no value."""
 
 _ELLIPSIS: Final = "…"
 
-_OWN_EVENTS: Final = {
-    ANY_EVENT: "several things",
-    ALL_EVENTS: "several things",
-    SLEEP_EVENT: "its own timer",
-    POLL_EVENT: "its next poll",
+_AWAITED: Final = {
+    WaitKind.EVENT: "{}",
+    WaitKind.SLEEP: "its own timer",
+    WaitKind.POLL: "its next poll",
+    WaitKind.ANSWER: "an answer",
+    WaitKind.TASK: "the end of task {}",
+    WaitKind.CHILDREN: "the children of {}",
+    WaitKind.LIMIT: "a place in {}",
+    WaitKind.SEVERAL: "several things",
 }
 
 
@@ -158,17 +164,10 @@ def awaited(event: str, question: Question | None = None, remaining: Remaining |
     """What a run waits for: an event's name, or a description if the event is one of the engine's own."""
     if question is not None:
         return printable(f"an answer: {question.text}")
-    if is_limit(event):
-        return printable(f"a place in {event.removeprefix(LIMIT_EVENT)}")
     if remaining is not None:
         return what_remains(remaining)
-    if event.startswith(ANSWER):
-        return "an answer"
-    if event.startswith(ENDED):
-        return f"the end of task {short_id(event.removeprefix(ENDED))}"
-    if event.startswith(CHILDREN_ENDED):
-        return f"the children of {printable(event.removeprefix(CHILDREN_ENDED).partition('/')[2])}"
-    return _OWN_EVENTS.get(event, printable(event))
+    kind, subject = wait_target(event)
+    return printable(_AWAITED[kind].format(short_id(subject) if kind is WaitKind.TASK else subject))
 
 
 def details(question: Question) -> str | None:
@@ -178,7 +177,7 @@ def details(question: Question) -> str | None:
 
 def is_limit(event: str | None) -> bool:
     """Whether a run that sleeps on this event waits for a place under its limit."""
-    return event is not None and event.startswith(LIMIT_EVENT)
+    return event is not None and wait_target(event).kind is WaitKind.LIMIT
 
 
 def is_timer(event: str) -> bool:
@@ -189,17 +188,6 @@ def is_timer(event: str) -> bool:
 def is_poll(event: str | None) -> bool:
     """Whether a step that waits for this event asks again and again."""
     return event == POLL_EVENT
-
-
-def answer_in(value: str | None) -> dict[str, Any] | None:
-    """The answer to a question, if a step or an event has stored one: `answer`, `by`, `at`, `question`."""
-    if value is None or not value.startswith('{"answer"'):
-        return None
-    try:
-        found = json.loads(value)
-    except (ValueError, RecursionError):
-        return None
-    return found if isinstance(found, dict) and set(found) == {"answer", "by", "at", "question"} else None
 
 
 def undoing(ending: str) -> str:
@@ -236,12 +224,6 @@ def failure(reason: str | None) -> str:
     headline, _, rest = jsontext.failure(reason)
     step = next((part.text for part in jsontext.parts(rest) if part.name == "step" and headline), None)
     return printable(f"{headline}, in step {json.loads(step)}" if step else headline or reason)
-
-
-def failure_of_step(value: str | None) -> str | None:
-    """Why a step failed for good; None if the stored value is an ordinary result."""
-    found = jsontext.parts(value) if value is not None and value.startswith(FAILED_STEP) else ()
-    return found[0].text if found else None
 
 
 def failure_lines(reason: str, width: int = 0) -> list[str]:

@@ -15,6 +15,7 @@ from dura.display import number, plural, printable, short_id, size
 from dura.durations import duration
 from dura.filters import to_line
 from dura.lists.cells import Cell, cell
+from dura.lists.steps import tasks_waiting
 from dura.lists.summary import settled
 from dura.lists.takeovers import takeovers
 from dura.lists.text import ago, rate, worker_process
@@ -36,6 +37,7 @@ def with_verdict(want: Want) -> Want:
         throughput=True,
         leases=max(want.leases, _LEASES),
         deferred=True,
+        retrying=True,
     )
 
 
@@ -49,7 +51,7 @@ _DAY_SECONDS: Final = 86_400.0
 """How long there is a line for tasks that failed and were not tried again."""
 
 _MOST_RETRIES: Final = 10
-"""How many attempts may fail in a burst, and be tried again, before there is a line for them."""
+"""How many attempts may fail in a burst, and be tried again, or tasks wait to retry a step, before there is a line for them."""
 
 _LONG_WAIT_SECONDS: Final = 30.0
 """How long a run may wait for a worker before its queue is said to fall behind."""
@@ -105,6 +107,7 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
         *_queues(snapshot, now),
         *_schedules(snapshot),
         *_deferred(snapshot),
+        *_retries(snapshot),
         *_workers(snapshot, now),
         *_busy(snapshot, now),
         *_crashes(snapshot),
@@ -118,6 +121,8 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
 def all_is_well(snapshot: Snapshot) -> Cell:
     """The line for a store without problems."""
     done = settled(snapshot.throughput) if snapshot.throughput is not None else ()
+    if snapshot.retrying:
+        return (("✓ all is well  ", "green"), *tasks_waiting(snapshot.retrying[0]), ("  ", ""), *done)
     return (("✓ all is well  ", "green"), *done)
 
 
@@ -391,6 +396,14 @@ def _deferred(snapshot: Snapshot) -> Iterable[Problem]:
             (f", {printable(why)}", ""),
         )
         yield Problem(680, f"deferred {tasks.name}", text, "sleeping", _name_filter(tasks.name))
+
+
+def _retries(snapshot: Snapshot) -> Iterable[Problem]:
+    """A line for each step that many tasks wait to call again."""
+    for each in snapshot.retrying:
+        if each.tasks >= _MOST_RETRIES:
+            key = f"waiting {each.name} {each.retry.step_name}"
+            yield Problem(120, key, tasks_waiting(each), "sleeping", _name_filter(each.name))
 
 
 def _leases(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:

@@ -28,7 +28,6 @@ from dura.records.rows import (
     Approval,
     AttemptRow,
     AwaitedEvent,
-    CheckpointRow,
     CountRow,
     DeferredTasks,
     Descendant,
@@ -56,10 +55,12 @@ from dura.records.snapshot import (
     TaskPage,
 )
 from dura.records.state import ON_TASKS, AuditRow, NamespaceRow, StateRow
+from dura.records.steps import AbandonedStep, CheckpointRow, RetryingTasks, StepRetry, UndoStatus
 
 __all__ = [
     "ON_TASKS",
     "TASK_SORTS",
+    "AbandonedStep",
     "Approval",
     "AttemptRow",
     "AuditPage",
@@ -98,6 +99,7 @@ __all__ = [
     "QueueRow",
     "Remaining",
     "Removable",
+    "RetryingTasks",
     "ScheduleRow",
     "ScheduledTask",
     "SeenTask",
@@ -105,6 +107,7 @@ __all__ = [
     "Snapshot",
     "StateRow",
     "StepCount",
+    "StepRetry",
     "StoreFile",
     "StoreServer",
     "TaskDetail",
@@ -115,6 +118,7 @@ __all__ = [
     "TaskRow",
     "TaskTimes",
     "Throughput",
+    "UndoStatus",
     "Waiter",
     "Want",
     "WorkerRow",

@@ -20,7 +20,6 @@ from dura.records.queues import PausedQueue, ScheduleRow
 from dura.records.rows import (
     Approval,
     AttemptRow,
-    CheckpointRow,
     DeferredTasks,
     Descendant,
     EventRow,
@@ -31,7 +30,10 @@ from dura.records.rows import (
     TaskRow,
 )
 from dura.records.state import ON_TASKS, AuditRow, StateRow
+from dura.records.steps import CheckpointRow, StepRetry
 from dura.redaction import MARK, Redaction
+from dura.reserved import RESERVED, StateNamespace
+from dura.states import OutcomeKind
 
 R = TypeVar("R")
 
@@ -56,11 +58,30 @@ def _decoded(rules: Redaction, _: Any, value: Any) -> Any:
     return value if after is before else json.loads(after)
 
 
+_WRAPPED: Final[dict[str | None, str]] = {OutcomeKind.ANSWER: "answer", OutcomeKind.RESULT: "value"}
+"""By kind of outcome: the key under which the engine stores the application's value."""
+
+
+def _outcome(rules: Redaction, step: CheckpointRow, value: str) -> str:
+    """Hide secrets in an outcome. The step's name stands for the application's value, also inside the engine's own object."""
+    names = (step.name,)
+    hidden = rules.json(value, names, bare=True)
+    if (key := _WRAPPED.get(step.kind)) is None:
+        return hidden
+    try:
+        whole = json.loads(hidden)
+        before = json.dumps(whole[key])
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return rules.json(value, names)
+    after = rules.json(before, names, bare=True)
+    return hidden if after == before else json.dumps(whole | {key: json.loads(after)})
+
+
 def _state(rules: Redaction, row: StateRow, value: str) -> str:
-    if row.namespace == "dura.audit":
+    if row.namespace == StateNamespace.AUDIT:
         return _audit_entry(rules, row, value)
     # The engine's own keys are names and ids of tasks, which hide nothing.
-    names = () if row.namespace.startswith("dura.") else (row.key, row.namespace)
+    names = () if row.namespace.startswith(RESERVED) else (row.key, row.namespace)
     return rules.json(value, names)
 
 
@@ -98,7 +119,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Approval: {"params": _json},
     AttemptRow: {"failure_reason": _json, "unfit": _text, "log": _text},
     AuditRow: {"before": _change, "after": _change, "reason": _text, "value": _audit_entry},
-    CheckpointRow: {"value": lambda rules, step, value: rules.json(value, (step.name,), bare=True)},
+    CheckpointRow: {"value": _outcome},
     DeferredTasks: {"unfit": _text},
     Descendant: {"params": _json},
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
@@ -113,6 +134,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     ScheduleRow: {"paused_reason": _text},
     Sleeper: {"unfit": _text},
     StateRow: {"value": _state},
+    StepRetry: {"reason": _text},
     TaskDetail: {
         "params": _json,
         "result": lambda rules, detail, value: rules.json(value, (detail.task.name,), bare=True),

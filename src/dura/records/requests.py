@@ -107,6 +107,8 @@ class Want:
     sleepers: int = 0
     deferred: bool = False
     """Tasks that no worker can run."""
+    retrying: bool = False
+    """Tasks that wait to call a step again."""
     awaited: int = 0
     events: int = 0
     events_like: str | None = None

@@ -11,6 +11,7 @@ from datetime import datetime
 
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
+from dura.records.steps import AbandonedStep, CheckpointRow, StepRetry, UndoStatus
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -102,6 +103,10 @@ class TaskRow:
     """The task that has spawned it, which cleanup may have removed."""
     remaining: Remaining | None = None
     """What is left, if it waits for several things."""
+    next_retry: StepRetry | None = None
+    """The step that its run waits to call again. None if it sleeps after a failed run."""
+    undo: UndoStatus | None = None
+    """None unless it has begun to undo its steps, and has ended."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -150,28 +155,6 @@ class AttemptRow:
         """Whether it was claimed more than once, or sleeps, so that other workers may have had it before."""
         waited = self.available_at is None or self.started_at is None or self.available_at > self.started_at
         return bool(self.reclaims or self.deferrals) or waited
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class CheckpointRow:
-    """A finished step."""
-
-    name: str
-    value: str | None
-    """JSON text; None for a wait that timed out."""
-    size: int
-    """Size of the stored value in bytes."""
-    finished_at: datetime | None
-    seconds: float | None
-    """Duration: since the previous step finished, or since the attempt started if that was later."""
-    seconds_exact: bool
-    """False if the attempt was interrupted, so that the step may have taken less."""
-    run_id: str | None
-
-    @property
-    def timed_out(self) -> bool:
-        """Whether the step was a wait that timed out."""
-        return self.value is None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -281,6 +264,9 @@ class TaskDetail:
     limit: KeyLimit | None = None
     worker_gone: bool = False
     """Whether it is running, but the process of its worker is not there any more."""
+    retries: tuple[StepRetry, ...] = ()
+    """The steps that will be called again, the one that is due first at the top."""
+    abandoned: tuple[AbandonedStep, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -349,6 +335,10 @@ class Sleeper:
     """What is left, if it waits for several things."""
     unfit: str | None = None
     """Why the latest worker could not run it with its version of the code."""
+    resumes: bool = False
+    """Whether it has begun, and goes on after its backoff. Otherwise a backoff follows a failed run."""
+    next_retry: StepRetry | None = None
+    """The step that it calls again then."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -26,6 +26,7 @@ from dura.records.rows import (
     WorkerRow,
 )
 from dura.records.state import AuditRow, NamespaceRow, StateRow
+from dura.records.steps import RetryingTasks
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -104,6 +105,7 @@ class Snapshot:
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()
     deferred: tuple[DeferredTasks, ...] = ()
+    retrying: tuple[RetryingTasks, ...] = ()
     awaited: tuple[AwaitedEvent, ...] = ()
     events: tuple[EventRow, ...] = ()
     event: EventRow | None = None

@@ -12,13 +12,9 @@ from typing import Final
 
 from dura.ids import new_id
 from dura.records import ON_TASKS, BulkAction
+from dura.reserved import StateNamespace
 from dura.store.state import put
 from dura.store.transaction import Transaction
-
-NAMESPACE: Final = "dura.audit"
-
-TARGETS: Final = "dura.audit.targets"
-"""The targets of bulk actions: lists of task ids, event names or keys, by entry."""
 
 _LISTED: Final = 200
 """Targets in one row, which is rewritten for each."""
@@ -61,7 +57,7 @@ def record(
         "at": tx.now, "actor": by.actor, "action": action, "target": target, "run_id": run_id,
         "before": before, "after": after, "reason": by.reason,
     }  # fmt: skip
-    put(tx, NAMESPACE, [(entry_id or new_id(), json.dumps(entry))])
+    put(tx, StateNamespace.AUDIT, [(entry_id or new_id(), json.dumps(entry))])
 
 
 def record_bulk(
@@ -86,7 +82,7 @@ def record_bulk(
         "after": ", ".join(counts), "reason": bulk.reason, "total": bulk.total, "changed": bulk.changed,
         "skipped": bulk.skipped, "refused": bulk.refused, "ended": ended, "each": each,
     }  # fmt: skip
-    put(tx, NAMESPACE, [(bulk.entry, json.dumps(entry))])
+    put(tx, StateNamespace.AUDIT, [(bulk.entry, json.dumps(entry))])
 
 
 def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:
@@ -95,5 +91,5 @@ def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:
         "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, json_array(?), ?) "
         "ON CONFLICT (namespace, key) DO UPDATE SET value = substr(state.value, 1, length(state.value) - 1) || ',' || json_quote(?) || ']', "
         "updated_at = excluded.updated_at",
-        (TARGETS, key, target, tx.now, target),
+        (StateNamespace.AUDIT_TARGETS, key, target, tx.now, target),
     )

@@ -10,15 +10,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from dura.errors import ActionRefused, TaskNotFound
+from dura.reserved import StateNamespace
 from dura.states import TERMINAL, State
 from dura.store.audit import Actor, record
 from dura.store.transaction import Transaction
 from dura.store.transitions import cancel as cancel_run
 from dura.store.transitions import undo_first
 from dura.store.waking import RUN_COLUMNS, Run
-
-CANCELS: Final = "dura.cancels"
-"""The state namespace of tasks that were cancelled, and whose children still have to be."""
 
 _BATCH: Final = 200
 """Tasks that one transaction cancels with their parent."""
@@ -149,13 +147,15 @@ def _cancel_children(tx: Transaction, parent_id: str, *, undo: bool) -> bool:
 def _note(tx: Transaction, parent_id: str, *, undo: bool) -> None:
     tx.execute(
         "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING",
-        (CANCELS, parent_id, "true" if undo else "false", tx.now),
+        (StateNamespace.CANCELS, parent_id, "true" if undo else "false", tx.now),
     )
 
 
 def continue_cancelling(tx: Transaction) -> bool:
     """Cancel more children of one of the tasks that were noted. Returns whether there was one."""
-    row = tx.execute("SELECT rowid, key, value FROM state WHERE namespace = ? LIMIT 1", (CANCELS,)).fetchone()
+    row = tx.execute(
+        "SELECT rowid, key, value FROM state WHERE namespace = ? LIMIT 1", (StateNamespace.CANCELS,)
+    ).fetchone()
     if row is None:
         return False
     note, parent_id, undo = row

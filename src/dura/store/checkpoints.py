@@ -12,14 +12,12 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
+from dura.reserved import POLL_EVENT
 from dura.states import LIVE, OutcomeKind, State
 from dura.store.connection import Connection
-from dura.store.outcomes import POLL_EVENT, Stored, peek, write
+from dura.store.outcomes import Stored, peek, write
 from dura.store.transaction import Insert, RetryIndividually, Transaction
 from dura.store.transitions import check_claim, renew_lease
-
-FAILED_STEP: Final = '{"dura.failed"'
-"""The beginning of what is stored for a step that has failed for good."""
 
 
 class Holder(NamedTuple):

@@ -10,6 +10,7 @@ import json
 from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from dura.reserved import CHILDREN_ENDED
 from dura.store import checkpoints
 from dura.store.checkpoints import Holder
 from dura.store.connection import Connection
@@ -19,7 +20,6 @@ from dura.store.outcomes import Stored, group_in, of_group, of_spawn, write
 from dura.store.spawn import NewTask, spawn
 from dura.store.transaction import Transaction
 from dura.store.transitions import require_held
-from dura.store.waking import CHILDREN_ENDED
 
 BATCH: Final = 500
 """Tasks that one transaction spawns. That takes about five milliseconds."""

@@ -31,6 +31,7 @@ from weakref import ref
 from dura.clock import add_seconds, microseconds, seconds_between
 from dura.errors import EngineError
 from dura.records import ClaimedTask
+from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.connection import Connection
 from dura.store.due import UNFINISHED, check_due_times, make_due
@@ -181,8 +182,8 @@ def anything_due(connection: Connection, now: str, request: ClaimRequest) -> boo
             OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at <= ?)
             OR EXISTS (SELECT 1 FROM state WHERE namespace IN {UNFINISHED}),
             EXISTS (SELECT 1 FROM runs WHERE state = 'pending'),
-            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused')
-            OR EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.concurrency')
+            EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}')
+            OR EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}')
         """,  # noqa: S608 - constants
         (now, now),
     ).fetchone()
@@ -220,26 +221,26 @@ def _select_pending(last_column: str, which: str, order: str) -> str:
 
 
 _OF_FIRST_QUEUE: Final = _select_pending(
-    """
+    f"""
     r.queue = (
-        SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' AND key = p.queue)
-                     AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.concurrency' AND key = p.queue) THEN p.queue END
+        SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = p.queue)
+                     AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}' AND key = p.queue) THEN p.queue END
         FROM runs p INDEXED BY runs_pending WHERE p.state = 'pending' AND p.queue >= '' ORDER BY p.queue DESC LIMIT 1)
-    """,
+    """,  # noqa: S608 - constants
     "r.queue >= ''",
     "r.queue,",
 )
 """The last column is 1 if no other queue has pending runs, and this one is neither paused nor limited. It is looked up once."""
 
 _OF_ONE_QUEUE: Final = _select_pending(
-    """
+    f"""
     -r.priority, r.available_at, r.rowid,
-    (SELECT CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.concurrency' AND key = r.queue)
-    """,
-    """
-    r.queue = (SELECT ? WHERE NOT EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.paused' AND key = ?))
+    (SELECT CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}' AND key = r.queue)
+    """,  # noqa: S608 - constants
+    f"""
+    r.queue = (SELECT ? WHERE NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = ?))
     AND r.priority <= ?
-    """,
+    """,  # noqa: S608 - constants
     "",
 )
 """The last columns are the sort key, by which the runs of several queues are merged, and the queue's limit.

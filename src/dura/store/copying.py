@@ -22,12 +22,13 @@ from typing import Any, Final
 
 from dura.errors import ActionRefused, DamagedValue, NotStorable
 from dura.ids import new_id
+from dura.reserved import StateNamespace
 from dura.store import audit, counts, state
 from dura.store.backend import Backend
 from dura.store.connection import Connection
 from dura.store.damage import TABLES, columns_of
 from dura.store.invariants import COUNTERS
-from dura.store.marks import MARKS, Mark, locked_mark, mark_of, set_mark
+from dura.store.marks import Mark, locked_mark, mark_of, set_mark
 from dura.store.sqlite.versions import newest_schema
 from dura.store.transaction import Transaction
 
@@ -70,7 +71,9 @@ class Copy:
         source, target = self._source, self._target
         mark = source.read(mark_of) or self._begin()
         copy_id, arriving = mark.copy_id, target.read(mark_of)
-        if mark.stage == "moved" and target.read(lambda store: state.get(store, audit.NAMESPACE, copy_id)):
+        if mark.stage == "moved" and target.read(
+            lambda store: state.get(store, StateNamespace.AUDIT, copy_id)
+        ):
             return None
         if arriving is None or arriving[:2] != (copy_id, "arriving") or mark.stage == "arriving":
             raise mark.refusal(source.path)
@@ -222,7 +225,11 @@ class _Table:
             ["rowid", *(_WITHOUT_CLAIMS.get(each.path, each.name) for each in columns)]
         )
         self._size = " + ".join(f"COALESCE(length({each.name}), 0)" for each in columns if each.type is str)
-        copied = f"namespace NOT IN ('dura.schema', 'dura.counts', '{MARKS}')" if name == "state" else "true"
+        copied = (
+            f"namespace NOT IN ('{StateNamespace.SCHEMA}', '{StateNamespace.COUNTS}', '{StateNamespace.COPY}')"
+            if name == "state"
+            else "true"
+        )
         self._rows = f"FROM {name} WHERE {copied}"
 
     def count(self, store: Connection) -> int:

@@ -16,13 +16,14 @@ from typing import Final
 
 from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
+from dura.reserved import StateNamespace
 from dura.store.connection import Connection
 from dura.store.damage import text_of
 from dura.store.transaction import Transaction
 
-COUNTERS: Final = """
-    SELECT hex(key), CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.counts'
-"""
+COUNTERS: Final = f"""
+    SELECT hex(key), CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.COUNTS}'
+"""  # noqa: S608 - constants
 """Keys, for `parse_key`, and counts."""
 
 _RECOUNT: Final = """
@@ -31,11 +32,11 @@ _RECOUNT: Final = """
 """
 
 # A server keeps its counters elsewhere, and replaces these statements.
-STORED: Final = "SELECT key, value FROM state WHERE namespace = 'dura.counts' AND value != '0'"
-FORGET_TASKS: Final = "DELETE FROM state WHERE namespace = 'dura.counts'"
+STORED: Final = f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.COUNTS}' AND value != '0'"  # noqa: S608 - constants
+FORGET_TASKS: Final = f"DELETE FROM state WHERE namespace = '{StateNamespace.COUNTS}'"  # noqa: S608 - constants
 FORGET_FAILURES: Final = "DELETE FROM failure_counts"
-COUNT_TASKS: Final = f"INSERT INTO state (namespace, key, value, updated_at) SELECT 'dura.counts', key, value, :now FROM ({_RECOUNT})"  # noqa: S608 - a constant
-REMOVE_ZERO_TASKS: Final = "DELETE FROM state WHERE rowid IN (SELECT rowid FROM state WHERE namespace = 'dura.counts' AND value = '0' LIMIT ?)"
+COUNT_TASKS: Final = f"INSERT INTO state (namespace, key, value, updated_at) SELECT '{StateNamespace.COUNTS}', key, value, :now FROM ({_RECOUNT})"  # noqa: S608 - a constant
+REMOVE_ZERO_TASKS: Final = f"DELETE FROM state WHERE rowid IN (SELECT rowid FROM state WHERE namespace = '{StateNamespace.COUNTS}' AND value = '0' LIMIT ?)"  # noqa: S608 - constants
 REMOVE_ZERO_FAILURES: Final = (
     "DELETE FROM failure_counts WHERE rowid IN (SELECT rowid FROM failure_counts WHERE attempts = 0 LIMIT ?)"
 )

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from dura.clock import from_text
 from dura.codec import decode
 from dura.errors import UNREADABLE, DamagedValue, raised_by_dura
+from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
 from dura.store.connection import Connection
 
@@ -132,7 +133,7 @@ def _damaged(connection: Connection, stream: Stream) -> Iterator[str]:
     for table in TABLES:
         columns = columns_of(connection, table)
         # Counters are compared with the tasks instead.
-        which = "WHERE namespace != 'dura.counts'" if table == "state" else ""
+        which = f"WHERE namespace != '{StateNamespace.COUNTS}'" if table == "state" else ""
         for number, *row in stream(f"SELECT rowid, * FROM {table} {which}"):  # noqa: S608 - constants
             for column, value in zip(columns, row, strict=True):
                 if fault := column.fault(value):

@@ -10,13 +10,12 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from dura.reserved import CHILDREN_ENDED, ENDED, LIMIT_STEP, StateNamespace
 from dura.states import State
 from dura.store.connection import Connection
 from dura.store.counts import rebuild
 from dura.store.damage import Column, any_text, columns_of
-from dura.store.outcomes import LIMIT_STEP
 from dura.store.transaction import Transaction
-from dura.store.waking import CHILDREN_ENDED, ENDED
 
 _CHUNK: Final = 1_000
 """Rows that are searched together."""
@@ -206,13 +205,13 @@ def corrected_values(tx: Transaction, table: str) -> dict[str, str]:
 
 def _restart_wakes(tx: Transaction) -> None:
     """Write the notes of unfinished emits again, since one of them may be damaged."""
-    if tx.changes("DELETE FROM state WHERE namespace = 'dura.wakes'"):
+    if tx.changes(f"DELETE FROM state WHERE namespace = '{StateNamespace.WAKES}'"):  # noqa: S608 - constants
         tx.execute(
-            """
+            f"""
             INSERT INTO state (namespace, key, value, updated_at)
-            SELECT DISTINCT 'dura.wakes', e.event_name, '[' || json_quote(e.emitted_at) || ',0]', ?
+            SELECT DISTINCT '{StateNamespace.WAKES}', e.event_name, '[' || json_quote(e.emitted_at) || ',0]', ?
             FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.state = 'sleeping' AND r.wake_event = w.event_name
             JOIN events e ON e.event_name = w.event_name AND (w.timeout_at IS NULL OR w.timeout_at >= e.emitted_at)
-            """,
+            """,  # noqa: S608 - constants
             (tx.now,),
         )

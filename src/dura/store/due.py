@@ -12,10 +12,11 @@ from functools import partial
 from typing import Final
 
 from dura.clock import FOREVER, from_text
+from dura.reserved import StateNamespace
 from dura.states import State
-from dura.store.cancelling import CANCELS, continue_cancelling
+from dura.store.cancelling import continue_cancelling
 from dura.store.connection import Connection
-from dura.store.events import WAKES, finish_wake
+from dura.store.events import finish_wake
 from dura.store.transaction import Transaction
 from dura.store.transitions import fail
 from dura.store.waking import LIMITED, RUN_COLUMNS, Run, make_pending
@@ -23,7 +24,7 @@ from dura.store.waking import LIMITED, RUN_COLUMNS, Run, make_pending
 _BATCH: Final = 200
 """Maximum number of expired leases, and of sleeping runs, that one call makes pending."""
 
-UNFINISHED: Final = f"('{CANCELS}', '{WAKES}', 'dura.copy')"
+UNFINISHED: Final = f"('{StateNamespace.CANCELS}', '{StateNamespace.WAKES}', '{StateNamespace.COPY}')"
 """The state namespaces of work that needs further transactions, as SQL.
 
 The mark of a copy is among them so that idle workers try to write, and learn from the refusal where the store has gone.
@@ -57,7 +58,9 @@ def _continue(tx: Transaction) -> bool:
     if note is None:
         return False
     namespace, key = note
-    return tx.unless_locked(lambda: continue_cancelling(tx) if namespace == CANCELS else finish_wake(tx, key))
+    return tx.unless_locked(
+        lambda: continue_cancelling(tx) if namespace == StateNamespace.CANCELS else finish_wake(tx, key)
+    )
 
 
 def check_due_times(connection: Connection) -> None:

@@ -23,36 +23,30 @@ from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
 from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
+from dura.reserved import (
+    ALL_EVENTS,
+    ANSWER,
+    ANY_EVENT,
+    AWAITED,
+    CHILDREN_ENDED,
+    ENDED,
+    POLL_EVENT,
+    SLEEP_EVENT,
+    StateNamespace,
+    WaitKind,
+    wait_target,
+)
 from dura.states import OutcomeKind, SleepCause
 from dura.store.connection import Connection
 from dura.store.lookup import failed_children, has_live_children, task_end
-from dura.store.outcomes import FIRED, POLL_EVENT, REMOVED, TIMED_OUT, Stored, forget, peek, write
+from dura.store.outcomes import FIRED, REMOVED, TIMED_OUT, Stored, forget, peek, write
 from dura.store.transaction import Transaction
 from dura.store.transitions import (
     put_to_sleep,
     renew_lease,
     require_held,
 )
-from dura.store.waking import (
-    ALL_EVENTS,
-    ALL_ROWS,
-    ANY_EVENT,
-    AWAITED,
-    CHILDREN_ENDED,
-    ENDED,
-    LIMITED,
-    SEVERAL_EVENTS,
-    wake_waiting,
-)
-
-SLEEP_EVENT: Final = "dura.sleep"
-"""The event that sleeping steps wait for. Nothing emits it."""
-
-ANSWER: Final = "dura.answer:"
-"""The beginning of the events that answers to questions emit."""
-
-WAKES: Final = "dura.wakes"
-"""The state namespace of events that wake very many runs."""
+from dura.store.waking import ALL_ROWS, IS_STEP_WAIT, LIMITED, SEVERAL_EVENTS, wake_waiting
 
 _WAKE_BATCH: Final = 500
 """Waiters that one transaction wakes."""
@@ -177,19 +171,17 @@ def look(
 
 def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
     """The key of the task's limit, if the step waits without end for another task that cannot begin before this one has ended."""
-    if wanted.timeout_seconds is not None or not wanted.event.startswith((ENDED, CHILDREN_ENDED)):
+    kind, subject = wait_target(wanted.event)
+    if wanted.timeout_seconds is not None or kind not in (WaitKind.TASK, WaitKind.CHILDREN):
         return None
-    if wanted.event.startswith(ENDED):
-        awaited, value = "o.task_id = ?", wanted.event.removeprefix(ENDED)
-    else:
-        awaited, value = "o.parent_id = t.task_id AND o.parent_step = ?", wanted.event.partition("/")[2]
+    awaited = "o.task_id = ?" if kind is WaitKind.TASK else "o.parent_id = t.task_id AND o.parent_step = ?"
     row = tx.execute(
         f"""
         SELECT t.limit_key FROM tasks t CROSS JOIN tasks o
         WHERE t.task_id = ? AND t.has_place = 1 AND {awaited} AND o.terminal_at IS NULL
           AND o.limit_key = t.limit_key AND o.limit_count = 1 AND o.has_place IS NULL LIMIT 1
         """,  # noqa: S608 - constants
-        (wanted.task_id, value),
+        (wanted.task_id, subject),
     ).fetchone()
     return None if row is None else str(row[0])
 
@@ -205,7 +197,7 @@ def lock_awaited(tx: Transaction, wanted: Sequence[Wait]) -> None:
 
 
 def _count_waits(tx: Transaction, task_id: str) -> int:
-    found = tx.execute("SELECT count(*) FROM waits WHERE task_id = ? AND step_name != ?", (task_id, AWAITED))
+    found = tx.execute(f"SELECT count(*) FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (task_id,))  # noqa: S608 - constants
     return int(found.fetchone()[0])
 
 
@@ -376,7 +368,8 @@ def finish_wake(tx: Transaction, name: str) -> Emission:
     """Wake more runs that wait for an emitted event."""
     tx.lock_name(name)
     note = tx.execute(
-        "SELECT value FROM state WHERE namespace = 'dura.wakes' AND key = ?", (name,)
+        f"SELECT value FROM state WHERE namespace = '{StateNamespace.WAKES}' AND key = ?",  # noqa: S608 - constants
+        (name,),
     ).fetchone()
     if note is None:
         return Emission(first=True, woken=(), more=False)
@@ -415,12 +408,12 @@ def _wake(tx: Transaction, name: str, emitted_at: str, *, after: int) -> Emissio
     )
     if last_row is not None:
         tx.execute(
-            "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.wakes', ?, ?, ?) "
+            f"INSERT INTO state (namespace, key, value, updated_at) VALUES ('{StateNamespace.WAKES}', ?, ?, ?) "  # noqa: S608 - constants
             "ON CONFLICT (namespace, key) DO UPDATE SET value = excluded.value, updated_at = excluded.updated_at",
             (name, json.dumps([emitted_at, last_row]), tx.now),
         )
     elif after:
-        tx.execute("DELETE FROM state WHERE namespace = 'dura.wakes' AND key = ?", (name,))
+        tx.execute(f"DELETE FROM state WHERE namespace = '{StateNamespace.WAKES}' AND key = ?", (name,))  # noqa: S608 - constants
     return Emission(first=True, woken=woken, more=last_row is not None)
 
 

@@ -19,7 +19,7 @@ from dura.store.connection import Connection
 from dura.store.outcomes import Stored, forget, write
 from dura.store.transaction import Transaction
 from dura.store.transitions import fail, require_held
-from dura.store.waking import AWAITED
+from dura.store.waking import IS_STEP_WAIT
 
 
 class Owed(NamedTuple):
@@ -85,8 +85,11 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         (task_id,),
     )
     history.attempts = {step: Attempts(*rest) for step, *rest in attempts.fetchall()}
-    waits = connection.execute("SELECT step_name, unreached FROM waits WHERE task_id = ?", (task_id,))
-    history.waits = {step: bool(unreached) for step, unreached in waits.fetchall() if step != AWAITED}
+    waits = connection.execute(
+        f"SELECT step_name, unreached FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}",  # noqa: S608 - constants
+        (task_id,),
+    )
+    history.waits = {step: bool(unreached) for step, unreached in waits.fetchall()}
     return history
 
 

@@ -9,6 +9,16 @@ from __future__ import annotations
 from typing import Final
 
 from dura.records import Finding
+from dura.reserved import (
+    ALL_EVENTS,
+    ANY_EVENT,
+    AWAITED,
+    CHILDREN_ENDED,
+    ENDED,
+    LIMIT_STEP,
+    POLL_EVENT,
+    StateNamespace,
+)
 from dura.store.connection import Connection
 from dura.store.counts import wrong
 from dura.store.damage import Stream, any_text, damaged
@@ -53,27 +63,27 @@ _EXCEPTIONS: Final = {
         SELECT run_id FROM runs WHERE attempt < 1""",
     "a run has a sleep cause exactly when it sleeps": """
         SELECT run_id FROM runs WHERE (sleep_cause IS NOT NULL) != (state = 'sleeping')""",
-    "every sleeping run has a due time or a live wait": """
+    "every sleeping run has a due time or a live wait": f"""
         SELECT r.run_id FROM runs r WHERE r.state = 'sleeping' AND r.available_at >= '9999-12-31T23:59:59.999999+00:00' AND NOT EXISTS (
-            SELECT 1 FROM waits w WHERE w.run_id = r.run_id AND r.wake_event IN (w.event_name, 'dura.any', 'dura.all'))""",
-    "no run sleeps on an event that was emitted in time": """
-        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, 'dura.any', 'dura.all')
+            SELECT 1 FROM waits w WHERE w.run_id = r.run_id AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}'))""",  # noqa: S608 - constants
+    "no run sleeps on an event that was emitted in time": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
         JOIN events e ON e.event_name = w.event_name
         WHERE r.state = 'sleeping' AND (w.timeout_at IS NULL OR e.emitted_at <= w.timeout_at)
-          AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = 'dura.wakes' AND s.key = e.event_name)""",
-    "no run sleeps on children that have all ended": """
-        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, 'dura.any', 'dura.all')
-        WHERE w.event_name LIKE 'dura.children:%' AND r.available_at >= '9999' AND NOT EXISTS (
+          AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = '{StateNamespace.WAKES}' AND s.key = e.event_name)""",  # noqa: S608 - constants
+    "no run sleeps on children that have all ended": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        WHERE w.event_name LIKE '{CHILDREN_ENDED}%' AND r.available_at >= '9999' AND NOT EXISTS (
             SELECT 1 FROM tasks c WHERE c.parent_id = w.task_id AND c.terminal_at IS NULL
-            AND w.event_name = 'dura.children:' || c.parent_id || '/' || c.parent_step)""",
-    "a task whose end a run sleeps on will wake it": """
-        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, 'dura.any', 'dura.all')
-        WHERE w.event_name LIKE 'dura.ended:%' AND r.available_at >= '9999' AND NOT EXISTS (
-            SELECT 1 FROM waits o WHERE o.task_id = substr(w.event_name, length('dura.ended:') + 1) AND o.step_name = 'dura.awaited')""",
+            AND w.event_name = '{CHILDREN_ENDED}' || c.parent_id || '/' || c.parent_step)""",  # noqa: S608 - constants
+    "a task whose end a run sleeps on will wake it": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        WHERE w.event_name LIKE '{ENDED}%' AND r.available_at >= '9999' AND NOT EXISTS (
+            SELECT 1 FROM waits o WHERE o.task_id = substr(w.event_name, length('{ENDED}') + 1) AND o.step_name = '{AWAITED}')""",  # noqa: S608 - constants
     "a child names its parent and the step that spawned it": """
         SELECT task_id FROM tasks WHERE (parent_id IS NULL) != (parent_step IS NULL) OR parent_id = task_id""",
-    "a poll knows when it has asked, and when it asks again": """
-        SELECT task_id || '/' || step_name FROM waits WHERE event_name = 'dura.poll' AND (asked_at IS NULL OR timeout_at IS NULL)""",
+    "a poll knows when it has asked, and when it asks again": f"""
+        SELECT task_id || '/' || step_name FROM waits WHERE event_name = '{POLL_EVENT}' AND (asked_at IS NULL OR timeout_at IS NULL)""",  # noqa: S608 - constants
     "every wait belongs to its task's latest run": """
         SELECT w.task_id || '/' || w.step_name FROM waits w LEFT JOIN tasks t ON t.task_id = w.task_id
         WHERE t.task_id IS NULL OR t.last_attempt_run != w.run_id""",
@@ -84,24 +94,24 @@ _EXCEPTIONS: Final = {
         SELECT w.task_id || '/' || w.step_name FROM waits w JOIN checkpoints c
         ON c.task_id = w.task_id AND c.checkpoint_name = w.step_name""",
     # Of a task with very many of them, cleanup removes the task first and notes it until the rest is gone too.
-    "every run and checkpoint belongs to a task": """
+    "every run and checkpoint belongs to a task": f"""
         SELECT run_id FROM runs r WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = r.task_id)
-        AND task_id NOT IN (SELECT key FROM state WHERE namespace = 'dura.removals')
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')
         UNION ALL
         SELECT DISTINCT task_id FROM checkpoints c WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id)
-        AND task_id NOT IN (SELECT key FROM state WHERE namespace = 'dura.removals')""",
-    "the attempts of every step belong to a task": """
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "the attempts of every step belong to a task": f"""
         SELECT DISTINCT task_id FROM step_attempts a WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = a.task_id)
-        AND task_id NOT IN (SELECT key FROM state WHERE namespace = 'dura.removals')""",
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
     "no more tasks have a place than their limit allows": """
         SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL
         GROUP BY limit_key HAVING count(*) > max(limit_count)""",
     "a task with a limit runs only with a place": """
         SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL AND deadline_at IS NULL
         AND state IN ('pending', 'running')""",
-    "a task waits for a place only while another one has it": """
-        SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = 'dura.limit' AND NOT EXISTS (
-            SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)""",
+    "a task waits for a place only while another one has it": f"""
+        SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = '{LIMIT_STEP}' AND NOT EXISTS (
+            SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)""",  # noqa: S608 - constants
     "a task has used no more attempts than it was granted": """
         SELECT task_id FROM tasks WHERE attempts > max_attempts""",
 }

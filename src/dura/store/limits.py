@@ -14,8 +14,8 @@ from __future__ import annotations
 from typing import Final
 
 from dura.clock import FOREVER
+from dura.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.states import State
-from dura.store.outcomes import LIMIT_EVENT, LIMIT_STEP
 from dura.store.transaction import Transaction
 
 _FIRST_WAITING: Final = """

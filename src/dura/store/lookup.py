@@ -11,6 +11,7 @@ from typing import Any, Final
 from dura.codec import decode
 from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
+from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
 from dura.states import State
 from dura.store.connection import Connection
@@ -84,7 +85,7 @@ def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[st
         some = task_ids[start : start + _MOST_IDS]
         live = connection.execute(
             f"""
-            SELECT task_id, (SELECT value FROM state WHERE namespace = 'dura.copy' AND key = 'mark'
+            SELECT task_id, (SELECT value FROM state WHERE namespace = '{StateNamespace.COPY}' AND key = 'mark'
                              AND json_extract(value, '$.stage') = 'moved')
             FROM tasks WHERE task_id IN ({", ".join("?" * len(some))}) AND +state IN ('pending', 'running', 'sleeping')
             """,  # noqa: S608 - placeholders
@@ -173,7 +174,8 @@ def own_retry_delay(connection: Connection, task_id: str, failures: int) -> floa
 def is_restricted(connection: Connection, queue: str) -> bool:
     """Whether a queue is paused or has a limit."""
     found = connection.execute(
-        "SELECT 1 FROM state WHERE namespace IN ('dura.paused', 'dura.concurrency') AND key = ?", (queue,)
+        f"SELECT 1 FROM state WHERE namespace IN ('{StateNamespace.PAUSED}', '{StateNamespace.CONCURRENCY}') AND key = ?",  # noqa: S608 - constants
+        (queue,),
     )
     return bool(found.fetchall())
 

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import json
 import shlex
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from dura.errors import StoreMoved
+from dura.reserved import StateNamespace
 from dura.store import state
 from dura.store.connection import Connection
 from dura.store.transaction import Transaction
-
-MARKS: Final = "dura.copy"
-"""The state namespace, whose only key is `mark`."""
 
 
 class Mark(NamedTuple):
@@ -52,7 +50,7 @@ class Mark(NamedTuple):
 
 def mark_of(connection: Connection) -> Mark | None:
     """The store's mark, if it has one."""
-    stored = state.get(connection, MARKS, "mark")
+    stored = state.get(connection, StateNamespace.COPY, "mark")
     return None if stored is None else Mark.parse(stored)
 
 
@@ -65,9 +63,9 @@ def locked_mark(tx: Transaction) -> Mark | None:
 def set_mark(tx: Transaction, mark: Mark | None) -> None:
     """Replace or remove the mark, after `locked_mark`."""
     if mark is None:
-        state.delete(tx, MARKS, "mark")
+        state.delete(tx, StateNamespace.COPY, "mark")
     else:
-        state.put(tx, MARKS, [("mark", json.dumps(mark._asdict()))])
+        state.put(tx, StateNamespace.COPY, [("mark", json.dumps(mark._asdict()))])
 
 
 def require_permission(tx: Transaction) -> None:

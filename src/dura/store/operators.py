@@ -14,6 +14,8 @@ from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused
 from dura.ids import new_id
 from dura.records import TaskRef
+from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
+from dura.reserved import LIMIT_EVENT, StateNamespace
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
 from dura.store import attempts
 from dura.store.audit import Actor, record
@@ -22,18 +24,12 @@ from dura.store.counts import count_failure, uncount_failure
 from dura.store.due import count_reclaim
 from dura.store.history import Entry
 from dura.store.lookup import replacement, task_info
-from dura.store.outcomes import LIMIT_EVENT, write
+from dura.store.outcomes import has_kind, write
 from dura.store.spawn import NewTask, spawn
 from dura.store.state import delete, lock_key, put
 from dura.store.transaction import Transaction
 from dura.store.transitions import add_attempt, require_held
 from dura.store.waking import Run, make_pending
-
-PAUSED: Final = "dura.paused"
-"""The state namespace of paused queues. Claims read it (see `claim`)."""
-
-CONCURRENCY: Final = "dura.concurrency"
-"""The state namespace of queues with a limit: how many of their tasks may run at once. Claims read it too."""
 
 _MOST_WOKEN: Final = 1_000
 """Idle workers that wake when a queue is resumed."""
@@ -181,17 +177,16 @@ def _drop_last_failures(tx: Transaction, run: Run) -> None:
     no hotel. The result of another task is no such success: `gather` stores results in the order in which the tasks end.
     """
     tx.execute(
-        """
+        f"""
         WITH ends AS (
-            SELECT rowid, checkpoint_name AS step, COALESCE(kind, '') IN ('result', 'group_result', 'step_spawn') AS neutral,
-                   COALESCE(kind, '') IN ('failure', 'timeout', 'failed_result', 'failed_group', 'cancelled', 'timer') AS failed
+            SELECT rowid, checkpoint_name AS step, {has_kind(NEUTRAL)} AS neutral, {has_kind(DROPPED_BY_REQUEUE)} AS failed
             FROM checkpoints WHERE task_id = :task
         )
         DELETE FROM checkpoints WHERE task_id = :task AND rowid IN (
             SELECT rowid FROM ends WHERE failed AND (
                 rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT neutral), 0)
                 OR step = (SELECT json_extract(failure_reason, '$.step') FROM runs WHERE run_id = :run)))
-        """,
+        """,  # noqa: S608 - constants
         {"task": run.task_id, "run": run.run_id},
     )
 
@@ -250,7 +245,7 @@ def pause(tx: Transaction, queue: str, by: Actor) -> bool:
     paused = {"at": tx.now, "by": by.actor, "reason": by.reason}
     changed = tx.changes(
         "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, ?, ?) ON CONFLICT (namespace, key) DO NOTHING",
-        (PAUSED, queue, json.dumps(paused), tx.now),
+        (StateNamespace.PAUSED, queue, json.dumps(paused), tx.now),
     )
     if changed:
         record(tx, by, "pause", queue, before="claimed by workers", after="paused")
@@ -259,7 +254,7 @@ def pause(tx: Transaction, queue: str, by: Actor) -> bool:
 
 def resume(tx: Transaction, queue: str, by: Actor) -> bool:
     """Resume a paused queue. Returns False if it is not paused."""
-    if not tx.changes("DELETE FROM state WHERE namespace = ? AND key = ?", (PAUSED, queue)):
+    if not tx.changes("DELETE FROM state WHERE namespace = ? AND key = ?", (StateNamespace.PAUSED, queue)):
         return False
     pending = "SELECT 1 FROM runs INDEXED BY runs_pending WHERE state = 'pending' AND queue = ? LIMIT ?"
     tx.workers_to_wake += len(tx.execute(pending, (queue, _MOST_WOKEN)).fetchall())
@@ -270,9 +265,9 @@ def resume(tx: Transaction, queue: str, by: Actor) -> bool:
 def limit_queue(tx: Transaction, queue: str, concurrency: int | None) -> None:
     """Set how many tasks of a queue may run at once; None: any number."""
     if concurrency is None:
-        delete(tx, CONCURRENCY, queue)
+        delete(tx, StateNamespace.CONCURRENCY, queue)
     else:
-        put(tx, CONCURRENCY, [(queue, str(concurrency))])
+        put(tx, StateNamespace.CONCURRENCY, [(queue, str(concurrency))])
     tx.workers_to_wake += 1
 
 

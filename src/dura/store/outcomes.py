@@ -11,16 +11,11 @@ from typing import Any, Final, NamedTuple
 
 from dura.codec import decode, encode
 from dura.errors import StepFailed, Unfit
+from dura.reserved import FAILURE_KEY, GROUP_KEY
+from dura.reserved import POLL_EVENT as POLL_EVENT
 from dura.states import OutcomeKind, State
 from dura.store.connection import Connection
 from dura.store.transaction import Transaction
-
-POLL_EVENT: Final = "dura.poll"
-"""What a step waits for that asks again and again until it has an outcome. Nothing emits it. The step keeps one row in `waits`."""
-
-LIMIT_STEP: Final = "dura.limit"
-LIMIT_EVENT: Final = "dura.limit:"
-"""The step of a task that waits for a place under its limit, and the beginning of its event. The key follows (see `limits`)."""
 
 SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
 FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
@@ -41,6 +36,11 @@ TIMED_OUT: Final = Stored(None, kind=OutcomeKind.TIMEOUT)
 CANCELLED: Final = Stored("null", kind=OutcomeKind.CANCELLED)
 FIRED: Final = Stored("null", kind=OutcomeKind.TIMER)
 REMOVED: Final = Stored('{"state": "removed"}', kind=OutcomeKind.RESULT)
+
+
+def has_kind(kinds: Sequence[OutcomeKind]) -> str:
+    """Whether a row of `checkpoints` has one of these kinds, as SQL."""
+    return f"(COALESCE(kind, '') IN ({', '.join(repr(kind.value) for kind in kinds)}))"
 
 
 def peek(connection: Connection, task_id: str, step: str) -> Stored | None:
@@ -77,12 +77,12 @@ def of_failure(error_type: str, message: str, attempts: int, *, undoes: bool) ->
         {"undoes": True} if undoes else {}
     )
     kind = OutcomeKind.UNDO_FAILURE if undoes else OutcomeKind.FAILURE
-    return Stored(encode({"dura.failed": failure}, "a step's failure"), kind=kind)
+    return Stored(encode({FAILURE_KEY: failure}, "a step's failure"), kind=kind)
 
 
 def failure_in(step: str, outcome: Stored) -> StepFailed:
     """The error in an outcome whose kind is one of `FAILURES`."""
-    failure = decode(outcome.value)["dura.failed"]
+    failure = decode(outcome.value)[FAILURE_KEY]
     return StepFailed(step, failure["type"], failure["message"])
 
 
@@ -118,7 +118,7 @@ def task_in(outcome: Stored) -> tuple[str, Any]:
 
 def of_group(parent_step: str, size: int) -> Stored:
     """The outcome of a step that spawns a group."""
-    return Stored(json.dumps({"dura.group": {"step": parent_step, "size": size}}), kind=OutcomeKind.GROUP)
+    return Stored(json.dumps({GROUP_KEY: {"step": parent_step, "size": size}}), kind=OutcomeKind.GROUP)
 
 
 def group_in(step: str, outcome: Stored) -> tuple[str, int]:
@@ -131,7 +131,7 @@ def group_in(step: str, outcome: Stored) -> tuple[str, int]:
         raise Unfit(
             f"step {step!r} has an outcome that is no group of tasks. Give the new step another name."
         )
-    group = decode(outcome.value)["dura.group"]
+    group = decode(outcome.value)[GROUP_KEY]
     return group["step"], group["size"]
 
 

@@ -9,10 +9,11 @@ from dura.codec import decode, encode
 from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
 from dura.forms import check_answer
 from dura.records import OpenQuestion
+from dura.reserved import ANSWER
 from dura.states import OutcomeKind, State
 from dura.store.audit import Actor, record
 from dura.store.connection import Connection
-from dura.store.events import ANSWER, emit
+from dura.store.events import emit
 from dura.store.transaction import Transaction
 
 _QUESTIONS: Final = """

@@ -10,7 +10,7 @@ from dura.store import attempts
 from dura.store.lookup import refuse_ending
 from dura.store.transaction import Transaction
 from dura.store.transitions import add_attempt, require_held
-from dura.store.waking import AWAITED
+from dura.store.waking import IS_STEP_WAIT
 
 _KEPT_RUNS: Final = 20
 """Runs of a task that stay as history."""
@@ -34,7 +34,7 @@ def restart(
         deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
     tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
     attempts.reset(tx, run.task_id)
-    tx.execute(f"DELETE FROM waits WHERE task_id = ? AND step_name != '{AWAITED}'", (run.task_id,))  # noqa: S608 - a constant
+    tx.execute(f"DELETE FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (run.task_id,))  # noqa: S608 - a constant
     tx.execute(
         "UPDATE runs SET state = 'completed', completed_at = ?, result = 'null', claim_expires_at = NULL WHERE run_id = ?",
         (tx.now, run_id),

@@ -18,6 +18,7 @@ import json
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
+from dura.reserved import ENDED, StateNamespace
 from dura.states import TERMINAL
 from dura.store.connection import Connection
 from dura.store.counts import uncount_failures_of
@@ -25,10 +26,6 @@ from dura.store.damage import any_text
 from dura.store.lookup import OLDEST_LIVE
 from dura.store.state import get, lock_key, put
 from dura.store.transaction import Transaction
-from dura.store.waking import ENDED
-
-HISTORY: Final = "dura.history"
-"""The state namespace of what was removed: completed tasks and failed attempts by hour."""
 
 HISTORY_SECONDS: Final = 8 * 86_400.0
 """How long these numbers are kept."""
@@ -62,12 +59,18 @@ START: Final = Place()
 
 _STATES: Final = tuple(TERMINAL)
 
+_IS_CHILD_OR_AWAITED: Final = f"""
+    (SELECT 1 FROM tasks p WHERE p.task_id = {{parent}} AND p.state != 'completed' AND p.enqueue_at <= t.enqueue_at) IS NOT NULL
+    OR (SELECT 1 FROM waits w WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL
+"""  # noqa: S608 - a constant
+
+IS_KEPT_IN_VERSION_7: Final = _IS_CHILD_OR_AWAITED.format(parent="t.parent_id")
+"""`IS_KEPT` for a store without `kept_for` and the index `checkpoints_child`."""
+
 IS_KEPT: Final = f"""(
-    (SELECT 1 FROM tasks p WHERE p.task_id = COALESCE(t.parent_id, t.kept_for) AND p.state != 'completed'
-     AND p.enqueue_at <= t.enqueue_at) IS NOT NULL
+    {_IS_CHILD_OR_AWAITED.format(parent="COALESCE(t.parent_id, t.kept_for)")}
     OR (SELECT 1 FROM checkpoints c WHERE c.child_id = t.task_id
         AND (SELECT p.state FROM tasks p WHERE p.task_id = c.task_id) != 'completed' LIMIT 1) IS NOT NULL
-    OR (SELECT 1 FROM waits w WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL
 )"""  # noqa: S608 - a constant
 """Whether another task needs the task `t`: it has spawned it since it began or restarted, has found it by its key, or waits for it."""
 
@@ -118,12 +121,12 @@ def _keep_history(tx: Transaction, chosen: str) -> None:
     for place, query in enumerate((completed, failed)):
         for hour, count in tx.execute(query, (chosen,)):
             hours.setdefault(hour, [0, 0])[place] += count
-    lock_key(tx, HISTORY)
+    lock_key(tx, StateNamespace.HISTORY)
     for hour, counts in hours.items():
-        before = json.loads(get(tx.connection, HISTORY, hour) or "[0, 0]")
-        put(tx, HISTORY, [(hour, f"[{before[0] + counts[0]},{before[1] + counts[1]}]")])
+        before = json.loads(get(tx.connection, StateNamespace.HISTORY, hour) or "[0, 0]")
+        put(tx, StateNamespace.HISTORY, [(hour, f"[{before[0] + counts[0]},{before[1] + counts[1]}]")])
     oldest = add_seconds(tx.now, -HISTORY_SECONDS)
-    tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (HISTORY, oldest))
+    tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (StateNamespace.HISTORY, oldest))
 
 
 def _ended(tx: Transaction, cutoff: str, most: int, place: Place) -> tuple[list[int], Place | None]:
@@ -163,7 +166,7 @@ def _note_rest(tx: Transaction, table: str, chosen: str) -> None:
     tx.execute(
         f"""
         INSERT INTO state (namespace, key, value, updated_at)
-        SELECT 'dura.removals', pick.task_id, 'true', ? FROM ({_CHOSEN}) pick
+        SELECT '{StateNamespace.REMOVALS}', pick.task_id, 'true', ? FROM ({_CHOSEN}) pick
         WHERE EXISTS (SELECT 1 FROM {table} own WHERE own.task_id = pick.task_id)
         ON CONFLICT (namespace, key) DO NOTHING
         """,  # noqa: S608 - constants
@@ -173,7 +176,9 @@ def _note_rest(tx: Transaction, table: str, chosen: str) -> None:
 
 def remove_rest(tx: Transaction, most: int) -> int:
     """Remove up to `most` rows that belong to a task in `dura.removals`, and its note at the end. Returns how many."""
-    row = tx.execute("SELECT rowid FROM state WHERE namespace = 'dura.removals' LIMIT 1").fetchone()
+    row = tx.execute(
+        f"SELECT rowid FROM state WHERE namespace = '{StateNamespace.REMOVALS}' LIMIT 1"  # noqa: S608 - constants
+    ).fetchone()
     if row is None:
         return 0
     removed = 0
@@ -196,13 +201,13 @@ def events_unneeded_before(connection: Connection, cutoff: str) -> str:
 def remove_events(tx: Transaction, most: int, *, before: str) -> int:
     """Remove up to `most` events that were emitted before a time and that no wait names. Returns how many."""
     return tx.changes(
-        """
+        f"""
         DELETE FROM events WHERE event_name IN (
             SELECT event_name FROM events INDEXED BY events_emitted WHERE emitted_at < ?
             AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.event_name = events.event_name)
-            AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = 'dura.wakes' AND s.key = events.event_name)
+            AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = '{StateNamespace.WAKES}' AND s.key = events.event_name)
             ORDER BY emitted_at LIMIT ?)
-        """,
+        """,  # noqa: S608 - constants
         (before, most),
     )
 

@@ -18,17 +18,13 @@ from dura.codec import decode, encode
 from dura.errors import UNREADABLE, ActionRefused, InvalidValue, KeyConflict, raised_by_dura
 from dura.ids import new_id, new_ids
 from dura.records import TaskRef
+from dura.reserved import StateNamespace, schedule_key
 from dura.store import state
 from dura.store.audit import Actor, record
 from dura.store.connection import Connection
 from dura.store.spawn import NewTask, spawn
 from dura.store.transaction import Transaction
 from dura.timing import Cron, Every, times_to_run
-
-NAMESPACE: Final = "dura.schedules"
-
-_KEY: Final = "schedule:"
-"""The key of a task is this, the schedule's name, `@`, and the due time."""
 
 _RECENT: Final = 10
 """How many of its tasks a schedule remembers."""
@@ -57,7 +53,7 @@ class Schedule:
 
 def read(connection: Connection, name: str) -> Schedule | None:
     """A schedule; None if there is none, or its row is damaged."""
-    text = state.get(connection, NAMESPACE, name)
+    text = state.get(connection, StateNamespace.SCHEDULES, name)
     try:
         return None if text is None else _decoded(text)
     except raised_by_dura(*UNREADABLE, KeyError, TypeError, AttributeError, InvalidValue):
@@ -70,11 +66,13 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
     Raises:
         InvalidValue: Another application has a schedule of the same name for another task.
     """
-    state.lock_key(tx, NAMESPACE)
-    stored = {name: read(tx.connection, name) for name, _ in state.items(tx.connection, NAMESPACE)}
+    state.lock_key(tx, StateNamespace.SCHEDULES)
+    stored = {
+        name: read(tx.connection, name) for name, _ in state.items(tx.connection, StateNamespace.SCHEDULES)
+    }
     for name, old in stored.items():
         if old is not None and old.app == app and name not in definitions:
-            state.delete(tx, NAMESPACE, name)
+            state.delete(tx, StateNamespace.SCHEDULES, name)
     for name, (timing, task) in definitions.items():
         new = Schedule(app=app, timing=timing, task=task, next_at=timing.after(from_text(tx.now)))
         if (old := stored.get(name)) is not None:
@@ -92,7 +90,7 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
 
 def spawn_due(tx: Transaction, name: str) -> None:
     """If a schedule is due, spawn its tasks and store its next due time."""
-    state.lock_key(tx, NAMESPACE, name)
+    state.lock_key(tx, StateNamespace.SCHEDULES, name)
     schedule, now = read(tx.connection, name), from_text(tx.now)
     if schedule is None or schedule.paused or schedule.next_at > now:
         return
@@ -100,7 +98,7 @@ def spawn_due(tx: Transaction, name: str) -> None:
     for due in times:
         # After the clock was set back, this time may have a task already, under the task's former name.
         with suppress(KeyConflict):
-            schedule, _ = _spawn(tx, schedule, f"{_KEY}{name}@{due.isoformat()}", to_text(due))
+            schedule, _ = _spawn(tx, schedule, schedule_key(name, due.isoformat()), to_text(due))
     _write(tx, name, replace(schedule, next_at=next_at))
 
 
@@ -135,7 +133,7 @@ def resume(tx: Transaction, name: str, by: Actor) -> bool:
 
 def run_now(tx: Transaction, name: str, by: Actor) -> TaskRef:
     """Spawn the task of a schedule once more."""
-    schedule, ref = _spawn(tx, _require(tx, name), f"{_KEY}{name}@{new_id()}@{tx.now}", tx.now)
+    schedule, ref = _spawn(tx, _require(tx, name), schedule_key(name, f"{new_id()}@{tx.now}"), tx.now)
     _write(tx, name, schedule)
     record(tx, by, "run-schedule", name, run_id=ref.run_id, after=f"spawned {ref.task_id}")
     return ref
@@ -143,14 +141,14 @@ def run_now(tx: Transaction, name: str, by: Actor) -> TaskRef:
 
 def delete(tx: Transaction, name: str, by: Actor) -> None:
     """Delete a schedule, also a damaged one."""
-    state.lock_key(tx, NAMESPACE, name)
-    if not state.delete(tx, NAMESPACE, name):
+    state.lock_key(tx, StateNamespace.SCHEDULES, name)
+    if not state.delete(tx, StateNamespace.SCHEDULES, name):
         raise _missing(tx, name)
     record(tx, by, "delete-schedule", name, after="deleted")
 
 
 def _require(tx: Transaction, name: str) -> Schedule:
-    state.lock_key(tx, NAMESPACE, name)
+    state.lock_key(tx, StateNamespace.SCHEDULES, name)
     schedule = read(tx.connection, name)
     if schedule is None:
         raise _missing(tx, name)
@@ -158,7 +156,7 @@ def _require(tx: Transaction, name: str) -> Schedule:
 
 
 def _missing(tx: Transaction, name: str) -> ActionRefused:
-    names = [key for key, _ in state.items(tx.connection, NAMESPACE)]
+    names = [key for key, _ in state.items(tx.connection, StateNamespace.SCHEDULES)]
     if name in names:
         return ActionRefused(
             f"the schedule {name!r} cannot be read. Restart a worker, which registers it again."
@@ -200,7 +198,7 @@ def _write(tx: Transaction, name: str, schedule: Schedule) -> None:
         # Not as text, so that the monitor finds secrets in the params by their names.
         "task": task | {"params": decode(schedule.task.params)},
     }
-    state.put(tx, NAMESPACE, [(name, json.dumps(row))])
+    state.put(tx, StateNamespace.SCHEDULES, [(name, json.dumps(row))])
 
 
 def _decoded(text: str) -> Schedule:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from dura.errors import StoreTooNew
+from dura.reserved import StateNamespace
 
 VERSION: Final = 8
 """The newest version, which is the number of the last migration."""
 
-NEWER_THAN: Final = """
-    SELECT 1 FROM state WHERE namespace = 'dura.schema' AND key = 'version' AND CAST(value AS INTEGER) > ?
-"""
+NEWER_THAN: Final = f"""
+    SELECT 1 FROM state WHERE namespace = '{StateNamespace.SCHEMA}' AND key = 'version' AND CAST(value AS INTEGER) > ?
+"""  # noqa: S608 - constants
 
 
 def too_new(path: str, version: int) -> StoreTooNew:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dura.reserved import STATE_LOCK
 from dura.store.connection import Connection
 from dura.store.transaction import Transaction
 
@@ -33,9 +34,9 @@ def items(connection: Connection, namespace: str) -> list[tuple[str, str]]:
 
 def lock_key(tx: Transaction, namespace: str, key: str | None = None) -> None:
     """Keep other transactions from changing a key, which need not exist; without one, all keys of the namespace."""
-    tx.lock_name(f"dura.state:{namespace}", shared=key is not None)
+    tx.lock_name(f"{STATE_LOCK}{namespace}", shared=key is not None)
     if key is not None:
-        tx.lock_name(f"dura.state:{namespace}/{key}")
+        tx.lock_name(f"{STATE_LOCK}{namespace}/{key}")
 
 
 def put(tx: Transaction, namespace: str, pairs: Iterable[tuple[str, str]]) -> None:

@@ -9,29 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED, LIMIT_STEP
 from dura.states import State
 from dura.store.lookup import failed_children, has_live_children, task_end
 from dura.store.outcomes import REMOVED, Stored, write
 from dura.store.transaction import Transaction
 
-AWAITED: Final = "dura.awaited"
-"""The step and event of a row in `waits` which says that others wait for the end of its task. Every task that ends removes its waits,
-so only tasks that had some need to look for others."""
-
-ENDED: Final = "dura.ended:"
-"""The beginning of the event that such a task waits for; the id of the other task follows. It is never emitted."""
-
-CHILDREN_ENDED: Final = "dura.children:"
-"""The beginning of the event of a task that waits for all that one of its steps has spawned: `dura.children:TASK_ID/STEP`."""
-
-ANY_EVENT: Final = "dura.any"
-"""What a run sleeps on that has several waits, each of which wakes it."""
-
-ALL_EVENTS: Final = "dura.all"
-"""What a run sleeps on that has several waits, of which only the last one wakes it."""
-
 SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
-"""Both, as SQL."""
+"""What a run with several waits sleeps on, as SQL."""
+
+IS_STEP_WAIT: Final = f"(step_name != '{AWAITED}' AND step_name != '{LIMIT_STEP}')"
+"""Whether a row of `waits` is a step's own wait, as SQL."""
 
 ALL_ROWS: Final = 2**63 - 1
 
@@ -148,7 +136,7 @@ def _is_last(tx: Transaction, run: Run, step: str, outcome: Stored) -> bool:
     """Store the outcome of one of the steps that a run waits for together. Returns whether it was the last one."""
     write(tx, run.task_id, step, outcome, run.run_id)
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
-    others = f"SELECT 1 FROM waits WHERE task_id = ? AND step_name != '{AWAITED}' LIMIT 1"  # noqa: S608 - a constant
+    others = f"SELECT 1 FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} LIMIT 1"  # noqa: S608 - a constant
     return tx.execute(others, (run.task_id,)).fetchone() is None
 
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from dura.checks import RESERVED
 from dura.clock import to_text
 from dura.errors import ActionRefused, InvalidValue
+from dura.reserved import RESERVED
 from dura.states import LIVE, TERMINAL, WAKEABLE, SleepCause, State
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action, By

@@ -63,7 +63,7 @@ class ActionDialog(Dialog[bool]):
     REASON_NEXT: ClassVar[bool] = False
     """Whether Enter in the last field goes to the reason, and then to the buttons."""
 
-    FIELD_KEYS: ClassVar[str] = "enter goes on · tab moves · esc leaves"
+    field_keys = "enter goes on · tab moves · esc leaves"
     """The keys that apply in its fields."""
 
     def __init__(
@@ -331,7 +331,7 @@ class ActionDialog(Dialog[bool]):
         elif self.focused in (self._no, self._yes):
             keys = f"r reason · y does it · n or esc {'goes back' if self._return_to else 'leaves'}"
         else:
-            keys = self.FIELD_KEYS
+            keys = self.field_keys
         self._foot.update(keys)
 
     def _refuse(self, text: str) -> None:

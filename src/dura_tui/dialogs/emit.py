@@ -41,7 +41,7 @@ class EmitDialog(ActionDialog):
         Binding("up", "complete(-1)", show=False),
         Binding("ctrl+t", "template", show=False),
     ]
-    FIELD_KEYS: ClassVar[str] = "enter goes on · ^t another template · tab moves · esc leaves"
+    field_keys = "enter goes on · ^t another template · tab moves · esc leaves"
 
     _event_name = ""
     """The event's name; of many events that begin alike, the first."""

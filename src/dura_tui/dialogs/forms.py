@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from rich.text import Text
 from textual import on
@@ -18,8 +18,9 @@ from dura.durations import parse_duration
 from dura.lists.cells import EMPTY, Cell, cell
 from dura.lists.error import failed_step
 from dura.lists.printing import lines
-from dura.lists.text import failure_of_step
+from dura.lists.steps import after_requeue
 from dura.records import CheckpointRow, Removable, Snapshot, StepCount, TaskDetail, Want
+from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
 from dura.states import State
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
@@ -48,7 +49,7 @@ _DEFAULT_AGE: Final = "30d"
 class _RequeueDialog(ActionDialog):
     """Asks which finished steps the new run keeps. For one task, `y` keeps all, and a digit begins again from a step."""
 
-    FIELD_KEYS: ClassVar[str] = "y does it · 1-9 from that step · enter goes on · esc leaves"
+    field_keys = "y does it · 1-9 from that step · enter goes on · esc leaves"
 
     _detail: TaskDetail | None = None
     """The task, if it is one."""
@@ -89,9 +90,13 @@ class _RequeueDialog(ActionDialog):
     def _offer(self) -> None:
         ways, chosen = self._ways, self._way()
         ways.clear_options()
-        if self._detail is not None and self._detail.task.ending is not None:
-            ways.add_option(Option("undo the rest, or begin from scratch as a new task", id=_KEEP))
+        if self._detail is not None and (undo := self._detail.task.undo) is not None:
+            ways.add_option(
+                Option("begin from scratch as a new task" if undo.done else "go on undoing", id=_KEEP)
+            )
             ways.highlighted = 0
+            self.field_keys = "y does it · enter goes on · esc leaves"
+            self._draw_keys()
             return
         ways.add_option(Option("keep every finished step and go on", id=_KEEP))
         for step in self._steps or ():
@@ -125,7 +130,10 @@ class _RequeueDialog(ActionDialog):
         return f" ({fmt.number(without)} never got that far: refused)" if without else ""
 
     def _finished(self) -> list[str]:
-        return [checkpoint.name for checkpoint in self._detail.checkpoints] if self._detail else []
+        """The steps from which the task can begin again."""
+        if self._detail is None or self._detail.task.undo is not None:
+            return []
+        return [step.name for step in self._detail.checkpoints if step.is_step]
 
     def _way(self) -> str:
         place = self._ways.highlighted
@@ -135,15 +143,15 @@ class _RequeueDialog(ActionDialog):
         if self._detail is None:
             self._forecast.update("Reading its steps …")
             return
-        if self._detail.task.ending is not None:
-            self._forecast.update("Its steps were undone, as far as that was possible.")
+        if self._detail.task.undo is not None:
+            self._forecast.update(Text(f"It {after_requeue(self._detail.task.undo)}."))
             return
-        way, steps = self._way(), self._detail.checkpoints
+        way, steps = self._way(), tuple(step for step in self._detail.checkpoints if step.is_step)
         if way != _KEEP:
             first = 0 if way == _SCRATCH else self._finished().index(way.removeprefix(_STEP))
             repeated, steps = steps[first:], steps[:first]
         else:
-            repeated = tuple(step for step in steps if self._is_repeated(step))
+            repeated = self._last_failures(steps)
         kept = [step.name for step in steps if step not in repeated]
         following = next((name for name in self._detail.steps if name not in kept), None)
         if following is None and repeated:
@@ -151,12 +159,20 @@ class _RequeueDialog(ActionDialog):
         text = f"kept: {', '.join(map(fmt.printable, kept))}" if kept else "no step is kept"
         self._forecast.update(Text(f"{text}; next: {fmt.printable(following)}" if following else text))
 
-    def _is_repeated(self, step: CheckpointRow) -> bool:
-        """Whether the task has failed in this step. A failure that its function has handled is kept."""
+    def _last_failures(self, steps: Sequence[CheckpointRow]) -> tuple[CheckpointRow, ...]:
+        """The steps that the task has failed in. A failure that was followed by a success is kept: the function has handled it."""
         assert self._detail is not None
-        has_failed = step.timed_out or failure_of_step(step.value) is not None
-        ended_it = step is self._detail.checkpoints[-1] or step.name == failed_step(self._detail)
-        return self._detail.task.undoes and has_failed and ended_it
+        if not self._detail.task.undoes:
+            return ()
+        successes = [
+            place for place, step in enumerate(steps) if step.kind not in (*DROPPED_BY_REQUEUE, *NEUTRAL)
+        ]
+        last, named = max(successes, default=-1), failed_step(self._detail)
+        return tuple(
+            step
+            for place, step in enumerate(steps)
+            if step.kind in DROPPED_BY_REQUEUE and (place > last or step.name == named)
+        )
 
     def complete(self, request: ActionRequest) -> ActionRequest:
         way = self._way()
@@ -167,7 +183,7 @@ class _RequeueDialog(ActionDialog):
 class _CancelDialog(ActionDialog):
     """Says what stays done, and asks whether a task that can undo its steps does so first, and whether its children go on."""
 
-    FIELD_KEYS: ClassVar[str] = "r reason · y does it · n or esc leaves"
+    field_keys = "r reason · y does it · n or esc leaves"
 
     _undoes = False
     _finished: tuple[str, ...] = ()
@@ -210,7 +226,7 @@ class _CancelDialog(ActionDialog):
             self._finished = tuple(
                 fmt.printable(step.name)
                 for step in snapshot.task.checkpoints
-                if failure_of_step(step.value) is None
+                if step.is_step and not step.failed
             )
             begun = task.state == State.RUNNING or bool(self._finished)
             if task.undoes and begun and not self._undoes:
@@ -247,7 +263,7 @@ class _CancelDialog(ActionDialog):
 class _ExtendDialog(ActionDialog):
     """Asks for how many seconds more. Extending harms nobody, so Enter does it."""
 
-    FIELD_KEYS: ClassVar[str] = "enter extends · tab moves · esc leaves"
+    field_keys = "enter extends · tab moves · esc leaves"
 
     def fields(self) -> Sequence[Widget]:
         self._line = Entry(_DEFAULT_SECS, id="seconds", compact=True)

@@ -12,7 +12,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from textual.widget import Widget
 
@@ -91,7 +91,7 @@ class DeleteDialog(ActionDialog):
 class EditDialog(DeleteDialog):
     """Edits a value as JSON."""
 
-    FIELD_KEYS: ClassVar[str] = "↓ next value · enter goes on · tab moves · esc leaves"
+    field_keys = "↓ next value · enter goes on · tab moves · esc leaves"
 
     _begun: StateRow | None = None
     """The value that is being edited, as it was read."""

@@ -5,12 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Final
 
 from dura.records import NamespaceRow
-
-_INTERNAL: Final = "dura."
-"""The engine's own namespaces, which come last."""
+from dura.reserved import RESERVED
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +42,7 @@ class _Node:
 def branches(namespaces: Sequence[NamespaceRow], folded: Collection[str]) -> list[Branch]:
     """The lines of the tree; below the `folded` paths, namespaces are hidden."""
     root = _Node("")
-    for row in sorted(namespaces, key=lambda row: (row.namespace.startswith(_INTERNAL), row.namespace)):
+    for row in sorted(namespaces, key=lambda row: (row.namespace.startswith(RESERVED), row.namespace)):
         node = root
         for part in re.split(r"(?<=[.:/])(?=.)", row.namespace, flags=re.DOTALL):
             node = node.below.setdefault(part, _Node(node.path + part))

@@ -8,6 +8,7 @@ from dura.display import printable
 from dura.filters import quoted
 from dura.lists.schedules import SCHEDULES
 from dura.records import ScheduleRow
+from dura.reserved import schedule_key
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View
 
@@ -41,4 +42,4 @@ class SchedulesView(FilteredView[ScheduleRow]):
 
     def open(self) -> None:
         if (row := self.table.record) is not None:
-            self.post_message(View.ShowList("tasks", f"key:{quoted(f'schedule:{row.name}@')}"))
+            self.post_message(View.ShowList("tasks", f"key:{quoted(schedule_key(row.name))}"))

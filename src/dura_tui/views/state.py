@@ -12,7 +12,6 @@ from textual.app import ComposeResult
 from textual.containers import Horizontal
 from textual.widgets import Input
 
-from dura.checks import RESERVED
 from dura.display import plural, printable
 from dura.filters import parse, texts, to_line
 from dura.lists.cells import FAINT, cell
@@ -20,6 +19,7 @@ from dura.lists.state import KEYS, NAMESPACES
 from dura.lists.table import CellContext
 from dura.lists.text import counted, json_line
 from dura.records import Condition, StateRow, Want
+from dura.reserved import RESERVED
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
 from dura_tui.view_filters import VIEW_FILTERS, complete

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import singledispatch
 from typing import Any
 
-from dura.checks import RESERVED
 from dura.lists.text import is_limit, json_line
 from dura.records import (
     Approval,
@@ -19,6 +18,7 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
+from dura.reserved import RESERVED
 from dura.states import SleepCause, State
 from dura_tui.actions.requests import Target
 

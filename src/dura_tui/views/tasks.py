@@ -6,7 +6,8 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import printable
-from dura.lists.cells import FAINT
+from dura.lists.cells import FAINT, plain
+from dura.lists.steps import retry_wait
 from dura.lists.tasks import AGE_ORDERS, TASKS
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
@@ -93,6 +94,8 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         task = self.table.record
         if task is None:
             return ""
+        if task.next_retry is not None:
+            return f"waits for {plain(retry_wait(task.next_retry))}  task {printable(task.task_id)}"
         key = f"  key {task.idempotency_key}" if task.idempotency_key else ""
         return printable(f"task {task.task_id}{key}{f'  {task.error}' if task.error else ''}")
 

@@ -19,8 +19,9 @@ from dura.durations import duration
 from dura.ids import made_at
 from dura.lists import cells
 from dura.lists.cells import FAINT, Cell, cell
-from dura.lists.text import ago, failure_of_step, is_timer, took, who_lost
-from dura.records import AttemptRow, CheckpointRow, TaskDetail, Waiter
+from dura.lists.steps import mark, retry_history
+from dura.lists.text import ago, is_timer, took, who_lost
+from dura.records import AttemptRow, CheckpointRow, StepRetry, TaskDetail, Waiter
 from dura.states import TERMINAL, SleepCause, State
 
 _DELAYED: Final = ("┄", "magenta")
@@ -192,14 +193,13 @@ def _steps(detail: TaskDetail) -> list[Track]:
     found: list[Track] = []
     for checkpoint in detail.checkpoints:
         end, seconds = checkpoint.finished_at, checkpoint.seconds
-        failed = failure_of_step(checkpoint.value) is not None
+        glyph, colour = ("◷", "yellow") if checkpoint.timed_out else mark(checkpoint)
         spans: tuple[Span, ...] = ()
         if end is not None:
-            sign, style = _WAITING if checkpoint.timed_out else (_HELD, "red" if failed else "green")
+            sign, style = _WAITING if checkpoint.timed_out else (_HELD, colour)
             spans = (Span(_earlier(end, seconds or 0.0), end, sign, style),)
-        mark = ("◷ ", "yellow") if checkpoint.timed_out else ("✗ ", "red") if failed else ("✓ ", "green")
         note = cell(took(seconds, checkpoint.seconds_exact), "" if seconds is not None else FAINT)
-        label = (mark, (printable(checkpoint.name), ""))
+        label = ((f"{glyph} ", colour), (printable(checkpoint.name), ""))
         found.append(Track(f"step\0{checkpoint.name}", label, spans, note))
     return found
 
@@ -217,7 +217,15 @@ def _waits(detail: TaskDetail, now: datetime) -> list[Track]:
     attempt = detail.attempts[-1] if detail.attempts else None
     starts = [moment for moment in (since, attempt.started_at if attempt else None) if moment is not None]
     start = max(starts, default=now)
-    return [_wait(wait, min(start, now), now) for wait in detail.waits if wait.waiting]
+    waits = [_wait(wait, min(start, now), now) for wait in detail.waits if wait.waiting]
+    return waits + [_retry(retry, now) for retry in detail.retries]
+
+
+def _retry(retry: StepRetry, now: datetime) -> Track:
+    """The store does not know since when a step waits for its next attempt, so its line has words."""
+    label = (("↻ ", "magenta"), (printable(retry.step_name or "between steps"), ""))
+    left = cells.due_countdown(max(retry.due_at or now, now), now)
+    return Track(f"retry\0{retry.step_name}", label, (), left, words=retry_history(retry))
 
 
 def _wait(wait: Waiter, start: datetime, now: datetime) -> Track:

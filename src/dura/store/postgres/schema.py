@@ -9,6 +9,7 @@ from time import monotonic, sleep
 from typing import Final
 
 from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
+from dura.reserved import StateNamespace
 from dura.store import schema_version
 from dura.store.connection import Connection
 from dura.store.damage import TABLES
@@ -20,6 +21,9 @@ from dura.store.postgres.transaction import lock_store
 SCRIPTS: Final = Path(__file__).parent
 
 _FIRST_VERSION: Final = 7
+
+_ADDED_TABLES: Final = {"step_attempts": 8}
+"""The tables that later versions have added, and these versions."""
 
 _RETRY_SECONDS: Final = 0.1
 
@@ -71,20 +75,23 @@ def require_store(
             f"{path}: this database has no store in the schema {schema!r}. Check the address, or start the application that creates it.",
             path=path,
         )
-    if not tables >= {*TABLES, "task_count_shards"} - {"step_attempts"}:  # Version 8 has added that one.
+    if not tables >= {*TABLES, "task_count_shards"} - _ADDED_TABLES.keys():
         raise NotADuraStore(
             f"{path}: the schema {schema!r} has tables that are not a dura store. Nothing was written. Name another one: ?schema=NAME",
             path=path,
         )
     row = connection.execute(
-        f"""SELECT value FROM "{schema}".state WHERE namespace = 'dura.schema' AND key = 'version'"""  # noqa: S608 - a checked name
+        f"""SELECT value FROM "{schema}".state WHERE namespace = '{StateNamespace.SCHEMA}' AND key = 'version'"""  # noqa: S608 - a checked name
     ).fetchone()
-    version = _FIRST_VERSION if row is None else int(row[0])
+    # Somebody may have emptied the table `state`.
+    version = int(row[0]) if row else max(_ADDED_TABLES.get(table, _FIRST_VERSION) for table in tables)
     if version > schema_version.VERSION:
         raise schema_version.too_new(path, version)
     if version < schema_version.VERSION and not upgrade:
         raise StoreNeedsUpgrade(
-            f"{path}: an older dura wrote this store. Run `dura upgrade {shlex.quote(path)}`.", path=path
+            f"{path}: an older dura wrote this store. Run `dura upgrade {shlex.quote(path)}` as the user who owns its tables. "
+            "Programs of the older dura cannot use it afterwards.",
+            path=path,
         )
     return version
 
@@ -123,7 +130,7 @@ def _migrate(connection: ServerConnection, schema: str, version: int) -> None:
     for script in (*(f"migrations/{number:04}.sql" for number in numbers), *_FUNCTIONS):
         connection.execute_script((SCRIPTS / script).read_text("utf-8"))
     connection.execute(
-        "INSERT INTO state VALUES ('dura.schema', 'version', ?, time_text(now())) "
+        f"INSERT INTO state VALUES ('{StateNamespace.SCHEMA}', 'version', ?, time_text(now())) "  # noqa: S608 - constants
         "ON CONFLICT (namespace, key) DO UPDATE SET value = excluded.value, updated_at = excluded.updated_at",
         (str(schema_version.VERSION),),
     )

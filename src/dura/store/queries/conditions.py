@@ -10,16 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from dura.checks import RESERVED
 from dura.clock import add_seconds
 from dura.codec import encode, encode_ascii
 from dura.errors import InvalidValue
 from dura.records import Condition, KnownWords
+from dura.records.steps import NOT_STEPS
+from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
-from dura.store.audit import TARGETS
+from dura.store.outcomes import FAILURES, has_kind
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps, like
 from dura.store.queries.recent import failed_attempts
-from dura.store.waking import AWAITED, SEVERAL_EVENTS
+from dura.store.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 
 _LONGEST_VALUE: Final = 1_000
 """Maximum length of a value, in characters."""
@@ -30,13 +31,21 @@ other conditions can be added to it."""
 
 _REVERSED: Final = {">": "<", ">=": "<=", "<": ">", "<=": ">="}
 
-OWN_EVENTS_END: Final = "dura/"
-"""Comes after the names of all events of the engine's own, which begin with `dura.`, and before all others that follow them."""
 
 PARKED: Final = (
     f"(+r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS}))"
 )
 """Whether the run `r` sleeps on the event of the wait `w`."""
+
+IS_STEP: Final = f"NOT {has_kind(NOT_STEPS)}"
+"""Whether a row of `checkpoints` is a finished step."""
+
+STEPS_DONE: Final = f"""(
+    (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id)
+    - (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id AND kind IS NOT NULL
+       AND ({has_kind(NOT_STEPS)} OR ({has_kind(FAILURES)} AND (t.state = 'failed' OR t.ending IS NOT NULL))))
+)"""  # noqa: S608 - constants
+"""How many steps the task `t` has finished. As a difference, it reads only indexes, which is ten times as fast as reading the rows."""
 
 _MESSAGE: Final = """
     (SELECT CASE WHEN json_valid(e.reason) AND json_type(e.reason) = 'object'
@@ -71,32 +80,34 @@ _STEP: Final = f"""
          WHEN {_FAILED_STEP} IS NOT NULL THEN {_FAILED_STEP}
          WHEN json_valid(t.steps) THEN (
              SELECT s.value FROM json_each(t.steps) s WHERE NOT EXISTS (
-                 SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.checkpoint_name = s.value) LIMIT 1)
+                 SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.checkpoint_name = s.value AND {IS_STEP}) LIMIT 1)
          ELSE COALESCE(
              (SELECT w.step_name FROM waits w CROSS JOIN runs x ON x.run_id = w.run_id
               WHERE w.run_id = t.last_attempt_run AND +x.state = 'sleeping'
-              AND (+w.event_name = x.wake_event OR (x.wake_event IN {SEVERAL_EVENTS} AND w.step_name != '{AWAITED}')) LIMIT 1),
-             (SELECT c.checkpoint_name FROM checkpoints c WHERE c.task_id = t.task_id AND c.updated_at = (
-                  SELECT MAX(l.updated_at) FROM (SELECT updated_at FROM checkpoints k WHERE k.task_id = t.task_id LIMIT 200) l)
+              AND (+w.event_name = x.wake_event OR (x.wake_event IN {SEVERAL_EVENTS} AND {IS_STEP_WAIT})) LIMIT 1),
+             (SELECT a.step_name FROM step_attempts a WHERE a.task_id = t.task_id AND a.step_name != '' AND a.reason IS NOT NULL
+              AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND a.step_name IN (c.checkpoint_name, c.was) LIMIT 1) IS NULL LIMIT 1),
+             (SELECT c.checkpoint_name FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_STEP} AND c.updated_at = (
+                  SELECT MAX(l.updated_at) FROM (SELECT updated_at FROM checkpoints k WHERE k.task_id = t.task_id AND {IS_STEP} LIMIT 200) l)
               LIMIT 1))
     END
 """  # noqa: S608 - constants
-"""The task's current step: the one that it failed in, if the reason names it, or the first declared one that has not finished; without a declaration, the one that it waits in, else
+"""The task's current step: the one that it failed in, if the reason names it, or the first declared one that has not finished; without a declaration, the one that it waits in or retries, else
 the one that finished last."""
 
 _EVENT: Final = f"""
     (SELECT CASE WHEN x.wake_event IN {SEVERAL_EVENTS} THEN (
          SELECT group_concat(w.event_name, char(10)) FROM waits w
-         WHERE w.run_id = x.run_id AND NOT (+w.event_name >= '{RESERVED}' AND +w.event_name < '{OWN_EVENTS_END}'))
+         WHERE w.run_id = x.run_id AND NOT (+w.event_name >= '{RESERVED}' AND +w.event_name < '{RESERVED_END}'))
      ELSE x.wake_event END
      FROM runs x WHERE x.run_id = t.last_attempt_run AND +x.state = 'sleeping'
-     AND (x.wake_event IN {SEVERAL_EVENTS} OR x.wake_event < '{RESERVED}' OR x.wake_event >= '{OWN_EVENTS_END}'))
+     AND (x.wake_event IN {SEVERAL_EVENTS} OR x.wake_event < '{RESERVED}' OR x.wake_event >= '{RESERVED_END}'))
 """  # noqa: S608 - constants
 """The events of the application that its latest run sleeps on."""
 
 _CHANGED_BY: Final = f"""
     t.task_id IN (SELECT j.value FROM state s, json_each(s.value) j
-                  WHERE s.namespace = '{TARGETS}' AND s.key > {{entry}} || ':' AND s.key < {{entry}} || ';')
+                  WHERE s.namespace = '{StateNamespace.AUDIT_TARGETS}' AND s.key > {{entry}} || ':' AND s.key < {{entry}} || ';')
 """  # noqa: S608 - a constant
 """Whether the action on many tasks that has this key in the audit changed the task."""
 
@@ -221,7 +232,9 @@ def known_words(tx: ReadTransaction) -> KnownWords:
 
     declared = words("SELECT steps FROM tasks WHERE rowid < ? ORDER BY rowid DESC")
     steps = {step for text in declared for step in declared_steps(text) or ()}
-    steps |= words("SELECT checkpoint_name FROM checkpoints WHERE rowid < ? ORDER BY rowid DESC")
+    steps |= words(
+        f"SELECT CASE WHEN {IS_STEP} THEN checkpoint_name END FROM checkpoints WHERE rowid < ? ORDER BY rowid DESC"  # noqa: S608 - constants
+    )
     errors = {
         str(row["type"]) for row in failed_attempts(tx, _ERROR_TYPE, limit=_SAMPLE) if row["type"] is not None
     }

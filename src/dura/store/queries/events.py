@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from dura.checks import RESERVED
 from dura.clock import FOREVER
 from dura.records import Approval, AwaitedEvent, Condition, EventRow, PayloadTemplate, Waiter
-from dura.store.queries.conditions import OWN_EVENTS_END, PARKED, matches
+from dura.reserved import RESERVED, RESERVED_END
+from dura.store.queries.conditions import PARKED, matches
 from dura.store.queries.questions import Wait, open_questions, question_in
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
@@ -172,7 +172,7 @@ def _waiting_runs(
 
     If there may be, the runs with the soonest timeouts are added, unless `soonest` is false.
     """
-    values = {"part": like(part), "own": RESERVED, "own_end": OWN_EVENTS_END, "limit": _MOST_READ}
+    values = {"part": like(part), "own": RESERVED, "own_end": RESERVED_END, "limit": _MOST_READ}
     found: dict[Wait, str] = {}
     capped = False
     for side in ("< :own", ">= :own_end"):

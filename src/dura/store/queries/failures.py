@@ -13,7 +13,7 @@ from typing import Any, Final
 from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, SeenTask
 from dura.store.connection import Row
 from dura.store.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
-from dura.store.queries.conditions import NAMED_STEP, matches
+from dura.store.queries.conditions import IS_STEP, NAMED_STEP, matches
 from dura.store.queries.read_transaction import (
     OutOfTimeError,
     ReadTransaction,
@@ -66,11 +66,11 @@ _COLUMNS: Final = f"""
            {NAMED_STEP.format(reason="r.failure_reason")} AS step
 """
 
-_FINISHED_STEPS: Final = """
+_FINISHED_STEPS: Final = f"""
     (SELECT '[' || group_concat(json_array(CAST(updated_at AS TEXT), CAST(checkpoint_name AS TEXT)), ',') || ']'
-     FROM (SELECT updated_at, checkpoint_name FROM checkpoints c WHERE c.task_id = r.task_id LIMIT 200) c
+     FROM (SELECT updated_at, checkpoint_name FROM checkpoints c WHERE c.task_id = r.task_id AND {IS_STEP} LIMIT 200) c
      WHERE c.updated_at <= r.failed_at)
-"""
+"""  # noqa: S608 - constants
 """Time and name of the steps that had finished when the run `r` failed."""
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from dura.records import Remaining
+from dura.reserved import ALL_EVENTS, ANSWER, ANY_EVENT, ENDED, WaitKind, wait_target
 from dura.store.connection import Row
-from dura.store.events import ANSWER
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.waking import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED
+from dura.store.waking import IS_STEP_WAIT
 
 MOST_COUNTED: Final = 20_000
 """Maximum number of descendants that are counted, and of children from which those of a tree are chosen."""
@@ -23,19 +23,20 @@ def remaining(tx: ReadTransaction, task_id: str, event: str | None) -> Remaining
     """Return what is left of the things that an event of the engine stands for; None for other events."""
     if event in (ALL_EVENTS, ANY_EVENT):
         kinds = tx.rows(
-            """
+            f"""
             SELECT CASE WHEN event_name LIKE ? THEN 'answer' WHEN event_name LIKE ? THEN 'task' ELSE 'thing' END, COUNT(*)
-            FROM waits WHERE task_id = ? AND step_name != ? GROUP BY 1
-            """,
-            (f"{ANSWER}%", f"{ENDED}%", task_id, AWAITED),
+            FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL GROUP BY 1
+            """,  # noqa: S608 - constants
+            (f"{ANSWER}%", f"{ENDED}%", task_id),
         )
         kind = kinds[0][0] if len(kinds) == 1 else "thing"
         return Remaining(kind=kind, count=sum(row[1] for row in kinds)) if kinds else None
-    if not str(event).startswith(CHILDREN_ENDED):
+    target = wait_target(str(event))
+    if target.kind is not WaitKind.CHILDREN:
         return None
     row = tx.first(
         "SELECT COUNT(*), COUNT(terminal_at) FROM tasks WHERE parent_id = ? AND parent_step = ?",
-        (task_id, str(event).partition("/")[2]),
+        (task_id, target.subject),
     )
     return Remaining(kind="child", count=row[0] - row[1], total=row[0]) if row else None
 

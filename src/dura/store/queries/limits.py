@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dura.records import KeyLimit
-from dura.store.outcomes import LIMIT_EVENT, LIMIT_STEP
+from dura.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.store.queries.read_transaction import ReadTransaction, record
 
 _MOST_HOLDERS: Final = 10

@@ -14,6 +14,7 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.records import CountRow, PausedQueue, QueueLimit, QueueRow
+from dura.reserved import StateNamespace
 from dura.states import LIVE, TERMINAL, State
 from dura.store.connection import Row
 from dura.store.counts import COUNTERS, parse_key
@@ -167,15 +168,15 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
 def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...], str | None]:
     """Return what keeps workers from tasks: the paused queues and those with a limit, by name, and `Snapshot.moved`."""
     rows = tx.rows(
-        """
-        SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('dura.concurrency', 'dura.copy', 'dura.paused')
+        f"""
+        SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('{StateNamespace.CONCURRENCY}', '{StateNamespace.COPY}', '{StateNamespace.PAUSED}')
         ORDER BY namespace, key
-        """
+        """  # noqa: S608 - constants
     )
     return (
-        tuple(_paused_queue(row) for row in rows if row["namespace"] == "dura.paused"),
-        tuple(_queue_limit(tx, row) for row in rows if row["namespace"] == "dura.concurrency"),
-        next((_moved(row["value"]) for row in rows if row["namespace"] == "dura.copy"), None),
+        tuple(_paused_queue(row) for row in rows if row["namespace"] == StateNamespace.PAUSED),
+        tuple(_queue_limit(tx, row) for row in rows if row["namespace"] == StateNamespace.CONCURRENCY),
+        next((_moved(row["value"]) for row in rows if row["namespace"] == StateNamespace.COPY), None),
     )
 
 

@@ -62,6 +62,10 @@ class ReadTransaction(ABC):
     counts_failures = True
     """Whether the table `failure_counts` is kept."""
     indexes: frozenset[str]
+    records_steps = True
+    """Whether the store has the kinds of outcomes, the tasks that they have spawned, and the attempts of steps."""
+    outcome_kind = "kind"
+    """The kind of a row of `checkpoints`, as SQL."""
 
     def __init__(self, path: str, moment: datetime, part_seconds: float = PART_SECONDS) -> None:
         self.path = path

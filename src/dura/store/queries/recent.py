@@ -14,6 +14,7 @@ from dura.clock import add_seconds, seconds_between
 from dura.codec import decode
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
+from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
@@ -151,7 +152,8 @@ def _add_removed(
 ) -> None:
     """Add what cleanup has removed since (see `retention`)."""
     rows = tx.rows(
-        "SELECT key, value FROM state WHERE namespace = 'dura.history' AND key >= ?", (edges[-1][:13],)
+        f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY}' AND key >= ?",  # noqa: S608 - constants
+        (edges[-1][:13],),
     )
     places = {edge[:13]: place for place, edge in enumerate(edges[1:])}
     for hour, value in rows:

@@ -8,14 +8,15 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
+from dura.reserved import SLEEP_EVENT
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
 from dura.store.connection import Row
-from dura.store.events import SLEEP_EVENT
 from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, progress_of, record
+from dura.store.queries.steps import RESUMES_AT, next_retries
 
 _PERSISTENT_DEFERRALS: Final = 4
 """After so many, about ten seconds have passed."""
@@ -56,7 +57,7 @@ def sleepers(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -
     rows = tx.rows(
         f"""
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, COALESCE(r.sleep_cause, :delay) AS cause,
-               r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit,
+               r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit, {RESUMES_AT},
                t.terminal_at IS NOT NULL OR COALESCE(t.last_attempt_run, '') != r.run_id AS stray,
                (SELECT w.step_name FROM waits w WHERE w.run_id = r.run_id AND +w.event_name = r.wake_event LIMIT 1)
                    AS step_name
@@ -65,12 +66,15 @@ def sleepers(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -
         """,  # noqa: S608 - the conditions bind their values
         values | {"limit": limit, "delay": SleepCause.DELAY.value},
     )
+    retries = next_retries(tx, rows)
     asked = questions_of(tx, [row["wake_event"] for row in rows])
     return tuple(
         record(
             Sleeper,
             row,
             event_name=awaited_event(row),
+            resumes=row["resumes_at"] is not None,
+            next_retry=retries.get(row["task_id"]),
             question=asked.get(row["wake_event"]),
             remaining=remaining(tx, row["task_id"], row["wake_event"]),
         )

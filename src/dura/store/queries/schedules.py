@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from dura.records import ScheduledTask, ScheduleRow
+from dura.reserved import StateNamespace
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 
 _LONGEST_SECONDS: Final = 1e9
@@ -13,7 +14,9 @@ _LONGEST_SECONDS: Final = 1e9
 
 def schedules(tx: ReadTransaction) -> tuple[ScheduleRow, ...]:
     """Return all schedules, by name."""
-    rows = tx.rows("SELECT key, value FROM state WHERE namespace = 'dura.schedules' ORDER BY key")
+    rows = tx.rows(
+        f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.SCHEDULES}' ORDER BY key"  # noqa: S608 - constants
+    )
     return tuple(_schedule(tx, str(name), json_of(value)) for name, value in rows)
 
 

@@ -24,6 +24,7 @@ from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
 from dura.store.queries.state import audit, audit_page, in_use, keys, namespaces, one_key
+from dura.store.queries.steps import retrying_tasks
 from dura.store.queries.task_list import count_tasks, task_page
 from dura.store.queries.tasks import (
     StepTotals,
@@ -63,6 +64,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("sleepers", sleepers, want.sleepers, want.where)
     if want.deferred:
         read("deferred", deferred_tasks)
+    if want.retrying:
+        read("retrying", retrying_tasks)
     if want.awaited:
         read("awaited", awaited_events, want.awaited, want.events_like)
     if want.events:

@@ -6,13 +6,11 @@ from contextlib import closing
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from dura.checks import RESERVED
 from dura.errors import InvalidValue
 from dura.records import AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
-from dura.store.audit import NAMESPACE as AUDIT
-from dura.store.audit import TARGETS
+from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.store.connection import Row
-from dura.store.queries.conditions import OWN_EVENTS_END, glob
+from dura.store.queries.conditions import glob
 from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,
     OutOfTimeError,
@@ -65,23 +63,25 @@ def one_key(tx: ReadTransaction, namespace: str, key: str) -> StateRow | None:
 def in_use(tx: ReadTransaction) -> tuple[str, ...]:
     """Return which of `events`, `state`, `audit` and `schedules` have entries, apart from the engine's own."""
     row = tx.first(
-        """
+        f"""
         SELECT
             EXISTS (SELECT 1 FROM events WHERE event_name < :own)
                 OR EXISTS (SELECT 1 FROM events WHERE event_name >= :end) AS events,
             EXISTS (SELECT 1 FROM state WHERE namespace < :own)
                 OR EXISTS (SELECT 1 FROM state WHERE namespace >= :end) AS state,
             EXISTS (SELECT 1 FROM state WHERE namespace = :audit) AS audit,
-            EXISTS (SELECT 1 FROM state WHERE namespace = 'dura.schedules') AS schedules
-        """,
-        {"own": RESERVED, "end": OWN_EVENTS_END, "audit": AUDIT},
+            EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.SCHEDULES}') AS schedules
+        """,  # noqa: S608 - constants
+        {"own": RESERVED, "end": RESERVED_END, "audit": StateNamespace.AUDIT},
     )
     return tuple(name for name in ("events", "state", "audit", "schedules") if row and row[name])
 
 
 def audit(tx: ReadTransaction, limit: int) -> tuple[StateRow, ...]:
     """Return audit entries as they are stored, the latest first."""
-    return _state_rows(tx, "namespace = :namespace ORDER BY key DESC", {"namespace": AUDIT, "limit": limit})
+    return _state_rows(
+        tx, "namespace = :namespace ORDER BY key DESC", {"namespace": StateNamespace.AUDIT, "limit": limit}
+    )
 
 
 def _state_rows(tx: ReadTransaction, where: str, values: dict[str, Any]) -> tuple[StateRow, ...]:
@@ -117,7 +117,7 @@ def audit_page(tx: ReadTransaction, query: AuditQuery) -> AuditPage:
     next_page = query.after
     rows = tx.stream(
         "SELECT key, value, updated_at AS at FROM state WHERE namespace = ? AND key < ? ORDER BY key DESC",
-        (AUDIT, query.after or chr(0x10FFFF)),
+        (StateNamespace.AUDIT, query.after or chr(0x10FFFF)),
     )
     with closing(rows):
         try:
@@ -173,7 +173,7 @@ def _changed_targets(tx: ReadTransaction, entry: str) -> list[str]:
     """Return the targets that an action on many has changed."""
     rows = tx.rows(
         "SELECT value FROM state WHERE namespace = ? AND key > ? AND key < ?",
-        (TARGETS, f"{entry}:", f"{entry};"),
+        (StateNamespace.AUDIT_TARGETS, f"{entry}:", f"{entry};"),
     )
     return [str(target) for row in rows for target in json_of(row["value"]) or ()]
 

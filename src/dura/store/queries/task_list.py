@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 from dura.errors import InvalidValue
 from dura.records import TASK_SORTS, Condition, TaskPage, TaskQuery
 from dura.states import TERMINAL, State
-from dura.store.queries.conditions import ERROR, matches, single_value
+from dura.store.queries.conditions import ERROR, STEPS_DONE, matches, single_value
 from dura.store.queries.read_transaction import LAST_ROWID, OutOfTimeError, ReadTransaction, distinct
 from dura.store.queries.tasks import StepTotals, task_rows
 
@@ -288,7 +288,7 @@ _SORT_KEYS: Final = {
     "queue": "t.queue, -t.rowid",
     "state": "t.state, -t.rowid",
     "id": "t.task_id, -t.rowid",
-    "progress": "-(SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id), -t.rowid",
+    "progress": f"-{STEPS_DONE}, -t.rowid",
     "error": f"COALESCE({ERROR}, '~'), -t.rowid",
 }
 

@@ -17,16 +17,18 @@ from dura.records import (
     Family,
     Removable,
     StepCount,
+    StepRetry,
     TaskDetail,
     TaskRow,
+    UndoStatus,
     Waiter,
 )
-from dura.states import TERMINAL, State
+from dura.records.steps import NOT_STEPS
+from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.connection import Row
 from dura.store.lookup import OLDEST_LIVE
-from dura.store.outcomes import LIMIT_STEP
 from dura.store.queries import families
-from dura.store.queries.conditions import LATEST_FAILURE, PARKED
+from dura.store.queries.conditions import IS_STEP, LATEST_FAILURE, PARKED, STEPS_DONE
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
 from dura.store.queries.queues import restrictions
@@ -41,9 +43,10 @@ from dura.store.queries.read_transaction import (
 )
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import awaited_event, loss_of
-from dura.store.retention import IS_KEPT
+from dura.store.queries.steps import RESUMES_AT, abandoned_steps, next_retries, retries_of
+from dura.store.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
 from dura.store.transitions import LONGEST_LOG
-from dura.store.waking import AWAITED
+from dura.store.waking import IS_STEP_WAIT
 
 _LONGEST_ID: Final = 1_000
 _LONGEST_ERROR: Final = 200
@@ -71,9 +74,9 @@ _ROWS: Final = f"""
            t.idempotency_key, t.steps, r.state AS run_state, r.available_at, r.claim_expires_at, r.sleep_cause, r.wake_event,
            CASE WHEN json_valid(t.steps) THEN (
                SELECT COUNT(*) FROM json_each(t.steps) s
-               CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value)
-           ELSE (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id) END AS steps_done,
-           t.parent_id, t.ending, t.undoes, r.progress, CAST({LATEST_FAILURE} AS TEXT) AS reason
+               CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value WHERE {IS_STEP})
+           ELSE {STEPS_DONE} END AS steps_done,
+           t.parent_id, t.ending, t.undoes, r.progress, {RESUMES_AT}, CAST({LATEST_FAILURE} AS TEXT) AS reason
     FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
@@ -104,7 +107,9 @@ class StepTotals:
                 if found is not None and len(found) < self._COUNTED:
                     found.append((row["task_id"],))
             tasks = [task for found in latest.values() for task in found]
-            counts = iter(tx.counts("SELECT COUNT(*) FROM checkpoints WHERE task_id = ?", tasks))
+            counts = iter(
+                tx.counts(f"SELECT {STEPS_DONE} FROM tasks t WHERE t.task_id = ?", tasks)  # noqa: S608 - constants
+            )
             for name, found in latest.items():
                 self._totals[name] = median_high([next(counts) or 0 for _ in found] or [0]) or None
         return self._totals
@@ -115,10 +120,13 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], totals: StepTotals) ->
     rows = {row["seq"]: row for row in tx.rows(_ROWS, (json.dumps(rowids),))}
     found = [rows[rowid] for rowid in rowids if rowid in rows]
     expected = totals.of(tx, {row["name"] for row in found if row["steps"] is None})
-    return tuple(_task_row(tx, row, expected) for row in found)
+    retries = next_retries(tx, found)
+    return tuple(_task_row(tx, row, expected, retries.get(row["task_id"])) for row in found)
 
 
-def _task_row(tx: ReadTransaction, row: Row, expected: dict[str, int | None]) -> TaskRow:
+def _task_row(
+    tx: ReadTransaction, row: Row, expected: dict[str, int | None], retry: StepRetry | None
+) -> TaskRow:
     steps = declared_steps(row["steps"])
     sleeps = row["state"] == row["run_state"] == State.SLEEPING
     runs = row["state"] == row["run_state"] == State.RUNNING
@@ -127,7 +135,7 @@ def _task_row(tx: ReadTransaction, row: Row, expected: dict[str, int | None]) ->
         row,
         # In a file of dura 1.3.0, a task that ended can be alive again and still have the time of its end.
         ended_at=moment_of(row["ended_at"]) if row["state"] in TERMINAL else None,
-        steps_done=row["steps_done"] - _ended_with_a_step(row),
+        steps_done=row["steps_done"] - (not tx.records_steps and _ended_with_a_step(row)),
         due_at=moment_of(row["available_at"] if sleeps else row["claim_expires_at"] if runs else None),
         sleep_cause=row["sleep_cause"] if sleeps else None,
         wake_event=awaited_event(row) if sleeps else None,
@@ -136,6 +144,8 @@ def _task_row(tx: ReadTransaction, row: Row, expected: dict[str, int | None]) ->
         steps_declared=steps is not None,
         error=_error_line(row["reason"]),
         ending=_ending(row),
+        next_retry=retry,
+        undo=_undo(row),
         progress=progress_of(row["progress"]) if runs else None,
     )
 
@@ -149,6 +159,21 @@ def _ended_with_a_step(row: Row) -> bool:
 def _ending(row: Row) -> str | None:
     ending = json_of(row["ending"]) if row["state"] not in TERMINAL else None
     return str(ending.get("state")) if isinstance(ending, dict) else None
+
+
+def _undo(row: Row) -> UndoStatus | None:
+    ending = json_of(row["ending"]) if row["state"] in (State.FAILED, State.CANCELLED) else None
+    if not isinstance(ending, dict):
+        return None
+    reason = json_of(row["reason"]) if row["state"] == State.FAILED else None
+    needs, unknown = (
+        (reason.get("needs"), reason.get("unknown")) if isinstance(reason, dict) else (None, None)
+    )
+    return UndoStatus(
+        done=bool(ending.get("undone")),
+        needs=needs if isinstance(needs, str) else None,
+        unknown=tuple(map(str, unknown)) if isinstance(unknown, list) else (),
+    )
 
 
 def _error_line(reason: str | None) -> str | None:
@@ -209,7 +234,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
     if not row or not tasks:
         return None
     parents = chosen_tasks(tx, [tasks[0].parent_id], totals) if tasks[0].parent_id else ()
-    attempts = _attempts(tx, tasks[0])
+    attempts, waits = _attempts(tx, tasks[0]), _waits(tx, task_id)
     paused, queue_limits, _ = restrictions(tx)
     limit = None
     if row["limit_key"] is not None:
@@ -225,7 +250,9 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         steps=declared_steps(row["steps"]) or (),
         attempts=attempts,
         checkpoints=_checkpoints(tx, tasks[0], attempts),
-        waits=_waits(tx, task_id),
+        waits=waits,
+        retries=retries_of(tx, tasks[0], waits),
+        abandoned=abandoned_steps(tx, task_id),
         paused=next((each for each in paused if each.queue == tasks[0].queue), None),
         queue_limit=next((each for each in queue_limits if each.queue == tasks[0].queue), None),
         limit=limit,
@@ -304,11 +331,11 @@ def _checkpoints(
     tx: ReadTransaction, task: TaskRow, attempts: Sequence[AttemptRow]
 ) -> tuple[CheckpointRow, ...]:
     rows = tx.rows(
-        """
+        f"""
         SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(CAST(state AS BLOB)), 0) AS size,
-               owner_run_id AS run_id, updated_at AS finished_at
+               owner_run_id AS run_id, updated_at AS finished_at, {tx.outcome_kind} AS kind
         FROM checkpoints WHERE task_id = ? ORDER BY rowid DESC LIMIT ?
-        """,
+        """,  # noqa: S608 - constants
         (_DETAIL_VALUE_LIMIT + 1, task.task_id, _MOST_STEPS + 1),
     )
     rows.reverse()
@@ -321,7 +348,7 @@ def _checkpoints(
         finished_at, run = moment_of(row["finished_at"]), runs.get(row["run_id"])
         starts = [moment for moment in (previous, run.started_at if run else None) if moment is not None]
         seconds = None
-        if finished_at is not None and starts:
+        if finished_at is not None and starts and row["kind"] not in NOT_STEPS:
             # The clock may have been set back.
             seconds = max(0.0, (finished_at - max(starts)).total_seconds())
         interrupted = run is not None and (run.reclaims or run.deferrals)
@@ -334,18 +361,21 @@ def _checkpoints(
                 seconds_exact=not interrupted or (seconds or 0.0) < _EXACT_BELOW,
             )
         )
-        previous = finished_at or previous
+        # The step around a spawn goes on.
+        if row["kind"] != OutcomeKind.STEP_SPAWN:
+            previous = finished_at or previous
     return tuple(found)
 
 
 def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
     rows = tx.rows(
         f"""
-        SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at, w.asked_at, {PARKED} AS waiting,
+        SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at, w.asked_at,
+               {PARKED} AND w.unreached IS NULL AS waiting,
                CASE WHEN (w.timeout_at IS NULL OR w.timeout_at >= ?)
                     AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name) THEN w.question END AS question
         FROM runs r CROSS JOIN waits w ON w.run_id = r.run_id CROSS JOIN tasks t ON t.task_id = w.task_id
-        WHERE r.task_id = ? AND w.step_name != '{AWAITED}' AND w.step_name != '{LIMIT_STEP}' ORDER BY r.attempt, w.rowid LIMIT 200
+        WHERE r.task_id = ? AND {IS_STEP_WAIT} ORDER BY r.attempt, w.rowid LIMIT 200
         """,  # noqa: S608 - constants
         (tx.now, task_id),
     )
@@ -389,11 +419,11 @@ def chosen_tasks(tx: ReadTransaction, ids: Sequence[str], totals: StepTotals) ->
 def finished_steps(tx: ReadTransaction, ids: Sequence[str]) -> tuple[StepCount, ...]:
     """Return the steps that any of these tasks has finished, in the order in which they were first finished."""
     rows = tx.rows(
-        """
+        f"""
         SELECT c.checkpoint_name AS name, COUNT(*) AS tasks
-        FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value
+        FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value WHERE {IS_STEP}
         GROUP BY c.checkpoint_name ORDER BY MIN(c.updated_at), c.checkpoint_name LIMIT 50
-        """,
+        """,  # noqa: S608 - constants
         (json.dumps(ids),),
     )
     return tuple(record(StepCount, row) for row in rows)
@@ -413,7 +443,8 @@ def removable(tx: ReadTransaction, before: datetime) -> Removable:
     def count(rows: str, *values: str) -> int:
         return tx.count(f"SELECT COUNT(*) FROM ({rows} LIMIT {_MOST_COUNTED}) t", values)  # noqa: S608 - constants
 
-    ended = f"{_ENDED} AND NOT ({IS_KEPT})" if "tasks_children" in tx.indexes else _ENDED
+    kept = IS_KEPT if tx.records_steps else IS_KEPT_IN_VERSION_7
+    ended = f"{_ENDED} AND NOT ({kept})" if "tasks_children" in tx.indexes else _ENDED
     tasks = {state.value: count(ended, state, cutoff) for state in TERMINAL}
     events = count(_UNUSED_EVENTS, events_before)
     capped = tx.truncated or max(*tasks.values(), events) >= _MOST_COUNTED

@@ -43,6 +43,8 @@ class FileReadTransaction(ReadTransaction):
         self.origin = "1.3.0" if version == 1 else "dura"
         self.has_counters = version > 1
         self.counts_failures = version >= versions.FIRST_WITH_ALL_COUNTERS and not has_triggers(connection)
+        if version < versions.FIRST_WITH_KINDS:
+            self.records_steps, self.outcome_kind = False, versions.DERIVED_KIND
         self.indexes = frozenset(
             row[0] for row in self.rows("SELECT name FROM sqlite_master WHERE type = 'index'")
         )

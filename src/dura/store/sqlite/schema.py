@@ -16,6 +16,7 @@ from dura.errors import (
     TransactionError,
     raised_by_dura,
 )
+from dura.reserved import StateNamespace
 from dura.store import schema_version
 from dura.store.counts import has_triggers, rebuild
 from dura.store.sqlite import versions
@@ -163,7 +164,7 @@ def _fences(connection: sqlite3.Connection, version: int) -> tuple[str, ...]:
 def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int) -> None:
     """Record the version in the table `state`, and in the file's header unless that is the application's."""
     tx.execute(
-        "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.schema', 'version', ?, ?) "
+        f"INSERT INTO state (namespace, key, value, updated_at) VALUES ('{StateNamespace.SCHEMA}', 'version', ?, ?) "  # noqa: S608 - constants
         "ON CONFLICT (namespace, key) DO UPDATE SET value = excluded.value, updated_at = excluded.updated_at",
         (str(schema_version.VERSION), tx.now),
     )

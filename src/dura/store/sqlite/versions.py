@@ -16,10 +16,30 @@ from pathlib import Path
 from typing import Final
 
 from dura.errors import NotADuraStore
+from dura.reserved import FAILURE_KEY, GROUP_KEY, StateNamespace
 from dura.store import schema_version
 
 FIRST_WITH_ALL_COUNTERS: Final = 6
 """Older ones did not keep all numbers that are in `counts`."""
+
+FIRST_WITH_KINDS: Final = 8
+"""Older ones have neither the kinds of outcomes nor the attempts of steps."""
+
+DERIVED_KIND: Final = f"""
+    CASE WHEN state IS NULL THEN 'timeout'
+         WHEN state GLOB '{{"{FAILURE_KEY}": {{"type": *, "attempts": *'
+              THEN CASE WHEN state GLOB '*, "undoes": true}}}}' THEN 'undo_failure' ELSE 'failure' END
+         WHEN state GLOB '{{"answer": *, "by": *, "at": *, "question": *' THEN 'answer'
+         WHEN state GLOB '{{"{GROUP_KEY}": {{"step": *' THEN 'group'
+         WHEN checkpoint_name NOT GLOB 'result of *' THEN NULL
+         WHEN state = '{{"failed": []}}' THEN 'group_result'
+         WHEN state GLOB '{{"failed": *' THEN 'failed_group'
+         WHEN state GLOB '{{"state": "completed", "value": *' OR state = '{{"state": "removed"}}' THEN 'result'
+         WHEN state GLOB '{{"state": "failed", "value": *' OR state GLOB '{{"state": "cancelled", "value": *' THEN 'failed_result'
+    END
+"""
+"""The kind of an outcome in such a store, as its own engine reads it. It is not in the temporary view, since counting steps would then read
+all their values."""
 
 FENCE_TABLE: Final = "dura_fence"
 """Only in files of dura 2.0.0; see fences/counters.sql."""
@@ -61,11 +81,11 @@ _ADDED: Final = {
 }
 """By version: a table and a column of it that the next version has added."""
 
-_RECORDED: Final = """
-    SELECT CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.schema' AND key = 'version'
-"""
+_RECORDED: Final = f"""
+    SELECT CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.SCHEMA}' AND key = 'version'
+"""  # noqa: S608 - constants
 
-NEWER_OR_MARKED: Final = f"{schema_version.NEWER_THAN} UNION ALL SELECT 1 FROM state WHERE namespace = 'dura.copy' AND key = 'mark'"  # noqa: S608 - a constant
+NEWER_OR_MARKED: Final = f"{schema_version.NEWER_THAN} UNION ALL SELECT 1 FROM state WHERE namespace = '{StateNamespace.COPY}' AND key = 'mark'"  # noqa: S608 - a constant
 """A row if the store has a newer version, or the mark of a copy. Every write asks this, because a store that is in use can get either."""
 
 

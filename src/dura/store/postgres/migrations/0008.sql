@@ -29,6 +29,7 @@ CREATE TABLE step_attempts (
 );
 
 CREATE INDEX checkpoints_child ON checkpoints (child_id) WHERE child_id IS NOT NULL;
+CREATE INDEX checkpoints_kind ON checkpoints (task_id, kind) WHERE kind IS NOT NULL;
 
 UPDATE checkpoints SET kind = 'timeout' WHERE state IS NULL;
 
@@ -97,6 +98,27 @@ DO $$ BEGIN
         );
         INSERT INTO pool_locks (taken_at) VALUES ('epoch');
     END IF;
+END $$;
+
+-- Whoever may use `checkpoints` may use the new tables, whichever role upgrades. A sequence follows the owner of its table.
+DO $$ DECLARE
+    owner_of_store regrole := (SELECT relowner FROM pg_class WHERE oid = 'checkpoints'::regclass);
+    given record;
+BEGIN
+    EXECUTE format('ALTER TABLE step_attempts OWNER TO %s', owner_of_store);
+    EXECUTE format('ALTER TABLE pool_locks OWNER TO %s', owner_of_store);
+    FOR given IN
+        SELECT pair.added, acl.* FROM (VALUES
+            ('checkpoints', 'TABLE step_attempts'),
+            ('checkpoints', (SELECT 'TABLE pool_locks' FROM pg_class WHERE oid = 'pool_locks'::regclass AND relacl IS NULL)),
+            (pg_get_serial_sequence('checkpoints', 'rowid'), 'SEQUENCE ' || pg_get_serial_sequence('step_attempts', 'rowid'))
+        ) pair (model, added) JOIN pg_class c ON c.oid = pair.model::regclass, aclexplode(c.relacl) acl
+        WHERE pair.added IS NOT NULL
+    LOOP
+        EXECUTE format('GRANT %s ON %s TO %s %s', given.privilege_type, given.added,
+                       CASE given.grantee WHEN 0 THEN 'PUBLIC' ELSE given.grantee::regrole::text END,
+                       CASE WHEN given.is_grantable THEN 'WITH GRANT OPTION' END);
+    END LOOP;
 END $$;
 
 ALTER INDEX tasks_pkey SET (fillfactor = 60, deduplicate_items = off);

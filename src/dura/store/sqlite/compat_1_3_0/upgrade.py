@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from dura.reserved import StateNamespace
 from dura.store.damaged_runs import correct_types, corrected_values
 from dura.store.sqlite.compat_1_3_0.reconcile import reconcile
 from dura.store.sqlite.versions import COLUMNS_1_3_0, statements
@@ -141,7 +142,7 @@ def upgrade_1_3_0(tx: Transaction) -> tuple[str, ...]:
     for statement in (*statements("compat_1_3_0/indexes.sql"), *statements("compat_1_3_0/triggers.sql")):
         tx.execute(statement)
     tx.execute(
-        "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.schema', 'upgrade', ?, ?)",
+        f"INSERT INTO state (namespace, key, value, updated_at) VALUES ('{StateNamespace.SCHEMA}', 'upgrade', ?, ?)",  # noqa: S608 - constants
         (json.dumps({"from": "1.3.0", "report": report}), tx.now),
     )
     return tuple(report)

@@ -31,6 +31,9 @@ CREATE TABLE step_attempts (                      -- a step whose function has f
 -- Which tasks may still ask for the result of this one?
 CREATE INDEX checkpoints_child ON checkpoints (child_id) WHERE child_id IS NOT NULL;
 
+-- How many of a task's outcomes are not finished steps?
+CREATE INDEX checkpoints_kind ON checkpoints (task_id, kind) WHERE kind IS NOT NULL;
+
 -- The existing rows, by the rules of version 7.
 
 UPDATE checkpoints SET kind = 'timeout' WHERE state IS NULL;

@@ -1,0 +1,111 @@
+"""The steps of a task: their outcomes, their attempts, and how far they were undone."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from dura.states import OutcomeKind
+
+NOT_STEPS: Final = (OutcomeKind.CANCELLED, OutcomeKind.TIMER, OutcomeKind.STEP_SPAWN)
+"""The kinds of outcomes that a replay needs, but that are not finished steps."""
+
+DROPPED_BY_REQUEUE: Final = (
+    OutcomeKind.FAILURE,
+    OutcomeKind.TIMEOUT,
+    OutcomeKind.FAILED_RESULT,
+    OutcomeKind.FAILED_GROUP,
+    OutcomeKind.CANCELLED,
+    OutcomeKind.TIMER,
+)
+"""The kinds that a requeue drops unless a success has followed them."""
+
+NEUTRAL: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, OutcomeKind.STEP_SPAWN)
+"""The kinds that do not count as such a success."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class CheckpointRow:
+    """A stored outcome, usually that of a finished step."""
+
+    name: str
+    value: str | None
+    """JSON text; None for a wait that timed out."""
+    size: int
+    """Size of the stored value in bytes."""
+    finished_at: datetime | None
+    seconds: float | None
+    """Duration: since the previous step finished, or since the attempt started if that was later."""
+    seconds_exact: bool
+    """False if the attempt was interrupted, so that the step may have taken less."""
+    run_id: str | None
+    kind: str | None = None
+    """An `OutcomeKind`; None for a plain value."""
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the step was a wait that timed out."""
+        return self.value is None
+
+    @property
+    def failed(self) -> bool:
+        """Whether the step has failed for good."""
+        return self.kind in (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
+
+    @property
+    def is_step(self) -> bool:
+        """False for a cancelled call, a timer of asyncio, and a spawn inside a step."""
+        return self.kind not in NOT_STEPS
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class StepRetry:
+    """A step that will be called again, since it has failed or raised `RetryAfter`."""
+
+    step_name: str
+    """Empty for the code between the steps."""
+    failures: int
+    pauses: int
+    """How often it has raised `RetryAfter`."""
+    due_at: datetime | None
+    """None if it is due at once."""
+    reason: str
+    """Type and message of its latest exception."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class RetryingTasks:
+    """Sleeping tasks of one name that wait to call the same step again, in the same run."""
+
+    name: str
+    retry: StepRetry
+    """That of the task that is due first."""
+    tasks: int
+    capped: bool
+    """Whether there may be more."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class AbandonedStep:
+    """A step that has overrun its time, and has not returned since."""
+
+    step_name: str
+    calls: int
+    at: datetime | None
+    """When the last of these calls was abandoned."""
+    worker_id: str
+    presence: str
+    """Whether the process that executes it is `alive`, `gone` or `unknown`."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class UndoStatus:
+    """How far a task that has ended got with undoing its steps. It decides what a requeue does."""
+
+    done: bool
+    """If true, a requeue spawns a new task. Otherwise it undoes the rest."""
+    needs: str | None
+    """A step that the task has never run, and that a requeue runs first because the undo steps need it."""
+    unknown: tuple[str, ...]
+    """The steps that still executed when it ended. A requeue does not wait for them."""

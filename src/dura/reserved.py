@@ -1,0 +1,140 @@
+"""The names that the engine keeps for itself in a store. Only this module and the SQL files spell them.
+
+They are stored, so none of them can change. docs/reference/schema.md describes the rows that have them.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+RESERVED: Final = "dura."
+"""The prefix that the events and the state namespaces of an application must not have."""
+
+RESERVED_END: Final = "dura/"
+"""Sorts after all names with that prefix, and before all others that follow them."""
+
+
+class StateNamespace(StrEnum):
+    """The engine's namespaces in the table `state`."""
+
+    AUDIT = "dura.audit"
+    """What operators have done."""
+    AUDIT_TARGETS = "dura.audit.targets"
+    """What their actions on many targets have changed."""
+    CANCELS = "dura.cancels"
+    """Tasks whose children are still being cancelled."""
+    CONCURRENCY = "dura.concurrency"
+    """How many tasks of a queue may run at once."""
+    COPY = "dura.copy"
+    """The mark of a store that a copy has closed."""
+    COUNTS = "dura.counts"
+    """The number of tasks by queue, name and state."""
+    HISTORY = "dura.history"
+    """Completed tasks and failed attempts that cleanup has removed, by hour."""
+    PAUSED = "dura.paused"
+    """Paused queues."""
+    REMOVALS = "dura.removals"
+    """Removed tasks that still have rows in other tables."""
+    SCHEDULES = "dura.schedules"
+    """Schedules."""
+    SCHEMA = "dura.schema"
+    """The version of the schema, and the report of an upgrade."""
+    WAKES = "dura.wakes"
+    """Events that have not woken all of their runs yet."""
+
+
+# --- events -----------------------------------------------------------------------------------------------------------
+
+SLEEP_EVENT: Final = "dura.sleep"
+"""What sleeping steps wait for. Nothing emits it."""
+
+POLL_EVENT: Final = "dura.poll"
+"""What a poll waits for between its calls. Nothing emits it. The step keeps one row in `waits`."""
+
+ANSWER: Final = "dura.answer:"
+"""The prefix of the events that answers to questions emit."""
+
+ENDED: Final = "dura.ended:"
+"""The prefix of a wait for the end of another task, whose id follows. Nothing emits it."""
+
+CHILDREN_ENDED: Final = "dura.children:"
+"""The prefix of a wait for all tasks that a step has spawned. `TASK_ID/STEP` follows."""
+
+LIMIT_EVENT: Final = "dura.limit:"
+"""The prefix of a wait for a place under a limit, whose key follows."""
+
+ANY_EVENT: Final = "dura.any"
+"""What a run sleeps on that has several waits, each of which wakes it."""
+
+ALL_EVENTS: Final = "dura.all"
+"""What a run sleeps on that has several waits, of which only the last one wakes it."""
+
+
+class WaitKind(StrEnum):
+    """What the name of an event stands for."""
+
+    EVENT = "event"
+    SLEEP = "sleep"
+    POLL = "poll"
+    ANSWER = "answer"
+    TASK = "task"
+    CHILDREN = "children"
+    LIMIT = "limit"
+    SEVERAL = "several"
+
+
+class WaitTarget(NamedTuple):
+    """What a step or a run waits for."""
+
+    kind: WaitKind
+    subject: str
+    """The application's event, the id of the question or task, the step that has spawned the children, or the limit's key; else empty."""
+
+
+_KINDS: Final = {
+    SLEEP_EVENT: WaitKind.SLEEP,
+    POLL_EVENT: WaitKind.POLL,
+    ANSWER: WaitKind.ANSWER,
+    ENDED: WaitKind.TASK,
+    CHILDREN_ENDED: WaitKind.CHILDREN,
+    LIMIT_EVENT: WaitKind.LIMIT,
+    ANY_EVENT: WaitKind.SEVERAL,
+    ALL_EVENTS: WaitKind.SEVERAL,
+}
+
+
+def wait_target(event: str) -> WaitTarget:
+    """Turn the name of an event into its kind and its subject."""
+    prefix, colon, subject = event.partition(":")
+    kind = _KINDS.get(prefix + colon)
+    if kind is None:
+        return WaitTarget(WaitKind.EVENT, event)
+    return WaitTarget(kind, subject.partition("/")[2] if kind is WaitKind.CHILDREN else subject)
+
+
+# --- rows of `waits` that belong to no step ---------------------------------------------------------------------------
+
+AWAITED: Final = "dura.awaited"
+"""The step and event of a row which says that others wait for the end of its task. Every task that ends removes its waits, so only tasks
+that had some need to look for others."""
+
+LIMIT_STEP: Final = "dura.limit"
+"""The step of a row with which a task waits for a place under its limit."""
+
+RESERVED_STEPS: Final = (AWAITED, LIMIT_STEP)
+"""The names that the steps of an application must not have."""
+
+# --- keys -------------------------------------------------------------------------------------------------------------
+
+FAILURE_KEY: Final = "dura.failed"
+GROUP_KEY: Final = "dura.group"
+"""The keys in the JSON of two kinds of outcomes. An application's results may have them too."""
+
+STATE_LOCK: Final = "dura.state:"
+"""The prefix of the names by which a server locks namespaces and keys of the state."""
+
+
+def schedule_key(schedule: str, run: str = "") -> str:
+    """The idempotency key of a schedule's task. Without `run`, the prefix of all of them."""
+    return f"schedule:{schedule}@{run}"

@@ -1,0 +1,136 @@
+"""Steps that wait for another attempt, and abandoned ones.
+
+A row of `step_attempts` stays after its step has finished, so it counts only while the step has no outcome.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from dura.records import AbandonedStep, RetryingTasks, StepRetry, TaskRow, Waiter
+from dura.states import TERMINAL
+from dura.store.connection import Row
+from dura.store.queries.presence import presences
+from dura.store.queries.read_transaction import ReadTransaction, json_of, record
+
+RESUMES_AT: Final = (
+    "CASE WHEN r.sleep_cause = 'backoff' AND r.started_at IS NOT NULL THEN r.available_at END AS resumes_at"
+)
+"""When the run `r` goes on, if it has begun and sleeps in a backoff. A run that sleeps after a failed one has not begun."""
+
+_MOST_SHOWN: Final = 200
+"""Maximum number of steps of either kind in the details of a task."""
+
+_MOST_SLEEPERS: Final = 1_000
+"""Sleeping runs that are read for `retrying_tasks`."""
+
+
+def next_retries(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetry]:
+    """Return by task the step that its run waits to call again. `runs` have `task_id` and `RESUMES_AT`."""
+    resumes = {run["task_id"]: str(run["resumes_at"]) for run in runs if run["resumes_at"] is not None}
+    found = {}
+    for task_id, rows in _unfinished(tx, list(resumes)).items():
+        timed = [row for row in rows if row["due_at"] is not None]
+        # The run is due just after its step, unless a timer or the task's deadline comes first.
+        until_then = [row for row in timed if str(row["due_at"]) <= resumes[task_id]]
+        if timed:
+            found[task_id] = record(StepRetry, until_then[-1] if until_then else timed[0])
+    return found
+
+
+def retrying_tasks(tx: ReadTransaction) -> tuple[RetryingTasks, ...]:
+    """Return the tasks that wait to call a step again, by name and step, the most first."""
+    if not tx.records_steps:
+        return ()
+    runs = tx.rows(
+        f"""
+        SELECT r.task_id, r.resumes_at, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS name
+        FROM (SELECT r.task_id, {RESUMES_AT} FROM runs r WHERE r.state = 'sleeping' ORDER BY r.available_at LIMIT ?) r
+        WHERE r.resumes_at IS NOT NULL
+        """,  # noqa: S608 - constants
+        (_MOST_SLEEPERS,),
+    )
+    if not (retries := next_retries(tx, runs)):
+        return ()
+    sleeping = "SELECT COUNT(*) FROM (SELECT 1 FROM runs WHERE state = 'sleeping' LIMIT ?) r"
+    capped = tx.count(sleeping, (_MOST_SLEEPERS + 1,)) > _MOST_SLEEPERS or tx.truncated
+    groups = defaultdict(list)
+    for run in runs:
+        if retry := retries.get(run["task_id"]):
+            groups[str(run["name"]), retry.step_name].append(retry)
+    found = [
+        RetryingTasks(name=name, retry=alike[0], tasks=len(alike), capped=capped)
+        for (name, _), alike in groups.items()
+    ]
+    return tuple(sorted(found, key=lambda each: -each.tasks))
+
+
+def retries_of(tx: ReadTransaction, task: TaskRow, waits: Sequence[Waiter]) -> tuple[StepRetry, ...]:
+    """Return the steps of a task that will be called again, the one that is due first at the top."""
+    if task.state in TERMINAL:
+        return ()
+    retries = [record(StepRetry, row) for row in _unfinished(tx, [task.task_id])[task.task_id]]
+    # The code between the steps and polls go on without an outcome, so their rows count only until they are due.
+    go_on = {"", *(wait.step_name for wait in waits)}
+    return tuple(
+        each
+        for each in retries
+        if each.step_name not in go_on or each == task.next_retry or (each.due_at or tx.moment) > tx.moment
+    )[:_MOST_SHOWN]
+
+
+def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, ...]:
+    """Return the steps of a task that have overrun their time and not returned."""
+    if not tx.records_steps:
+        return ()
+    rows = tx.rows(
+        """
+        SELECT step_name, abandoned AS calls, abandoned_at AS at, COALESCE(abandoned_by, '') AS worker_id
+        FROM step_attempts WHERE task_id = ? AND abandoned > 0 ORDER BY step_name LIMIT ?
+        """,
+        (task_id, _MOST_SHOWN),
+    )
+    present = presences(tx, {str(row["worker_id"]) for row in rows}) if rows else {}
+    return tuple(record(AbandonedStep, row, presence=present[str(row["worker_id"])]) for row in rows)
+
+
+def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:
+    """Return by task the postponed steps without an outcome, in the order in which they are due."""
+    found: defaultdict[str, list[Row]] = defaultdict(list)
+    if not task_ids or not tx.records_steps:
+        return found
+    chosen = (json.dumps(task_ids),)
+    rows = tx.rows(
+        """
+        SELECT a.task_id, a.step_name, a.failures, a.pauses, a.due_at, a.reason
+        FROM json_each(?) pick CROSS JOIN step_attempts a ON a.task_id = pick.value
+        WHERE a.reason IS NOT NULL
+        AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND c.checkpoint_name = a.step_name) IS NULL
+        """,
+        chosen,
+    )
+    if not rows:
+        return found
+    # The attempts of a renamed step are kept under its former name.
+    former = "SELECT c.task_id, c.was FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value WHERE c.was IS NOT NULL"
+    finished = {tuple(row) for row in tx.rows(former, chosen)}
+    owed = _undo_steps(tx, chosen)
+    for row in sorted(rows, key=lambda row: (str(row["due_at"] or ""), str(row["step_name"]))):
+        task_id, step = row["task_id"], row["step_name"]
+        if (task_id, step) not in finished and (task_id not in owed or step in owed[task_id]):
+            found[task_id].append(row)
+    return found
+
+
+def _undo_steps(tx: ReadTransaction, chosen: tuple[str]) -> dict[str, set[str]]:
+    """Return the undo steps of those tasks that are undoing, and therefore call no other steps."""
+    undoing = "SELECT t.task_id, t.owed FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value WHERE t.ending IS NOT NULL"
+    found = {}
+    for row in tx.rows(undoing, chosen):
+        owed = json_of(row["owed"])
+        if isinstance(owed, dict) and isinstance(steps := owed.get("steps"), list):
+            found[row["task_id"]] = set(map(str, steps))
+    return found
