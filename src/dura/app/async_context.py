@@ -16,7 +16,7 @@ from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
 from dura.app.steps import Duration, Step, StepCall, Undo, seconds_of, timeout_of
 from dura.checks import check_unreserved_name
-from dura.store.events import SLEEP_EVENT
+from dura.reserved import SLEEP_EVENT
 from dura.store.outcomes import Stored
 from dura.values import codec_of
 

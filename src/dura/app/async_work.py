@@ -21,9 +21,10 @@ from dura.app.retrying import Retry, pending_retry
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
-from dura.store.events import SLEEP_EVENT, Look, Wait
+from dura.reserved import POLL_EVENT, SLEEP_EVENT
+from dura.store.events import Look, Wait
 from dura.store.history import Entry
-from dura.store.outcomes import CANCELLED, POLL_EVENT, TIMED_OUT, Stored
+from dura.store.outcomes import CANCELLED, TIMED_OUT, Stored
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer
 

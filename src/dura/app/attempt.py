@@ -18,10 +18,11 @@ from dura.app.steps import StepCall
 from dura.codec import encode, is_scalar
 from dura.errors import EngineError, StepTimeout
 from dura.log import logger_of
+from dura.reserved import POLL_EVENT
 from dura.store import attempts, operators
 from dura.store.events import Wait
 from dura.store.history import Entry
-from dura.store.outcomes import POLL_EVENT, Stored
+from dura.store.outcomes import Stored
 from dura.store.spawn import NewTask
 from dura.store.transaction import Transaction
 

@@ -15,7 +15,8 @@ from dura.app.skipping import SKIPPED, Placeholder
 from dura.app.steps import Duration, Step, StepCall, Undo, seconds_of, timeout_of
 from dura.app.timeouts import limited
 from dura.checks import check_unreserved_name
-from dura.store.events import SLEEP_EVENT, Wait
+from dura.reserved import SLEEP_EVENT
+from dura.store.events import Wait
 from dura.store.history import Entry
 from dura.store.outcomes import TIMED_OUT, Stored
 from dura.values import codec_of

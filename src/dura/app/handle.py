@@ -16,10 +16,10 @@ from dura.app.spawns import Spawn
 from dura.app.steps import Duration, timeout_of
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of
+from dura.reserved import ENDED
 from dura.states import TERMINAL
 from dura.store.lookup import task_end
 from dura.store.outcomes import Stored, task_in
-from dura.store.waking import ENDED
 
 R = TypeVar("R")
 

@@ -9,7 +9,7 @@ from dura.checks import check_name, check_optional_name
 from dura.codec import encode
 from dura.forms import form_of
 from dura.ids import new_id
-from dura.store.events import ANSWER
+from dura.reserved import ANSWER
 from dura.values import as_json, codec_of
 
 NO_DEFAULT: Final[Any] = object()

@@ -12,7 +12,6 @@ from typing import Any, Final, NamedTuple
 from dura.codec import decode, encode
 from dura.errors import StepFailed, Unfit
 from dura.reserved import FAILURE_KEY, GROUP_KEY
-from dura.reserved import POLL_EVENT as POLL_EVENT
 from dura.states import OutcomeKind, State
 from dura.store.connection import Connection
 from dura.store.transaction import Transaction

@@ -20,6 +20,7 @@ from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
 from dura.clock import add_seconds
+from dura.reserved import StateNamespace
 from dura.store.connection import Connection, Cursor
 
 R = TypeVar("R")
@@ -47,12 +48,10 @@ _counter_keys: Final[dict[tuple[str, str, str], str]] = {}
 
 _MOST_COUNTER_KEYS: Final = 4096
 
-_ADD_TO_COUNTER: Final = (
-    "UPDATE OR IGNORE state SET value = CAST(value + ? AS TEXT) WHERE namespace = 'dura.counts' AND key = ?"
-)
+_ADD_TO_COUNTER: Final = f"UPDATE OR IGNORE state SET value = CAST(value + ? AS TEXT) WHERE namespace = '{StateNamespace.COUNTS}' AND key = ?"  # noqa: S608 - constants
 """`OR IGNORE` passes the trigger that stops dura 2.0.0 (sqlite/fences/counters.sql)."""
 
-_NEW_COUNTER: Final = "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.counts', ?, ?, ?) ON CONFLICT DO NOTHING"
+_NEW_COUNTER: Final = f"INSERT INTO state (namespace, key, value, updated_at) VALUES ('{StateNamespace.COUNTS}', ?, ?, ?) ON CONFLICT DO NOTHING"  # noqa: S608 - constants
 
 
 class _ClaimsVersion:

@@ -1,0 +1,64 @@
+"""The engine's own names are spelled in one module, and the schema page has them all."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from dura import InvalidValue, reserved
+from dura.checks import check_step_name
+from dura.reserved import RESERVED_STEPS, StateNamespace, wait_target
+from dura.states import OutcomeKind
+
+ROOT = Path(__file__).parents[1]
+PAGE = (ROOT / "docs" / "reference" / "schema.md").read_text("utf-8")
+NAME = r"dura\.[a-z.]*[a-z]"
+NAMES = {
+    found[0]
+    for constant, value in (vars(reserved) | dict(StateNamespace.__members__)).items()
+    if constant.isupper() and isinstance(value, str) and (found := re.match(NAME, value))
+}
+LOCKS = {"dura.state", "dura.queue"}
+"""They are not stored."""
+
+
+def quoted_names(file: Path) -> set[str]:
+    return set(re.findall(f"""["']({NAME})[:"']""", file.read_text("utf-8")))
+
+
+def test_no_other_module_spells_a_reserved_name() -> None:
+    assert [file.name for file in (ROOT / "src").rglob("*.py") if quoted_names(file) & NAMES] == [
+        "reserved.py"
+    ]
+
+
+def test_sql_files_use_only_listed_names() -> None:
+    assert {name for file in (ROOT / "src").rglob("*.sql") for name in quoted_names(file)} <= NAMES | LOCKS
+
+
+def test_the_schema_page_has_exactly_the_stored_names_and_every_kind_of_outcome() -> None:
+    assert set(re.findall(NAME, PAGE)) == NAMES - LOCKS
+    assert [kind for kind in OutcomeKind if f"| `{kind}` |" not in PAGE] == []
+
+
+@pytest.mark.parametrize(
+    ("event", "kind", "subject"),
+    [
+        ("paid:7", "event", "paid:7"),
+        ("dura.sleep", "sleep", ""),
+        ("dura.sleeper", "event", "dura.sleeper"),
+        ("dura.limit:user:7", "limit", "user:7"),
+        ("dura.children:01ab/round 1/resize", "children", "round 1/resize"),
+    ],
+)
+def test_the_name_of_an_event_has_a_kind_and_a_subject(event: str, kind: str, subject: str) -> None:
+    assert wait_target(event) == (kind, subject)
+
+
+@pytest.mark.parametrize("name", RESERVED_STEPS)
+def test_only_the_names_of_the_engines_own_waits_are_refused_for_steps(name: str) -> None:
+    assert check_step_name(f"{name}s")
+    with pytest.raises(InvalidValue, match="reserved"):
+        check_step_name(name)
