@@ -48,7 +48,7 @@ def main():
         except TaskFailed:
             reason = app.engine.get_task(hopeless.task_id).failure_reason
             print(f"hopeless: {reason['message']}")
-    print(f"{len(app.engine.recent_failures())} failed attempts are stored")
+    print(f"failed attempts in the store: {len(app.engine.recent_failures())}")
 
 
 if __name__ == "__main__":

@@ -77,7 +77,7 @@ def test_retries_keep_the_finished_step_and_end_when_the_task_gives_up(path: Add
     assert lines[-3:] == [
         "synced flaky",
         "hopeless: the record has no e-mail address",
-        "1 failed attempts are stored",
+        "failed attempts in the store: 1",
     ]
 
 
