@@ -92,6 +92,7 @@ pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 
 bench: postgres ## Compare dura with other queues (three hours), and update docs/benchmarks.md
 	@$(PYTHON) -m benchmarks --scale large --publish
+	@$(PYTHON) -m benchmarks.long_tasks --scale large --publish
 	@$(BIN)/python -m benchmarks.postgres --scale large --publish
 
 bench-quick: ## The same in small (about three minutes), without the update

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -105,7 +106,9 @@ class Environments:
 
     def signature(self, system: System) -> str:
         """A name that changes with everything that affects a system's stores."""
-        made_by = " ".join(system.requirements).encode() or _contents(_OUR_STORES)
+        made_by = (
+            " ".join(system.requirements).encode() or (system.commit or "").encode() or _contents(_OUR_STORES)
+        )
         return self._named(system, made_by + _contents(_FILLERS))
 
     def variables(self, system: System) -> dict[str, str]:
@@ -114,7 +117,9 @@ class Environments:
         Compiled modules are kept in the cache, so that the checkout stays clean.
         """
         paths = (
-            [str(ROOT / "src"), str(ROOT)] if system is ON_SERVER or not system.requirements else [str(ROOT)]
+            [str(self._source(system)), str(ROOT)]
+            if system is ON_SERVER or not system.requirements
+            else [str(ROOT)]
         )
         return {
             "PYTHONPATH": os.pathsep.join(paths),
@@ -122,6 +127,20 @@ class Environments:
             "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONWARNINGS": "ignore",
         }
+
+    def _source(self, system: System) -> Path:
+        """The folder with dura's packages. That of an earlier commit is taken from git once."""
+        if system.commit is None:
+            return ROOT / "src"
+        folder = self._folder / f"source-{system.commit}"
+        if not folder.exists():
+            self._folder.mkdir(parents=True, exist_ok=True)
+            with tempfile.TemporaryDirectory(dir=self._folder) as unpacked:
+                archive = f"{unpacked}/source.zip"
+                _run(["git", "-C", str(ROOT), "archive", "--output", archive, system.commit, "src"])
+                shutil.unpack_archive(archive, unpacked)
+                Path(unpacked, "src").rename(folder)
+        return folder
 
     def _named(self, system: System, made_by: bytes) -> str:
         digest = hashlib.sha256(made_by).hexdigest()[:8]

@@ -33,6 +33,8 @@ class System:
     """The mechanism that is switched off (see `mechanisms`)."""
     on_server: bool = False
     """Whether its store is on PostgreSQL."""
+    commit: str | None = None
+    """The commit of this repository whose source is measured, in place of the checkout's."""
 
 
 BARE: Final = System(
@@ -42,6 +44,7 @@ OURS: Final = System(
     "dura", "dura", "dura", 12_000, promise="leases with fencing, retries, durable steps, full history"
 )
 FUNCTIONS: Final = System("dura-functions", "dura, functions with a context", "dura_app", 12_000)
+BASELINE: Final = replace(FUNCTIONS, id="dura-baseline", title="dura at 11dd368", commit="11dd368")
 UPGRADED: Final = System("dura-upgraded", "dura, upgraded file", "dura", 12_000, release="dura-1.3.0")
 RELEASE: Final = System(
     "dura-1.3.0",
@@ -122,6 +125,7 @@ EVERYONE: Final = (OURS, RELEASE, HUEY, PERSIST_QUEUE, LITEQUEUE, DBOS)
 ALL: Final = (
     *EVERYONE,
     FUNCTIONS,
+    BASELINE,
     UPGRADED,
     BARE,
     ON_SERVER,

@@ -78,6 +78,14 @@ def test_functions_with_a_context_are_measured(tmp_path: Path) -> None:
     assert cell["metrics"]["ratio"] > 0
 
 
+def test_long_tasks_are_measured_against_their_targets(tmp_path: Path) -> None:
+    rows = ["replay", "growth-children"]
+    report, cells = run("benchmarks.long_tasks", tmp_path, "--rows", *rows, "--systems", "dura-functions")
+    assert [cell["row"] for cell in cells] == rows
+    assert "at most 3.00 x ordinary" in report
+    assert "at most 15.00 x time for 100" in report
+
+
 def test_results_of_other_rows_are_kept_when_a_row_is_measured_again(tmp_path: Path) -> None:
     run("benchmarks", tmp_path, "--rows", "counts", "--systems", "dura")
     _, cells = run("benchmarks", tmp_path, "--rows", "bulk", "--systems", "dura")

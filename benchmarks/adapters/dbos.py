@@ -16,13 +16,15 @@ if sqlite3.sqlite_version_info < (3, 42):
     sys.modules["sqlite3"] = pysqlite3
     sys.modules["sqlite3.dbapi2"] = pysqlite3.dbapi2
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
 from dbos import DBOS  # type: ignore[import-not-found]
 
 from benchmarks.adapters import Job
+from benchmarks.turn import PAUSE_SECONDS, async_reply
 
 _QUEUE = "bench"
 _POLL_SECONDS = 0.01
@@ -37,6 +39,16 @@ def _step(name: str, compute: Any) -> Any:
 @DBOS.workflow()  # type: ignore[untyped-decorator]
 def _task(params: Any) -> None:
     _jobs[-1](params, _step)
+
+
+_reply = DBOS.step()(async_reply)
+
+
+@DBOS.workflow()  # type: ignore[untyped-decorator]
+async def _turns(size: int) -> None:
+    for turn in range(size):
+        await _reply(turn)
+        await DBOS.sleep_async(PAUSE_SECONDS)
 
 
 class System:
@@ -65,6 +77,13 @@ class System:
         _jobs.append(job)
         DBOS.register_queue(_QUEUE, **self.queue_options(workers))
         yield
+
+    @contextmanager
+    def long_task(self, shape: str) -> Iterator[Callable[[int], None]]:
+        """Gives a function that completes a workflow of a size. It is called directly, which is faster than a queue."""
+        workflow = {"turns": _turns}[shape]
+        with asyncio.Runner() as runner:
+            yield lambda size: runner.run(workflow(size))
 
     def queue_options(self, workers: int) -> dict[str, float]:
         return {"polling_interval_sec": _POLL_SECONDS}

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
 from benchmarks.adapters import Job, no_steps
 from benchmarks.adapters.shared import Engine
-from dura import Context, Dura, DurableEngine
+from benchmarks.turn import PATIENCE_SECONDS, PAUSE_SECONDS, async_reply
+from dura import AsyncContext, Context, Dura, DurableEngine
 
 
 class System(Engine):
@@ -41,6 +43,34 @@ class System(Engine):
         """Run a pool for the application's tasks."""
         with self.app.workers(workers, concurrency=concurrency):
             yield
+        # The pool has closed all connections. This opens the one that writes, so that its durability can be read back.
+        self.engine.database.write(lambda tx: None)
+
+    @contextmanager
+    def long_task(self, shape: str) -> Iterator[Callable[[int], None]]:
+        """Run a pool. Gives a function that completes an async task with so many `turns`, `steps` or `children`."""
+        child = self.app.task(async_reply)
+
+        @self.app.task
+        async def turns(ctx: AsyncContext, size: int) -> None:
+            for turn in range(size):
+                await ctx.step(f"reply {turn}", async_reply, turn)
+                await ctx.sleep(f"pause {turn}", PAUSE_SECONDS)
+
+        @self.app.task
+        async def steps(ctx: AsyncContext, size: int) -> None:
+            await asyncio.gather(*(ctx.step(f"reply {each}", async_reply, each) for each in range(size)))
+
+        @self.app.task
+        async def children(ctx: AsyncContext, size: int) -> None:
+            async def call(number: int) -> str:
+                handle = await ctx.scope(str(number)).spawn(child, number)
+                return await handle.aresult()
+
+            await asyncio.gather(*map(call, range(size)))
+
+        with self.workers(4):
+            yield lambda size: self.app.tasks[shape].spawn(size).result(PATIENCE_SECONDS)
 
     def spawn_many(self, params: Sequence[Any], *, steps: bool = False) -> None:
         """Spawn several tasks in one call."""

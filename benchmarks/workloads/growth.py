@@ -1,0 +1,27 @@
+"""The time and memory of one async task, and of one that is a tenth as long."""
+
+from __future__ import annotations
+
+import resource
+import sys
+import time
+
+from benchmarks.store import Store
+
+
+def run(store: Store, *, shape: str, size: int) -> dict[str, float]:
+    """Memory is how far the peak of the process has risen since a task of size 1, so the small task runs first."""
+    metrics: dict[str, float] = {}
+    with store.open() as system, system.long_task(shape) as complete:
+        complete(1)
+        before = _peak_bytes()
+        for name, count in (("small", size // 10), ("large", size)):
+            began = time.perf_counter()
+            complete(count)
+            metrics[name] = time.perf_counter() - began
+            metrics[f"{name} memory"] = _peak_bytes() - before
+    return metrics
+
+
+def _peak_bytes() -> int:
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
