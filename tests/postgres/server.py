@@ -27,6 +27,9 @@ from dura.store.schema_version import VERSION
 AS_NOBODY: Final[dict[str, Any]] = {"user": "nobody", "cwd": "/"} if os.geteuid() == 0 else {}
 """Arguments of `subprocess`: PostgreSQL refuses to run as root."""
 
+_KEEP_MEMORY: Final = {"MALLOC_TOP_PAD_": str(2**24)}
+"""Without this, glibc returns a session's memory after each large statement, and the next one faults it in again."""
+
 _warm: Final[dict[str, list[ServerConnection]]] = {}
 """By address, the connection of `empty_store` while nobody uses it."""
 
@@ -51,6 +54,7 @@ class LocalServer:
         self.url = f"postgresql://dura@/postgres?host={self.folder}"
         self._numbers = count(1)
         self._spares: list[str] = []
+        self._admins: list[psycopg.Connection[Any]] = []
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:
@@ -93,6 +97,7 @@ class LocalServer:
                 [programs() / "postgres", "-D", self.folder / "data", *settings],
                 stdout=log,
                 stderr=log,
+                env=os.environ | _KEEP_MEMORY,
                 **AS_NOBODY,
             )
         deadline = time.monotonic() + 60
@@ -104,6 +109,8 @@ class LocalServer:
 
     def stop(self, how: int = signal.SIGQUIT) -> None:
         """End it: by default at once, as in a crash."""
+        while self._admins:
+            self._admins.pop().close()
         if self._process is not None:
             self._process.send_signal(how)
             self._process.wait()
@@ -116,7 +123,7 @@ class LocalServer:
     def empty_store(self, address: str) -> Iterator[None]:
         """Put an empty store at an address, inside the block. Emptying and renaming the last one is quicker than making one."""
         schema = Server(address).schema
-        with psycopg.connect(self.url, autocommit=True) as admin:
+        with self._admin() as admin:
             if self._spares:
                 admin.execute(f"ALTER SCHEMA {self._spares.pop()} RENAME TO {schema}")
             else:
@@ -139,6 +146,21 @@ class LocalServer:
             ]
             admin.execute("; ".join(statements))
             self._spares.append(f"spare_{schema}")
+
+    @contextmanager
+    def _admin(self) -> Iterator[psycopg.Connection[Any]]:
+        """A connection that is kept for the next test, since a new session first has to read the catalog."""
+        admin = (
+            self._admins.pop()
+            if self._admins
+            else psycopg.connect(self.url, autocommit=True, prepare_threshold=None)
+        )
+        with ExitStack() as on_failure:
+            on_failure.callback(admin.close)
+            yield admin
+            admin.execute("DISCARD ALL")
+            on_failure.pop_all()
+        self._admins.append(admin)
 
 
 class Standby(LocalServer):

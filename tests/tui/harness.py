@@ -40,6 +40,9 @@ from dura_tui.terminal import typeahead
 from dura_tui.views.view import View
 from dura_tui.widgets.live_table import LiveTable
 from tui.settling import LONGEST, settled
+from tui.stylesheets import share_parsed_rules
+
+share_parsed_rules()
 
 # The tests press keys sooner after one another than people do, and mean each.
 typeahead._TEXT_SECONDS = 0.0  # type: ignore[misc]
@@ -253,11 +256,12 @@ def _is_idle(app: DuraApp) -> bool:
 
 async def until(pilot: Screen, condition: Callable[[], object]) -> None:
     """Wait for a fact about the app, not for a time; give up with what the screen shows."""
-    deadline = time.monotonic() + LONGEST
+    deadline, pause = time.monotonic() + LONGEST, 0.002
     await settled(pilot.app)
     while not condition():
         assert time.monotonic() < deadline, f"did not come true in time:\n{text(pilot)}"
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(pause)
+        pause = min(1.5 * pause, 0.04)  # Most conditions render the whole screen.
         await settled(pilot.app)
 
 

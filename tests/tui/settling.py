@@ -3,6 +3,9 @@
 Textual's own pilot waits until the process uses no processor time. On a busy machine, that is also true for a process that gets no
 processor time, although half of its messages are unread. So the tests ask the event loop: the app is done when the loop has nothing to run,
 no layout is due and nothing has to be drawn.
+
+A key causes several layouts in a row, and Textual renders a frame after each. An app without a terminal renders them as one frame, when
+it has settled. The tests on terminals render every frame.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from time import monotonic
 from typing import Any, Final
+from weakref import WeakSet
 
 import textual.app
 import textual.pilot
@@ -20,6 +24,9 @@ from textual.screen import Screen
 
 LONGEST: Final = 60.0
 """Seconds after which something that was waited for is taken to hang: a bound, not a measure."""
+
+_render: Final = Screen._compositor_refresh
+_unrendered: Final[WeakSet[Screen[Any]]] = WeakSet()
 
 
 async def settled(app: App[Any]) -> None:
@@ -44,7 +51,19 @@ def _drew(app: App[Any]) -> bool:
     due = [screen for screen in (*app._background_screens, app.screen) if _is_due(screen)]
     for screen in due:
         screen._on_timer_update()
+    if not due and app.screen in _unrendered:
+        _unrendered.remove(app.screen)
+        _render(app.screen)
+        return True
     return bool(due)
+
+
+def _render_when_settled(screen: Screen[Any]) -> None:
+    if screen.app.is_headless and screen is screen.app.screen:
+        _unrendered.add(screen)
+        screen._dirty_widgets.clear()  # The compositor keeps their regions.
+    else:
+        _render(screen)
 
 
 def _is_due(screen: Screen[Any]) -> bool:
@@ -67,4 +86,5 @@ async def _active_app_settled(*_: object) -> bool:
 # What a pilot waits for before and after each key, click and change of size.
 for module in (textual.app, textual.pilot):
     module.wait_for_idle = _active_app_settled  # type: ignore[attr-defined]
+Screen._compositor_refresh = _render_when_settled
 Pilot._wait_for_screen = _active_app_settled  # type: ignore[method-assign, assignment]
