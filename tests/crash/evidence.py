@@ -50,11 +50,12 @@ def picture(path: Address, known: frozenset[str] = frozenset()) -> tuple[Picture
             table: connection.execute(f"SELECT * FROM {table} ORDER BY {order[table]}").fetchall()
             for table in TABLES
         }
-    if isinstance(path, str):
-        # Without rowids, which a server also spends on what it rolls back, and the time of the store's creation.
-        rows = {
-            table: [row[:-1] for row in found if row[0] != "dura.schema"] for table, found in rows.items()
-        }
+        if isinstance(path, str):
+            # Without rowids, which a server also spends on what it rolls back, and the time of the store's creation.
+            for table, found in rows.items():
+                columns = connection.driver.execute(f"SELECT * FROM {table} LIMIT 0").description
+                at = [column.name for column in columns].index("rowid")
+                rows[table] = [row[:at] + row[at + 1 :] for row in found if row[0] != "dura.schema"]
     there = {row[0] for row in rows["state"] if row[0] in _NEIGHBOURS}
     rows["state"] = [row for row in rows["state"] if row[0] not in _NEIGHBOURS]
     return {table: [_ID.sub(name, repr(row)) for row in found] for table, found in rows.items()}, there
