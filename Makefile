@@ -78,12 +78,12 @@ type: $(STAMP) ## Check types
 imports: $(STAMP) ## Check imports
 	$(BIN)/lint-imports
 
-SEARCHES := tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
+SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
     tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
 
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP $(SEARCHES)
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/model tests/interleavings tests/crash tests/soak tests/postgres
+	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/programs tests/model tests/interleavings tests/crash tests/soak tests/postgres
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json

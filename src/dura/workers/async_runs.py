@@ -13,9 +13,10 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Executor, Future
+from contextlib import suppress
+from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
@@ -45,7 +46,7 @@ _RETRY_SECONDS: Final = 0.1
 _BLOCKED_SECONDS: Final = 1.0
 """How long the loop may be blocked before that is logged."""
 
-_CANCEL_SECONDS: Final = 5.0
+_CANCEL_SECONDS: Final = 1.5
 """How long cancelled handlers may take to end."""
 
 _LEFT_SECONDS: Final = 1.0
@@ -128,22 +129,21 @@ class AsyncRuns:
                 task.cancel()
             loop.run_until_complete(asyncio.wait(left, timeout=_LEFT_SECONDS))
         loop.run_until_complete(loop.shutdown_asyncgens())
-        loop.run_until_complete(loop.shutdown_default_executor())
         loop.close()
 
     async def call(self, function: Callable[..., R], *args: Any) -> R:
         """Call a function that waits for the store, on another thread. If the caller is cancelled, that is raised afterwards."""
-        called = asyncio.get_running_loop().run_in_executor(self._store_threads, function, *args)
+        called = _StoreCall(partial(function, *args))
+        self._store_threads.submit(called.execute)
         cancelled = None
-        while not called.done():
+        while not called.is_done:
             try:
-                await asyncio.wait({called})
+                await called.wait()
             except asyncio.CancelledError as error:
                 cancelled = error
-        if cancelled is not None:
-            called.exception()  # Python would report one that nobody looks at.
-            raise cancelled
-        return called.result()
+        if (raised := cancelled or called.error) is not None:
+            raise raised
+        return cast("R", called.result)
 
     async def _execute(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
         claim = CurrentClaim(self._engine, task)
@@ -242,7 +242,36 @@ class AsyncRuns:
         self._store_threads.shutdown()
 
 
-class _StoreThreads(Executor):
+class _StoreCall:
+    """A call on another thread. `run_in_executor` would need two more futures, and a third one to outlast a cancellation."""
+
+    __slots__ = ("_function", "_loop", "_waiter", "error", "is_done", "result")
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.is_done = False
+        self.result: object = None
+        self.error: BaseException | None = None
+        self._function, self._loop = function, asyncio.get_running_loop()
+
+    def wait(self) -> asyncio.Future[None]:
+        self._waiter: asyncio.Future[None] = self._loop.create_future()
+        return self._waiter
+
+    def execute(self) -> None:
+        try:
+            self.result = self._function()
+        except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
+            self.error = error
+        with suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self._finish)
+
+    def _finish(self) -> None:
+        self.is_done = True
+        if not self._waiter.done():
+            self._waiter.set_result(None)
+
+
+class _StoreThreads:
     """Daemon threads that wait for the store. Those of a `ThreadPoolExecutor` would keep the process from ending while it is locked."""
 
     def __init__(self) -> None:
@@ -250,22 +279,12 @@ class _StoreThreads(Executor):
         self._idle = threading.Semaphore(0)
         self._threads: list[threading.Thread] = []
 
-    def submit(self, fn: Callable[..., R], /, *args: Any, **kwargs: Any) -> Future[R]:
+    def submit(self, call: Callable[[], None]) -> None:
         """Call a function on one of the threads. Only the event loop calls this."""
-        future: Future[R] = Future()
-
-        def call() -> None:
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(fn(*args, **kwargs))
-                except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
-                    future.set_exception(error)
-
         if not self._idle.acquire(blocking=False) and len(self._threads) < _STORE_THREADS:
             self._threads.append(threading.Thread(target=self._work, name="dura-store", daemon=True))
             self._threads[-1].start()
         self._calls.put(call)
-        return future
 
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
@@ -273,7 +292,7 @@ class _StoreThreads(Executor):
             del call  # What it holds must not wait for the next call.
             self._idle.release()
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002
+    def shutdown(self) -> None:
         """End the threads. Those that still wait for the store after a moment are left behind."""
         deadline = time.monotonic() + _LEFT_SECONDS
         for _ in self._threads:
