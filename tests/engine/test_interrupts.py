@@ -325,8 +325,8 @@ def test_calls_survive_signals_that_come_at_any_time(
     over, returned = threading.Event(), set()
 
     def handle(number: int, frame: FrameType | None) -> None:
-        # Not in the loop below, which could not go on after it.
-        while frame is not None:
+        # Not in the loop below, which could not go on after it, nor while pytest notes an earlier one.
+        while frame is not None and not frame.f_code.co_filename.endswith("unraisableexception.py"):
             if frame.f_code.co_filename.startswith(os.path.dirname(dura.__file__)):
                 raise KeyboardInterrupt
             frame = frame.f_back

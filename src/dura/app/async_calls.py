@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar
@@ -82,7 +83,7 @@ class Calls:
         name = self._run.begin(step.name, "step", step.was, step)
         if (outcome := self._at_once(name, step.first_name)) is not None:
             return outcome, None
-        call = OpenCall(name, step if name == step.name else step._replace(name=name), copy_context())
+        call = OpenCall(name, step if name == step.name else replace(step, name=name), copy_context())
         return await self._outcome(call), call.error
 
     async def wait(self, what: str, wanted: Wait, *, again: bool = False) -> Stored:

@@ -46,7 +46,7 @@ class AsyncHandler(Handler):
         run = TaskRun(self.definition, store) if notes.fresh else await call(TaskRun, self.definition, store)
         loop = AsyncRun(run, call)
         try:
-            arguments = await call(self._prepare, run) if self._lacks_rules(notes) else self._prepare(run)
+            arguments = await call(self._prepare, run) if self._lacks_rules(claim) else self._prepare(run)
             function = self._bind(AsyncContext(run, loop.calls), run, *arguments)
             if not run.replaying:
                 if notes.deadline_at:

@@ -124,7 +124,7 @@ class Work:
         if name in self.executing:
             self.executing[name][0].interrupt()
         elif self.new.pop(name, None) or self.retrying.pop(name, None) or self.waiting.pop(name, None):
-            self.unstored[name] = Entry(name, CANCELLED, call.step and call.step.was)
+            self.unstored[name] = Entry(name, CANCELLED, None if call.step is None else call.step.was)
 
     def cancel_timer(self, name: str) -> None:
         """Remove the wait of a timer."""
@@ -191,7 +191,10 @@ class Work:
         if not self.unstored and not self._committed:
             return False
         entries, self.unstored, self._committed = list(self.unstored.values()), {}, False
-        await self._report(await self._call(self._run.keep, entries) if entries else {})
+        if len(entries) == 1 and entries[0].outcome is not None:
+            await self._report({entries[0].step: await self._call(self._run.keep, *entries[0])})
+        else:
+            await self._report(await self._call(self._run.keep_all, entries) if entries else {})
         return True
 
     async def _report(self, outcomes: dict[str, Stored]) -> None:

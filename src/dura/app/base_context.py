@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
@@ -132,8 +133,9 @@ class BaseContext:
         seconds = seconds_of(every, "every")
         if seconds <= 0:
             raise InvalidValue(f"every must be > 0 seconds, not {shown(every)}")
-        return self._read_step(name, fn, args, {})._replace(
-            poll={"timeout": seconds, "gives_up_seconds": timeout_of(timeout)}
+        return replace(
+            self._read_step(name, fn, args, {}),
+            poll={"timeout": seconds, "gives_up_seconds": timeout_of(timeout)},
         )
 
     def _result(

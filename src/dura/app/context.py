@@ -17,7 +17,6 @@ from dura.app.timeouts import limited
 from dura.checks import check_unreserved_name
 from dura.reserved import SLEEP_EVENT
 from dura.store.events import Wait
-from dura.store.history import Entry
 from dura.store.outcomes import TIMED_OUT, Stored
 from dura.values import codec_of
 
@@ -108,7 +107,7 @@ class Context(BaseContext):
             if outcome is None:
                 return attempt.next_poll()
             if not attempt.is_stored:
-                outcome = run.keep([Entry(step.name, outcome, step.was)])[step.name]
+                outcome = run.keep(step.name, outcome, step.was)
             return outcome  # type: ignore[no-any-return]
         finally:
             run.threads.leave()

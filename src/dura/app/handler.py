@@ -17,12 +17,11 @@ from dura.app.run_store import RunStore
 from dura.app.steps import NO_RESULT, Step, timeout_of
 from dura.app.timeouts import end_at_deadline
 from dura.app.undoing import Undoing
-from dura.current import current
+from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, StepFailed, Unfit
 from dura.records import ClaimedTask
 from dura.retry import MOST_CRASHES
-from dura.store.claim import ClaimNotes
 from dura.store.definitions import Rules, fill_in
 
 if TYPE_CHECKING:
@@ -43,6 +42,12 @@ class Handler:
 
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
+
+    @property
+    def only_undoes(self) -> bool:
+        """See `ClaimRequest.undoing`."""
+        task = self.definition
+        return task.takes_context and task.limit is None and task.deadline is None
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A process of the pool imports the task's modules instead of unpickling a function."""
@@ -78,8 +83,14 @@ class Handler:
                 function_failed(run, error, self.definition.attempts)
         raise Stop
 
-    def _lacks_rules(self, notes: ClaimNotes) -> bool:
-        return bool(notes.by_name or (self.definition.takes_context and not notes.undoes))
+    def _lacks_rules(self, claim: CurrentClaim) -> bool:
+        task, notes = self.definition, claim.notes
+        if task.takes_context:
+            return not notes.undoes
+        # The limit of crashes alone is only worth a write after the first one.
+        return bool(
+            notes.by_name and (task.limit is not None or task.deadline is not None or claim.task.reclaims)
+        )
 
     def _prepare(self, run: TaskRun) -> tuple[list[Any], dict[str, Any]]:
         """Read the arguments, and fill in what the task lacks of its definition.
@@ -93,7 +104,7 @@ class Handler:
             limit_key = task.limit_key(tuple(args), kwargs) if notes.by_name else None
         except (Unfit, InvalidValue) as error:
             raise run.leave_to_others(error) from error
-        if self._lacks_rules(notes):
+        if self._lacks_rules(run.claim):
             rules = Rules(task.takes_context)
             if notes.by_name:
                 rules = Rules(

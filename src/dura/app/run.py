@@ -220,7 +220,7 @@ class TaskRun:
             return found
         if self.spawns.undecided:
             self.decide(self.spawns)
-        return None if self.may_run(name) else self.skip(name)
+        return None if self.skipping is None or self.may_run(name) else self.skip(name)
 
     def may_run(self, name: str) -> bool:
         """Whether a call without an outcome may be made."""
@@ -285,12 +285,12 @@ class TaskRun:
         except (*NO_LONGER_HELD, StoreError) as error:
             raise self.lose(error) from error
 
-    def insisting(self, step: str, write: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    def insisting(self, step: str, write: Callable[..., R], /, *args: Any) -> R:
         """Store what has become of a step. It has had its effect: a locked store or a full disk is no reason to repeat that."""
         logged = ""
         while True:
             try:
-                return write(*args, **kwargs)
+                return write(*args)
             except (*NO_LONGER_HELD, StoreTooNew) as error:
                 raise self.lose(error) from error
             except StoreError as error:
@@ -302,7 +302,14 @@ class TaskRun:
                     )
                 time.sleep(_KEEP_PAUSE)
 
-    def keep(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+    def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
+        """Store one outcome. Returns what is stored."""
+        if outcome.kind is was is None and self.insisting(step, self.store.keep_value, step, outcome.value):
+            self.memory.finished[step] = None
+            return outcome
+        return self.keep_all([Entry(step, outcome, was)])[step]
+
+    def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes, in this order."""
         stored = self.insisting(entries[0].step, self.store.append, entries)
         for step, outcome in stored.items():

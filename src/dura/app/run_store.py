@@ -74,16 +74,15 @@ class RunStore:
             self._version, self._live_until = version, monotonic() + CACHE_SECONDS
         return found
 
+    def keep_value(self, step: str, value: str) -> bool:
+        """Store a plain value, in one statement with those of other runs. Returns False if the step had an outcome already."""
+        kept = self.engine._keep(self.task_id, step, value, self.holder, self.claim.notes)  # noqa: SLF001
+        if isinstance(kept, LeaseLost):
+            raise kept
+        return kept.value is value
+
     def append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
-        step, outcome, was = entries[0]
-        if len(entries) == 1 and outcome is not None and outcome.value and outcome.kind is was is None:
-            # The usual case shares a statement with the results of other runs.
-            kept = self.engine._keep(self.task_id, step, outcome.value, self.holder, self.claim.notes)  # noqa: SLF001
-            if isinstance(kept, LeaseLost):
-                raise kept
-            if kept.value is outcome.value:
-                return {step: outcome}
         notes = self.claim.notes
 
         def operation(tx: Transaction) -> dict[str, Stored] | LeaseLost:

@@ -75,7 +75,8 @@ class Step:
             check_name(self.was, "was")
 
 
-class StepCall(NamedTuple):
+@dataclass(slots=True)
+class StepCall:
     """A function's call of a step. The names include the scope."""
 
     name: str

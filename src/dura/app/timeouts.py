@@ -12,7 +12,6 @@ from dura.app.retrying import Retry, step_failed
 from dura.app.run import Stop, TaskRun
 from dura.errors import EngineError
 from dura.log import logger_of
-from dura.store.history import Entry
 
 logger = logger_of("dura.app")
 
@@ -27,7 +26,7 @@ def limited(attempt: Attempt, seconds: float) -> Any:
             if isinstance(failed, Retry):
                 run.pause(*failed)
             else:
-                run.keep([Entry(step.name, failed, step.was)])
+                run.keep(step.name, failed, step.was)
                 run.pause()  # The next run gets `StepFailed`.
         finally:
             run.threads.leave(thread)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, ParamSpec, TypeVar
@@ -109,7 +110,7 @@ def as_step(run: TaskRun, step: StepCall) -> StepCall:
             f"step {step.name!r} holds the write lock until its function returns, so it cannot be async or have a timeout. "
             "Do what takes time in a step before it."
         )
-    return step._replace(fn=partial(_in_transaction, run, step))
+    return replace(step, fn=partial(_in_transaction, run, step))
 
 
 def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) -> Stored:

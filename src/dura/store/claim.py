@@ -32,6 +32,7 @@ from dura.clock import add_seconds, microseconds, seconds_between
 from dura.errors import EngineError
 from dura.records import ClaimedTask
 from dura.reserved import StateNamespace
+from dura.retry import MOST_CRASHES
 from dura.states import State
 from dura.store.connection import Connection
 from dura.store.due import UNFINISHED, check_due_times, make_due
@@ -75,6 +76,8 @@ class ClaimRequest:
     """None: any queue."""
     max_priority: int | None
     """None: any priority."""
+    undoing: frozenset[str] = frozenset()
+    """The names of tasks whose definitions only add undo steps to a spawn by name (see `definitions`)."""
 
 
 class Turn(NamedTuple):
@@ -158,7 +161,7 @@ def _claim_pending(
     least_token, step = min(microseconds(tx.now), _LATEST_TOKEN), token_step()
     for (queues, max_priority), numbers in alike.items():
         best = _best_pending(tx.connection, queues, max_priority, len(numbers), least_token, step)
-        made, seconds, expires_at = [], None, ""
+        made, filled, seconds, expires_at = [], [], None, ""
         for number, row in zip(numbers, best, strict=False):
             request, found = requests[number], row[:_SORT_KEY]
             assert request is not None
@@ -167,11 +170,19 @@ def _claim_pending(
             if seconds != request.lease_seconds:
                 seconds, expires_at = request.lease_seconds, add_seconds(tx.now, request.lease_seconds)
             claim = Claim._make((*found, request.worker_id, seconds, expires_at))
+            if claim.by_name and claim.name in request.undoing:
+                claim = claim._replace(undoes=1, by_name=0)
+                filled.append((MOST_CRASHES, claim.task_row))
             claims[number] = claim
             made.append(claim)
         if made:
             # At once, or the next of these groups would find the same runs pending.
             start(tx, made)
+        if filled:
+            tx.executemany(
+                "UPDATE tasks SET undoes = 1, by_name = 0, max_reclaims = COALESCE(max_reclaims, ?) WHERE rowid = ?",
+                filled,
+            )
 
 
 def anything_due(connection: Connection, now: str, request: ClaimRequest) -> bool:

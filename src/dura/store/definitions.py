@@ -1,6 +1,7 @@
 """Filling in what a task's definition says and its row lacks: the task was spawned by its name, or by code without a context.
 
-The first worker that knows the definition does it, before the function begins. What the row has already stays.
+The first worker that knows the definition does it, before the function begins. What the row has already stays. On a file, the claim
+itself does it for a task without a limit or a deadline, which saves a commit.
 """
 
 from __future__ import annotations

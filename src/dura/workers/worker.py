@@ -101,6 +101,9 @@ class Worker:
             lease_seconds=options.claim_timeout_secs,
             queues=None if options.queues is None else tuple(options.queues),
             max_priority=max_priority,
+            undoing=frozenset(
+                name for name, each in options.handlers.items() if getattr(each, "only_undoes", None) is True
+            ),
         )
         self.max_priority = max_priority
         self.abandoned = False
