@@ -117,10 +117,10 @@ class Attempt:
         if step.poll is not None and (result is None or result is False):
             return None
         dumped = step.codec.dump(result, step.name)
-        outcome = Stored(encode(dumped, f"the result of step {step.name!r} of task {run.task_id}"))
         if dumped is result and is_scalar(result):
-            self.as_is = outcome, result
-        return outcome
+            self.as_is = Stored(encode(result, "the step's result")), result
+            return self.as_is[0]
+        return Stored(encode(dumped, f"the result of step {step.name!r} of task {run.task_id}"))
 
     def too_slow(self, seconds: float) -> StepTimeout:
         """The error for a call that has overrun its timeout."""

@@ -22,8 +22,8 @@ from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from dura.app.attempt import current_attempt
-from dura.app.run import current_run, watching_calls
-from dura.app.steps import StepCall, Undo
+from dura.app.run import current_run
+from dura.app.steps import StepCall, Undo, watching_calls
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
 from dura.store.transitions import Settlement

@@ -25,7 +25,7 @@ from dura.app.run_store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
 from dura.app.spawns import Spawn, Spawns
 from dura.app.step_threads import StepThreads
-from dura.app.steps import Undo
+from dura.app.steps import Undo, watching_calls
 from dura.clock import seconds_between
 from dura.codec import decode
 from dura.errors import (
@@ -82,11 +82,6 @@ class Loop(Protocol):
 
 current_run: Final[ContextVar[TaskRun | None]] = ContextVar("dura_run", default=None)
 """The run whose function is executing, so that `task.spawn()` and `handle.result()` know that they belong to it."""
-
-watching_calls: Final[ContextVar[Callable[[str, object], None] | None]] = ContextVar(
-    "dura_watching_calls", default=None
-)
-"""Is told the name and the arguments of each call of a function. `dura.testing` sets it."""
 
 
 class TaskRun:
@@ -304,9 +299,13 @@ class TaskRun:
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
         """Store one outcome. Returns what is stored."""
-        if outcome.kind is was is None and self.insisting(step, self.store.keep_value, step, outcome.value):
-            self.memory.finished[step] = None
-            return outcome
+        if outcome.kind is was is None and outcome.value is not None:
+            try:
+                if self.store.keep_value(step, outcome.value):
+                    self.memory.finished[step] = None
+                    return outcome
+            except (*NO_LONGER_HELD, StoreError):
+                pass  # `keep_all` meets it again, and deals with it.
         return self.keep_all([Entry(step, outcome, was)])[step]
 
     def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
@@ -473,7 +472,7 @@ class TaskRun:
 
     def will_undo(self) -> bool:
         """Whether the task has failed for good, and its next run undoes its steps."""
-        return self._settlement is not None and not self._settlement.retryable and not self._settlement.undone
+        return self._settlement is not None and not (self._settlement.retryable or self._settlement.undone)
 
     def outcome(self) -> Settlement | None:
         """What becomes of a run that has stopped, once its steps have ended; None if its claim has ended."""

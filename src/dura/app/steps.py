@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
 from inspect import iscoroutine
@@ -22,6 +23,11 @@ _DELAY_FACTOR: Final = 4.0
 _LONGEST_DELAY: Final = 300.0
 """Seconds between attempts: 1, 4, 16, 64. So a service may be down for a minute and a half."""
 
+
+watching_calls: Final[ContextVar[Callable[[str, object], None] | None]] = ContextVar(
+    "dura_watching_calls", default=None
+)
+"""Is told the name and the arguments of each call of a function. `dura.testing` sets it."""
 
 Duration = float | timedelta
 

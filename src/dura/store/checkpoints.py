@@ -116,13 +116,15 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
     tx.lock_runs(map(_run_id, results))
     stored: list[Stored | LeaseLost] = []
     values: list[object] = []
+    characters = 0
     for step, value, run_id, task_id, token, cached, lease_seconds, renew_at in results:
         if lease_seconds is not None and renew_at < tx.now:
             renew_at = renew_lease(tx, run_id, token, lease_seconds)
         values += (step, value, tx.now, run_id, task_id, token)
+        characters += len(step) + len(value)
         stored.append(Stored(value, renew_at))
         tx.invalidates_claims |= not cached
-    if sum(map(_rowcount, _RESULTS.execute(tx, values))) == len(results):
+    if sum(map(_rowcount, _RESULTS.execute(tx, values, 4 * characters))) == len(results):
         return stored
     if len(results) > 1:
         raise RetryIndividually

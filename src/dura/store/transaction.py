@@ -198,8 +198,11 @@ class Insert:
         }
         """By the number of rows."""
 
-    def execute(self, tx: Transaction, values: Sequence[Any]) -> list[Cursor]:
-        """Insert rows, given as the values of the first row, then of the second, and so on. Returns each statement's cursor."""
+    def execute(self, tx: Transaction, values: Sequence[Any], most_bytes: float = math.inf) -> list[Cursor]:
+        """Insert rows, given as the values of the first row, then of the second, and so on. Returns each statement's cursor.
+
+        `most_bytes` is an upper bound of their size, if the caller has one. Measuring them takes a third as long as inserting them.
+        """
         width, start, cursors = self._width, 0, []
         if len(values) == width:
             return [tx.execute(self._statements[1], values)]
@@ -207,7 +210,7 @@ class Insert:
             rows = (len(values) - start) // width
             rows = _LARGEST_INSERT if rows >= _LARGEST_INSERT else min(rows, _EXACT_INSERTS)
             batch = values[start : start + rows * width]
-            if sum(map(getsizeof, batch)) <= _MOST_BYTES:
+            if most_bytes <= _MOST_BYTES or sum(map(getsizeof, batch)) <= _MOST_BYTES:
                 cursors.append(tx.execute(self._statements[rows], batch))
             else:
                 each = [batch[first : first + width] for first in range(0, len(batch), width)]

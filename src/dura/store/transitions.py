@@ -22,6 +22,7 @@ for their places, and `damaged_runs` fails runs that cannot be read.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
@@ -216,6 +217,7 @@ def live_claims(connection: Connection) -> dict[str, tuple[int, int]]:
     return {run_id: (token, ending) for run_id, token, ending in rows}
 
 
+@lru_cache(16)  # Claims that are made together expire together.
 def next_renewal(expires_at: str, seconds: float) -> str:
     """When a lease of this length that ends at `expires_at` has to be renewed."""
     return add_seconds(expires_at, (_RENEWAL_PART - 1) * seconds)
