@@ -99,6 +99,7 @@ class Activity:
         self._rung: deque[Timer] = deque()
         self._counts: Counter[str] = Counter()
         self._scheduled = self._executed = self._ticks = 0
+        self._resumed: object = None
         self._main: Context | None = None
         self._anchor, self._has_called = "", False
 
@@ -114,11 +115,17 @@ class Activity:
         return partial(self._execute, self._scheduled, callback)
 
     def _execute(self, number: int, callback: Callable[..., object], *args: Any) -> None:
-        self._executed = number
-        callback(*args)
+        self._executed, self._resumed = number, getattr(callback, "__self__", None)
+        try:
+            callback(*args)
+        finally:
+            self._resumed = None
 
     def is_alone(self) -> bool:
         """Whether the function would be idle, with nothing to record, if the calling code waited."""
+        task = asyncio.current_task()
+        if task is None or task is not self._resumed or task.cancelling():
+            return False  # An eager task runs in the middle of the one that creates it.
         return self._executed == self._scheduled and not self.unnamed
 
     async def idle(self) -> None:

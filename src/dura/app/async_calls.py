@@ -155,8 +155,7 @@ class Calls:
             return None
         if not activity.is_alone() or not replay.is_next(name) or replay.is_after_wanted(name):
             return None
-        task = asyncio.current_task()
-        return None if task is None or task.cancelling() else self._take(name)
+        return self._take(name)
 
     async def _outcome(self, call: OpenCall) -> Stored:
         if call.name not in self.open:

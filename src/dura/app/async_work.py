@@ -145,9 +145,10 @@ class Work:
                 assert call.variables is not None
                 attempt, variables = AsyncAttempt(self._run, call.step, self._call), call.variables.copy()
                 variables.run(observer.set, None)
+                # Not `create_task`, which an application may have made eager.
                 self.executing[name] = (
                     attempt,
-                    asyncio.create_task(self._execute(call, attempt), context=variables),
+                    asyncio.Task(self._execute(call, attempt), context=variables),
                 )
             self.new.clear()
 
