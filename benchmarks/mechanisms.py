@@ -123,7 +123,7 @@ def _temporary_files() -> None:
 
 
 def _a_row_at_a_time() -> None:
-    def execute(self: Any, tx: Any, values: Any) -> list[Any]:
+    def execute(self: Any, tx: Any, values: Any, most_bytes: float = 0) -> list[Any]:
         width = self._width
         rows = [values[at : at + width] for at in range(0, len(values), width)]
         return [tx.executemany(self._statements[1], rows)]

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, plain, rows, wait_until
-from dura import Context, Dura, InvalidValue, Step, StepFailed, TaskFailed, run_worker
+from conftest import Address, ManualClock, plain, rows, wait_until
+from dura import Context, Dura, DurableEngine, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
 from dura.workers.worker import WorkerOptions
 
@@ -295,9 +295,11 @@ def test_a_task_that_kills_its_process_each_time_fails_in_the_end(app: Dura) -> 
     @app.task
     def job() -> None: ...
 
+    clock = ManualClock()
+    app.use(DurableEngine(app.path, clock=clock))
     handle = job.spawn()
     for _ in range(200):
-        task = app.engine.claim_task(worker_id="w", timeout_secs=1e-6)
-        if task is None:
+        if app.engine.claim_task(worker_id="w", timeout_secs=1) is None:
             break
+        clock.advance(1)
     assert handle.status() == "failed"

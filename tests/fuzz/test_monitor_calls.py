@@ -168,13 +168,13 @@ def test_look_answers_or_refuses_by_name_and_changes_nothing(
     ends: Counter[str] = Counter()
     with Monitor(path, clock=ManualClock()) as monitor:
 
-        @_FEW
-        @given(record(Want, facts) | WILD)
         def fuzz(want: Any) -> None:
             end = obey(monitor.snapshot, {"want": want}, content)
             ends["done" if end is None else end.__name__] += 1
 
-        fuzz()
+        # Apart, since in one strategy the many kinds of wild values would crowd out the records.
+        for wants in (record(Want, facts), WILD):
+            _FEW(given(wants)(fuzz))()
 
         @SETTINGS
         @given(st.sampled_from([*facts.runs, "a"]) | WILD, st.integers(0, 5) | WILD)
