@@ -96,19 +96,12 @@ class ConnectionPool:
         self, deadline: float | None = None, stopped: Callable[[], bool] = bool
     ) -> Iterator[ServerConnection]:
         """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
-        path, connection, began = self._server.path, None, monotonic()
+        path, connection = self._server.path, None
+        permit: list[None] = []
         self._users.add(threading.get_ident())
-        if deadline is not None:
-            try:
-                self._permits.get(timeout=max(deadline - began, 0))
-            except Empty:
-                raise StoreBusy(
-                    f"{path}: all {_SHARED_CONNECTIONS} connections of this process were in use until the busy timeout. "
-                    "Nothing was written; try again.",
-                    path=path,
-                    disconnected=self.broken_at >= began,
-                ) from None
         try:
+            if deadline is not None:
+                self._take_permit(permit, deadline)
             connection = self._idle_connection() or self._server.connect(stopped)
             connection.stopped = stopped
             yield connection
@@ -122,15 +115,30 @@ class ConnectionPool:
                 self._close_idle(keep=0)
             raise
         finally:
-            if connection is not None:
-                self._put_back(connection)
-            if deadline is not None:
-                self._permits.put(None)
+            try:
+                if connection is not None:
+                    self._put_back(connection)
+            finally:
+                if permit:
+                    self._permits.put(None)
 
     def close(self) -> None:
         """Close the connections that are not in use. One stays open for each other thread that uses the store."""
         self._users &= {thread.ident for thread in threading.enumerate()} - {threading.get_ident()}
         self._close_idle(keep=len(self._users))
+
+    def _take_permit(self, permit: list[None], deadline: float) -> None:
+        path, began = self._server.path, monotonic()
+        try:
+            # One call takes it and notes that, so that no interrupt comes in between.
+            permit.extend(map(self._permits.get, [True], [max(deadline - began, 0)]))
+        except Empty:
+            raise StoreBusy(
+                f"{path}: all {_SHARED_CONNECTIONS} connections of this process were in use until the busy timeout. "
+                "Nothing was written; try again.",
+                path=path,
+                disconnected=self.broken_at >= began,
+            ) from None
 
     def _close_idle(self, keep: int) -> None:
         while len(self._idle) > keep and (connection := self._idle_connection()) is not None:

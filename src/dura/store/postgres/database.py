@@ -4,8 +4,8 @@ Threads share commits through the write queue, as with a file (see `store/transa
 and waits for a lock only briefly. If that fails, each thread repeats its own operation outside the queue, with backoff, until the busy
 timeout. So a locked row delays only the callers that need it, and a restart of the server looks like a long wait.
 
-The main thread never joins the queue. Ctrl-C can interrupt it anywhere, and then only its own connection is closed. Its
-claims are made on another thread, which gives them back after an interrupt.
+The main thread never joins the queue. Ctrl-C can interrupt it anywhere, and libraries for timeouts can do the same to any thread.
+So claims, and batches with followers, are committed on another thread. A claim is given back after an interrupt.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from dura.store.postgres.faults import (
     unreachable,
 )
 from dura.store.postgres.server import Server
+from dura.store.postgres.shield import Shield
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.transaction import Batch, Transaction, WriteQueue, WriteRequest, by_operation, claims_version
 
@@ -112,23 +113,51 @@ class ServerDatabase(Backend):
             return cast("R", request.result)
         deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
         request.error = _NOT_SERVED
-        if not request.alone and not on_main_thread():
-            if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):
-                self._lead(request, min(deadline - monotonic(), LOCK_SECONDS))
-            request.finished, request.batch = True, None
-            if request in (waking := self._waking):
-                waking.remove(request)
-                if not waking:
-                    self._queue.leave(request)  # Wakes the leader that waits for them.
-        if request.error is not None:
-            finish = partial(self._finish, request, deadline, self._calling_thread.stopped)
-            if request.undo is not None and on_main_thread():
-                _on_another_thread(finish, request)
-            else:
-                finish()
+        shield, queued = Shield(), not request.alone and not on_main_thread()
+        try:
+            if queued:
+                self._share_commit(request, deadline, shield)
+                queued = False
+            if request.error is not None:
+                finish = partial(self._finish, request, deadline, self._calling_thread.stopped)
+                if request.undo is not None:
+                    shield.run(finish)
+                else:
+                    finish()
+        except BaseException:
+            if queued or request.undo is not None:
+                try:
+                    start_clean_up((self._abandon, (request, shield)))
+                except RuntimeError:
+                    self._abandon(request, shield)
+            raise
         if request.error is not None:
             raise request.error
         return request.result  # No call here, after which an interrupt could lose it.
+
+    def _share_commit(self, request: WriteRequest[Any], deadline: float, shield: Shield) -> None:
+        """Wait in the queue for one attempt, as a follower or as the leader."""
+        if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):
+            lead = partial(self._lead, request, min(deadline - monotonic(), LOCK_SECONDS))
+            if request.undo is not None or self._waking or len(self._queue) > 1:
+                shield.run(lead)
+            else:
+                lead(followers=False)
+        request.finished, request.batch = True, None
+        if request in (waking := self._waking):
+            waking.remove(request)
+            if not waking:
+                self._queue.leave(request)  # Wakes the leader that waits for them.
+
+    def _abandon(self, request: WriteRequest[Any], shield: Shield) -> None:
+        """Take the request of an interrupted caller out of the queue, and undo it if it was committed."""
+        shield.close()
+        if (batch := request.batch) is not None and batch.leader is request:
+            batch.end()
+        self._queue.leave(request)  # From now on, no leader takes it.
+        self._queue.withdraw(request)
+        if request.error is None and request.undo is not None:
+            request.undo(request.result)
 
     def _finish(self, request: WriteRequest[Any], deadline: float, stopped: Callable[[], bool]) -> None:
         """Run a request that no leader has served, in a transaction of its own."""
@@ -141,13 +170,14 @@ class ServerDatabase(Backend):
             with suppress(StoreError):
                 commit()
 
-    def _lead(self, request: WriteRequest[Any], patience: float) -> None:
-        """Make one attempt for all requests in the queue."""
+    def _lead(self, request: WriteRequest[Any], patience: float, *, followers: bool = True) -> None:
+        """Make one attempt for all requests in the queue, or without `followers` only for this one."""
         batch = Batch(request, None)
         try:
             with self._pool.connection() as connection:
-                self._wait_for_followers(request)
-                self._queue.take_followers(batch)
+                if followers:
+                    self._wait_for_followers(request)
+                    self._queue.take_followers(batch)
                 self._commit(by_operation(batch.requests), connection, patience)
         except (Conflict, Unreachable, CommitUnknown):
             pass
@@ -449,33 +479,6 @@ _NOTIFY: Final = "SELECT pg_notify(current_schema(), '') WHERE pg_current_xact_i
 """Only if something was written, or pools whose claims find nothing would wake each other."""
 
 _IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
-
-
-def _on_another_thread(finish: Callable[[], None], request: WriteRequest[Any]) -> None:
-    """The server commits what it was sent even if Ctrl-C comes meanwhile, so somebody has to wait for the result and undo it."""
-    running = threading.Lock()
-
-    def run() -> None:
-        with running:
-            try:
-                if not request.finished:
-                    finish()
-            except BaseException as error:  # noqa: BLE001 - raised on the caller's thread
-                request.error = cast("Exception", error)
-        request.wake()
-
-    def undo() -> None:
-        with running:
-            if request.error is None and request.undo is not None:
-                request.undo(request.result)
-
-    try:
-        start_clean_up((run, ()))
-        request.woken.acquire()
-    except BaseException:
-        request.finished = True
-        start_clean_up((undo, ()))
-        raise
 
 
 def _set_error(groups: Sequence[Group], error: Exception | None) -> None:
