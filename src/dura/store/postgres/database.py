@@ -5,7 +5,8 @@ and waits for a lock only briefly. If that fails, each thread repeats its own op
 timeout. So a locked row delays only the callers that need it, and a restart of the server looks like a long wait.
 
 The main thread never joins the queue. Ctrl-C can interrupt it anywhere, and libraries for timeouts can do the same to any thread.
-So claims, and batches with followers, are committed on another thread. A claim is given back after an interrupt.
+So claims, and batches with followers, are committed on another thread, except those of a pool's workers. A claim is given back
+after an interrupt.
 """
 
 from __future__ import annotations
@@ -139,7 +140,9 @@ class ServerDatabase(Backend):
         """Wait in the queue for one attempt, as a follower or as the leader."""
         if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):
             lead = partial(self._lead, request, min(deadline - monotonic(), LOCK_SECONDS))
-            if request.undo is not None or self._waking or len(self._queue) > 1:
+            if self._calling_thread.stopped is not bool:
+                lead()  # A worker of a pool. Starting a thread for each of its commits would slow every task down.
+            elif request.undo is not None or self._waking or len(self._queue) > 1:
                 shield.run(lead)
             else:
                 lead(followers=False)
