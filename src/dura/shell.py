@@ -1,0 +1,47 @@
+r"""Writes commands that people paste into a shell.
+
+Names and paths can contain anything. A shell reads each word back unchanged, and the line has no character that a terminal could
+obey. Such characters are written as `$'\033'`, which bash, zsh and ksh read, and which POSIX has since 2024.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Final
+
+from dura.display import printable
+
+_OPTION: Final = re.compile(r"--[a-z][a-z-]*=", re.ASCII)
+
+
+def command(*words: str) -> str:
+    """Return the words as one line for a shell. No argument can hold a NUL; see `can_be_passed`."""
+    return " ".join(map(quoted, words))
+
+
+def quoted(word: str) -> str:
+    """Return a word as a shell reads it back. Of `--option=value`, only the value is quoted."""
+    option = found[0] if (found := _OPTION.match(word)) else ""
+    value = word.removeprefix(option)
+    if printable(value) != value:
+        return option + "$'" + "".join(map(_escaped, value)) + "'"
+    if word.startswith("=") and shlex.quote(word) == word:
+        return f"'{word}'"  # zsh would replace `=ls` with the path of that program.
+    return option + shlex.quote(value)
+
+
+def can_be_passed(word: str) -> bool:
+    """Return whether a word can be an argument of a program: it has no NUL and no lone surrogate."""
+    return re.search("[\0\ud800-\udfff]", word) is None
+
+
+def _escaped(character: str) -> str:
+    if character == "\\":
+        return "\\\\"
+    # Interactive shells look for `!` before they read `\'`, and would lose track of the quotes.
+    if character not in "'!" and printable(character) == character:
+        return character
+    # Python has the bytes of a path that is not UTF-8 as these surrogates.
+    errors = "surrogateescape" if "\udc80" <= character <= "\udcff" else "surrogatepass"
+    return "".join(f"\\{byte:03o}" for byte in character.encode(errors=errors))
