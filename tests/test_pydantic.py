@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from enum import Enum
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID
 
@@ -144,3 +145,15 @@ def test_standard_types_never_go_through_pydantic(monkeypatch: pytest.MonkeyPatc
     assert there_and_back(dict[str, tuple[int, Decimal]], value) == value
     with pytest.raises(AssertionError):
         codec_of(Page[date])
+
+
+def test_schema_of_an_enum_names_its_members_in_the_order_of_their_values() -> None:
+    class Decision(Enum):
+        REJECT = 2
+        APPROVE = 1
+
+    class Review(BaseModel):
+        decision: Decision
+
+    for schema in (codec_of(Decision).schema(), codec_of(Review).schema()["$defs"]["Decision"]):
+        assert (schema["enum"], schema["x-enum-varnames"]) == ([2, 1], ["REJECT", "APPROVE"])

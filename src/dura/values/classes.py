@@ -211,6 +211,11 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
         return adapter.json_schema(schema_generator=Generator)
 
     class Generator(GenerateJsonSchema):
+        def enum_schema(self, schema: Any) -> Schema:
+            """Add the names of the members."""
+            names = [member.name for member in schema["members"]]
+            return {**super().enum_schema(schema), "x-enum-varnames": names}
+
         def decimal_schema(self, schema: Any) -> Schema:
             """Say that text must be a number, which pydantic leaves out."""
             parts = super().decimal_schema(schema).get("anyOf", [])

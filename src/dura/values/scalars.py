@@ -172,7 +172,8 @@ def enum_codec(cls: type[Enum]) -> Codec:
     def schema() -> Schema:
         if issubclass(cls, Flag):
             return {"type": "integer"}
-        return {"title": cls.__name__, "enum": list(stored_as.values())}
+        names = [member.name for member in stored_as]
+        return {"title": cls.__name__, "enum": list(stored_as.values()), "x-enum-varnames": names}
 
     return Codec(cls.__name__, frozenset(map(type, stored_as.values())), convert, restore, schema)
 
