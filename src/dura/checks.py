@@ -15,7 +15,8 @@ from typing import Final, TypeVar
 
 from dura.address import is_mistyped, is_server, without_password
 from dura.clock import Clock, system_clock
-from dura.errors import InvalidValue, StoreNotFound, shown
+from dura.durations import Duration, in_seconds
+from dura.errors import InvalidValue, StoreNotFound, raised_by_dura, shown
 from dura.reserved import RESERVED, RESERVED_STEPS
 
 T = TypeVar("T")
@@ -144,6 +145,20 @@ def check_seconds(value: float, what: str, *, positive: bool = False) -> float:
     if positive and value <= 0:
         raise InvalidValue(f"{what} must be > 0 seconds, not {shown(value)}")
     return value
+
+
+def seconds_of(duration: Duration, what: str) -> float:
+    """Check a duration, and return it in seconds."""
+    try:
+        seconds = in_seconds(duration)
+    except raised_by_dura(ValueError) as error:
+        raise InvalidValue(f"{what}: {error}") from None
+    return check_seconds(seconds, what)
+
+
+def timeout_of(timeout: Duration | None) -> float | None:
+    """`seconds_of` or None."""
+    return None if timeout is None else seconds_of(timeout, "timeout")
 
 
 def check_integer(value: int, what: str, *, least: int | None = None) -> int:

@@ -1,43 +1,136 @@
-"""Durations as people write and read them: `90s`, `15m`, `12h`, `30d`, `1h30m`."""
+"""Durations as people write and read them: `90s`, `1h 30m`, `5min`, `30 days`, `PT15M`, `1:30:00`."""
 
 from __future__ import annotations
 
-import math
 import re
 from datetime import timedelta
-from typing import Final
+from decimal import Decimal
+from typing import Any, Final
 
-_UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0, "w": 604_800.0}
-_NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
-_PART: Final = re.compile(rf"({_NUMBER.pattern})(ms|[smhdw])")
+from dura.numbers import AmbiguousError, parse_number
+
+Duration = float | timedelta | str
+"""Seconds, a timedelta, or text such as `15m`."""
+
+_MINUTE: Final = 60
+_DAY: Final = 86_400
+_MONTH: Final = 30 * _DAY
+_YEAR: Final = 365 * _DAY
+
+_UNITS: Final = {
+    name: Decimal(seconds)
+    for seconds, names in (
+        ("0.000001", "us \N{MICRO SIGN}s \N{GREEK SMALL LETTER MU}s microsecond microseconds"),
+        ("0.001", "ms msec msecs millis millisecond milliseconds"),
+        (1, "s sec secs second seconds"),
+        (_MINUTE, "m min mins minute minutes"),
+        (3_600, "h hr hrs hour hours"),
+        (_DAY, "d day days"),
+        (7 * _DAY, "w wk wks week weeks"),
+        (_MONTH, "mo mos mon mons month months"),
+        (_YEAR, "y yr yrs year years"),
+    )
+    for name in names.split()
+}
+
+_NUMBER: Final = r"[.,]?\d(?:[\d.,]*\d)?"
+_PART: Final = rf"({_NUMBER})\s*([^\W\d_]+)(?:[\s,]+(?i:and\s+)?)?"
+_CLOCK: Final = r"(?<![\d.,:])(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)$"
+"""How Python and PostgreSQL print the hours of a duration."""
+
 _LONGEST: Final = timedelta.max.total_seconds() - 1
+_LONGEST_TEXT: Final = 1_000
 
 
-def parse_duration(text: str, *, bare_seconds: bool = False) -> float:
-    """Read a duration.
+def in_seconds(duration: Any) -> Any:
+    """Convert a duration that a program has given. What is not a duration is returned as it is, for the caller to refuse.
+
+    Raises:
+        ValueError: It is text that `parse_duration` cannot read.
+    """
+    if isinstance(duration, int | float):
+        return duration
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, str):
+        return parse_duration(duration, bare_seconds=True)
+    if hasattr(duration, "dtype"):  # numpy's timedelta64 is an integer to Python, in a unit of its own.
+        return float(duration) if duration.dtype.kind in "iuf" and not duration.shape else duration
+    return float(duration) if isinstance(duration, Decimal) and duration.is_finite() else duration
+
+
+def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False) -> float:
+    """Read a duration. A month has 30 days, and a year 365.
 
     Args:
-        text: Numbers with units (ms, s, m, h, d, w), for example `90s`, `1.5h` or `1h30m`; or `0`.
+        text: Numbers with units, for example `90s`, `1.5h`, `1h 30m` or `30 days`; `1:30:00`; ISO 8601's `PT15M`; or `0`.
         bare_seconds: Whether a number without a unit means seconds.
+        short: Whether months make no sense here, so that `5M` means minutes.
 
     Returns:
         Seconds, zero or more.
 
     Raises:
+        AmbiguousError: The text has several readings, as `3M` and `1:30` have.
         ValueError: The text is not a duration, or the duration is too long for the calendar.
     """
-    compact = text.strip().lower()
-    if _NUMBER.fullmatch(compact):
-        seconds = float(compact)
+    bare = text.strip()
+    if len(bare) > _LONGEST_TEXT:
+        raise ValueError(f"{text!r:.80} is too long")
+    if re.fullmatch(_NUMBER, bare):
+        seconds = parse_number(bare)
         if not bare_seconds and seconds:
-            raise ValueError(f"{text!r} has no unit: write for example {compact}s, {compact}h or {compact}d")
-    elif re.fullmatch(rf"(?:{_PART.pattern})+", compact):
-        seconds = math.fsum(float(count) * _UNITS[unit] for count, unit in _PART.findall(compact))
+            raise ValueError(f"{text!r} has no unit: write for example {bare}s, {bare}h or {bare}d")
+    elif clock := re.fullmatch(r"(\d+):([0-5]\d)", bare):
+        first, second = clock.groups()
+        raise AmbiguousError(
+            f"{text!r} can mean {first}h{second}m or {first}m{second}s: write the one that you mean"
+        )
     else:
-        raise ValueError(f"{text!r} is not a duration: write for example 90s, 15m, 12h, 30d or 1h30m")
+        parts = _parts(text, _in_units(bare))
+        seconds = sum(
+            (
+                parse_number(count) * _unit(text, parts, index, short)
+                for index, (count, _) in enumerate(parts)
+            ),
+            Decimal(),
+        )
     if seconds > _LONGEST:
         raise ValueError(f"{text!r} is too long")
-    return seconds
+    return float(seconds)
+
+
+def _in_units(text: str) -> str:
+    """Write the forms of ISO 8601 and of a clock with units."""
+    if iso := re.fullmatch(r"P((?:[\d.,]+[YMWD])*)(?:T((?:[\d.,]+[HMS])+))?", text.upper()):
+        return iso[1].replace("M", "mo") + (iso[2] or "").replace("M", "min")
+    return re.sub(_CLOCK, r"\1h\2m\3s", text)
+
+
+def _parts(text: str, in_units: str) -> list[tuple[str, str]]:
+    """The numbers with their units."""
+    parts = re.findall(_PART, in_units) if re.fullmatch(rf"(?>{_PART})+", in_units) else []
+    if not parts or any(unit.lower() not in _UNITS for _, unit in parts):
+        raise ValueError(f"{text!r} is not a duration: write for example 90s, 15m, 12h, 30d or 1h30m")
+    return parts
+
+
+def _unit(text: str, parts: list[tuple[str, str]], index: int, short: bool) -> Decimal:
+    """The seconds of a part's unit. Whether an `M` means minutes or months depends on the units around it."""
+    count, unit = parts[index]
+    if unit.lower() != "m" or short:
+        return _UNITS[unit.lower()]
+    before = _UNITS[parts[index - 1][1].lower()] if index else None
+    after = _UNITS[parts[index + 1][1].lower()] if index + 1 < len(parts) else None
+    if (before is not None and before < _YEAR) or (after is not None and after < _MINUTE):
+        return Decimal(_MINUTE)
+    if unit == "m" and before is None:
+        return Decimal(_MINUTE)
+    if (unit == "M" and before is not None) or (after is not None and after >= _DAY):
+        return Decimal(_MONTH)
+    raise AmbiguousError(
+        f"in {text!r}, {count}{unit} can mean minutes or months: write {count}min or {count}mo"
+    )
 
 
 def duration(seconds: float) -> str:

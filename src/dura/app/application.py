@@ -19,9 +19,10 @@ from dura.app.definition import Definition, WaitsForTasks
 from dura.app.endings import Endings
 from dura.app.handle import Handle
 from dura.app.handler import Handler
-from dura.app.steps import ATTEMPTS, Duration, seconds_of
+from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, main_module_of
-from dura.checks import check_integer, check_name, check_optional_name
+from dura.checks import check_integer, check_name, check_optional_name, seconds_of
+from dura.durations import Duration
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
 from dura.log import logger_of

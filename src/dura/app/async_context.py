@@ -14,8 +14,9 @@ from dura.app.children import Children, Outcomes
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
-from dura.app.steps import Duration, Step, StepCall, Undo, seconds_of, timeout_of
-from dura.checks import check_unreserved_name
+from dura.app.steps import Step, StepCall, Undo
+from dura.checks import check_unreserved_name, seconds_of, timeout_of
+from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
 from dura.store.outcomes import Stored
 from dura.values import codec_of

@@ -14,9 +14,10 @@ from dura.app.attempt import attempt_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
-from dura.app.steps import NO_RESULT, NO_TYPE, Duration, Step, StepCall, seconds_of, timeout_of
-from dura.checks import check_name, check_step_name
+from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall
+from dura.checks import check_name, check_step_name, seconds_of, timeout_of
 from dura.codec import decode, encode
+from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
 from dura.store.outcomes import TIMED_OUT, Stored
 from dura.values import codec_of, returns

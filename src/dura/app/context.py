@@ -12,9 +12,10 @@ from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.retrying import Retry, pending_retry, step_failed
 from dura.app.run import Stop
 from dura.app.skipping import SKIPPED, Placeholder
-from dura.app.steps import Duration, Step, StepCall, Undo, seconds_of, timeout_of
+from dura.app.steps import Step, StepCall, Undo
 from dura.app.timeouts import limited
-from dura.checks import check_unreserved_name
+from dura.checks import check_unreserved_name, seconds_of, timeout_of
+from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
 from dura.store.events import Wait
 from dura.store.outcomes import TIMED_OUT, Stored

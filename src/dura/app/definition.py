@@ -10,8 +10,9 @@ from os.path import realpath
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dura.address import is_server
-from dura.app.steps import ATTEMPTS, Duration
+from dura.app.steps import ATTEMPTS
 from dura.checks import check_integer, check_name
+from dura.durations import Duration
 from dura.errors import InvalidValue, shown
 from dura.values import Codec, Parameters, parameters, returns
 

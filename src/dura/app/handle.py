@@ -13,7 +13,8 @@ from dura.app.definition import Definition
 from dura.app.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
 from dura.app.spawns import Spawn
-from dura.app.steps import Duration, timeout_of
+from dura.checks import timeout_of
+from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of
 from dura.reserved import ENDED

@@ -14,9 +14,10 @@ from dura.app.definition import Definition
 from dura.app.retrying import function_failed
 from dura.app.run import Stop, TaskRun, current_run
 from dura.app.run_store import RunStore
-from dura.app.steps import NO_RESULT, Step, timeout_of
+from dura.app.steps import NO_RESULT, Step
 from dura.app.timeouts import end_at_deadline
 from dura.app.undoing import Undoing
+from dura.checks import timeout_of
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, StepFailed, Unfit

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import timedelta
 from inspect import iscoroutine
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
-from dura.checks import check_integer, check_name, check_seconds
+from dura.checks import check_integer, check_name, seconds_of
+from dura.durations import Duration
 from dura.errors import InvalidValue, shown
 from dura.values import Codec
 from dura.values.codecs import WrongTypeError
@@ -29,8 +29,6 @@ watching_calls: Final[ContextVar[Callable[[str, object], None] | None]] = Contex
 )
 """Is told the name and the arguments of each call of a function. `dura.testing` sets it."""
 
-Duration = float | timedelta
-
 NO_TYPE: Final[Any] = object()
 """Stands for a type that is not given, since None is a type too."""
 
@@ -42,16 +40,6 @@ def _ignore(value: Any) -> None:
 
 NO_RESULT: Final = Codec("None", frozenset({NoneType}), _ignore, lambda _: None)
 """In place of a type: whatever the function returns is ignored."""
-
-
-def seconds_of(duration: Duration, what: str) -> float:
-    """A duration in seconds, checked."""
-    return check_seconds(duration.total_seconds() if isinstance(duration, timedelta) else duration, what)
-
-
-def timeout_of(timeout: Duration | None) -> float | None:
-    """A timeout in seconds, checked; None if there is none."""
-    return None if timeout is None else seconds_of(timeout, "timeout")
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,8 @@ from dura.app.definition import Definition
 from dura.app.handle import Handle
 from dura.app.run import TaskRun, current_run
 from dura.app.spawns import Spawn, Spawns
-from dura.app.steps import Duration, seconds_of
-from dura.checks import check_integer, check_name, check_step_name
+from dura.checks import check_integer, check_name, check_step_name, seconds_of
+from dura.durations import Duration
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
 from dura.ids import new_ids
