@@ -6,8 +6,10 @@ import dis
 import gc
 import signal
 import sys
+import threading
 from _thread import interrupt_main
 from collections.abc import Callable
+from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Any, Final
 
@@ -30,10 +32,15 @@ def _checks(code: CodeType) -> frozenset[int]:
     if found is None:
         found = _offsets[code] = frozenset(
             instruction.offset
-            for instruction in dis.get_instructions(code)
-            if instruction.opname.startswith(_CHECKS)
+            for before, instruction in pairwise(dis.get_instructions(code))
+            if instruction.opname.startswith(_CHECKS) and not _leaks_a_lock_of_python(code, before)
         )
     return found
+
+
+def _leaks_a_lock_of_python(code: CodeType, before: dis.Instruction) -> bool:
+    """Whether the next instruction enters a `with` of `threading` itself, which has the bug that `dura.locks` describes."""
+    return code.co_filename == threading.__file__ and before.opname == "LOAD_SPECIAL"
 
 
 class Interrupted:
@@ -66,6 +73,8 @@ class Interrupted:
         collects = gc.isenabled()
         gc.disable()
         before = signal.signal(signal.SIGINT, self._handle)
+        # Python 3.12 only tells of instructions if some frame has asked for them before `settrace`.
+        sys._getframe().f_trace_opcodes = True
         try:
             sys.settrace(self._trace)
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import gc
 import os
 import random
 import signal
@@ -102,6 +103,7 @@ def engine(path: Address) -> Iterator[DurableEngine]:
     yield engine
     assert engine.check() == ()
     engine.close()
+    gc.collect()  # Or the warnings that are ignored here would fail a later test.
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from typing import Final
 
 from dura.engine import DurableEngine
 from dura.errors import StoreError
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.store.lookup import ended
 
@@ -38,10 +39,10 @@ class Endings:
         self._begin()
 
     def _begin(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = Lock()
         self._waiting: dict[str, list[Future[None]]] = {}
         self._watcher: threading.Thread | None = None
-        self._woken = threading.Lock()
+        self._woken = Lock()
         """Released to wake the watching thread. Not an event: an interrupted `Event.set` may leave the event's own lock held."""
         self._pid = os.getpid()
 

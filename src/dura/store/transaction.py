@@ -11,7 +11,6 @@ thread. CONTRIBUTING.md has the rules for code that holds a lock.
 from __future__ import annotations
 
 import math
-import threading
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import filterfalse
@@ -20,6 +19,7 @@ from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
 from dura.clock import add_seconds
+from dura.locks import Lock
 from dura.reserved import StateNamespace
 from dura.store.connection import Connection, Cursor
 
@@ -294,7 +294,7 @@ class WriteRequest(Generic[R]):
         """Whether it left the queue because the wait was too long. Its operation was not run."""
         self.result: R | None = None
         self.error: Exception | None = None
-        self.woken = threading.Lock()
+        self.woken = Lock()
         """Released to wake the caller."""
         self.woken.acquire()
 
@@ -328,7 +328,7 @@ class WriteQueue:
     """The write requests of one process to one file, first come, first served. The first one leads."""
 
     def __init__(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = Lock()
         self.requests: list[WriteRequest[Any]] = []
 
     def __len__(self) -> int:

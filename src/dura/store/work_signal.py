@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 import sys
-import threading
 import time
 from typing import Final
 
+from dura.locks import Lock
 from dura.store.interrupts import start_clean_up
 
 _MARGIN_SECONDS: Final = 1.0
@@ -28,7 +28,7 @@ class _Waiter:
         """When it looks for work without being woken, unless another worker of its lane does before."""
         self.looks = False
         """Whether it looks for the other workers of its lane too."""
-        self.woken = threading.Lock()
+        self.woken = Lock()
         """Released to wake it."""
         self.woken.acquire()
 
@@ -43,7 +43,7 @@ class WorkSignal:
     def __init__(self) -> None:
         self.version = 0
         """Rises whenever there may be work."""
-        self._lock = threading.Lock()
+        self._lock = Lock()
         self._waiting: list[_Waiter] = []
 
     def __len__(self) -> int:

@@ -21,6 +21,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
 from dura.errors import StoreError
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.transitions import Settlement
@@ -71,7 +72,7 @@ class AsyncRuns:
         self._lease_seconds = lease_seconds
         self._room = threading.Semaphore(concurrency)
         self._without_room: set[int] = set()
-        self._lock = threading.Lock()
+        self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._store_threads = _StoreThreads()

@@ -9,10 +9,11 @@ pause after each claim.
 from __future__ import annotations
 
 import sys
-import threading
 import time
 from collections.abc import Callable
 from typing import Final
+
+from dura.locks import Lock
 
 _SLOW: Final = 4
 """A claim is suspicious if it takes this many switch intervals of the interpreter."""
@@ -36,7 +37,7 @@ class GilBackoff:
         """Start without a pause. The arguments are for tests; `is_busy` replaces `interpreter_is_busy`."""
         self._clock = clock
         self._is_busy = is_busy or interpreter_is_busy
-        self._lock = threading.Lock()
+        self._lock = Lock()
         self._busy = False
         self._until = 0.0
 

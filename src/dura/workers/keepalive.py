@@ -15,6 +15,7 @@ from typing import Final
 from dura.checks import check_seconds
 from dura.engine import DurableEngine
 from dura.errors import StoreError
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.claim import DEFAULT_LEASE_SECONDS
@@ -48,7 +49,7 @@ def keep_alive(
     check_seconds(at_most_secs, "at_most_secs", positive=True)
     check_seconds(lease_secs, "lease_secs", positive=True)
     # Not an event: an interrupted `Event.set` may leave the event's own lock held, and the lease would be extended forever.
-    working = threading.Lock()
+    working = Lock()
     working.acquire()
     thread = threading.Thread(
         target=_extend,
@@ -66,7 +67,7 @@ def keep_alive(
 
 
 def _extend(
-    engine: DurableEngine, task: ClaimedTask, working: threading.Lock, at_most_secs: float, lease_secs: float
+    engine: DurableEngine, task: ClaimedTask, working: Lock, at_most_secs: float, lease_secs: float
 ) -> None:
     deadline = time.monotonic() + at_most_secs
     try:

@@ -20,6 +20,7 @@ from dura.checks import check_function, check_handlers, check_integer, check_one
 from dura.engine import DurableEngine
 from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, shown
 from dura.health import Heartbeat
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.backend import PoolLock
@@ -94,7 +95,7 @@ class Worker:
         """The outcome of `task` to be recorded, once its handler has ended."""
         self._claim_unknown = False
         """Whether a commit may have claimed a run that this worker has not received."""
-        self.claim_lock = threading.Lock()
+        self.claim_lock = Lock()
         """Held from before a claim until `task` is set."""
         self._request = ClaimRequest(
             worker_id=worker_id,

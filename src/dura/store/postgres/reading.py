@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import threading
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from datetime import datetime
 from itertools import chain
@@ -17,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from dura.clock import Clock, system_clock
 from dura.errors import StoreError
+from dura.locks import RLock
 from dura.records import StoreServer
 from dura.store import schema_version
 from dura.store.connection import Row, Values
@@ -57,15 +57,15 @@ class ServerReader:
     def __init__(self, address: str, clock: Clock) -> None:
         self._server = Server(address, writes=False)
         self._clock = clock
-        self._locks: dict[int, threading.RLock] = {}
+        self._locks: dict[int, RLock] = {}
         self._connection: ServerConnection | None = None
         self._commits: str | None = None
         """`_COMMITS` at the last successful read."""
 
     @property
-    def _lock(self) -> threading.RLock:
+    def _lock(self) -> RLock:
         """One per process, since a forked child lacks the thread that may hold its parent's."""
-        return self._locks.setdefault(os.getpid(), threading.RLock())
+        return self._locks.setdefault(os.getpid(), RLock())
 
     def read(self, query: Callable[[ReadTransaction, ReadStatus], R]) -> R:
         """Run `query` in a read transaction and return its result.

@@ -5,11 +5,11 @@ The server commits what it was sent, so somebody has to wait for the result: to 
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from typing import Final
 
 from dura.errors import raised_by_dura
+from dura.locks import Lock
 from dura.store.interrupts import start_clean_up
 
 _START_SECONDS: Final = 1.0
@@ -20,14 +20,14 @@ class Shield:
     """Runs the work of one caller on another thread."""
 
     def __init__(self) -> None:
-        self._running = threading.Lock()
+        self._running = Lock()
         self._work: Callable[[], None] | None = None
         self._errors: list[BaseException] = []
 
     def run(self, work: Callable[[], None]) -> None:
         """Wait for the work, and raise its exception. If no thread can be started, the caller's thread does it."""
         self._work = work
-        done = threading.Lock()
+        done = Lock()
         done.acquire()
         try:
             start_clean_up((self._run_once, (done.release,)))

@@ -16,6 +16,7 @@ from time import monotonic, sleep
 from typing import Final
 
 from dura.errors import StoreError, StoreNotFound, raised_by_dura
+from dura.locks import RLock
 from dura.store import schema_version
 from dura.store.counts import has_triggers
 from dura.store.sqlite import forks, versions
@@ -47,7 +48,7 @@ class ConnectionSlot:
         self.thread = None if thread is None else weakref.ref(thread)
         self.unclosed = False
         """Whether the thread has used the store since it last closed it."""
-        self.busy = threading.RLock()
+        self.busy = RLock()
         self.connection: sqlite3.Connection | None = None
         self.identity: tuple[int, int] | None = None
         """Inode and device of the file that the connection opened."""
@@ -174,7 +175,7 @@ class Connections:
         self.log_path = b""
         """The write-ahead log of the file that was opened last."""
         self._slots = [self.writer, self.checkpointer]
-        self._slots_lock = threading.RLock()
+        self._slots_lock = RLock()
         self.counted_by_triggers = False
         """Whether triggers of the file keep its task counters, and not the engine."""
         self.inherited = False

@@ -19,6 +19,7 @@ from typing import Final, Protocol
 from urllib.parse import quote
 
 from dura.errors import StoreError
+from dura.locks import Lock, RLock
 
 _PATIENCE: Final = 5.0
 """Seconds that a fork waits for running operations."""
@@ -31,7 +32,7 @@ class _OpeningAndClosing:
     meanwhile would find SQLite's own locks held for ever. A thread that needs a slot's `busy` too takes that first.
     """
 
-    lock = threading.RLock()
+    lock = RLock()
 
 
 opening_and_closing: Final = _OpeningAndClosing()
@@ -62,7 +63,7 @@ class _Connection(sqlite3.Connection):
 _connections: list[weakref.ref[_Connection]] = []
 """All that exist. The references have no callbacks, in which an exception of a signal's handler would be lost."""
 
-_lock = threading.Lock()
+_lock = Lock()
 _shared: Final[dict[tuple[int, int], list[_Connection]]] = {}
 """Connections of the parent that this child must never use or close, by the device and inode of their files."""
 
@@ -163,8 +164,8 @@ def _in_parent() -> None:
 
 def _in_child() -> None:
     global _lock
-    _lock = threading.Lock()
-    opening_and_closing.lock = threading.RLock()
+    _lock = Lock()
+    opening_and_closing.lock = RLock()
     _fork.has_lock = False
     _fork.resumptions.clear()
     for connection in _existing():
