@@ -1,8 +1,9 @@
-"""dura's log messages contain no secrets, not even in the tracebacks of handlers."""
+"""dura's log messages contain no secrets, escapes or forged lines, not even in the tracebacks of handlers."""
 
 from __future__ import annotations
 
 import logging
+import random
 import re
 from pathlib import Path
 
@@ -11,7 +12,9 @@ import pytest
 import dura
 from conftest import started
 from dura import ClaimedTask, DurableEngine, process_task
-from dura.log import _hide_secrets, logger_of
+from dura.display import printable
+from dura.log import _make_safe, logger_of
+from odd_values import odd_text
 
 SECRET = "hunter2"
 
@@ -65,6 +68,42 @@ def test_a_line_is_reported_with_its_arguments_without_the_secret(caplog: pytest
     assert caplog.messages == ["cannot reach db://ann:[hidden]@host after 3 tries"]
 
 
+def _raised(error: Exception, cause: Exception | None = None) -> Exception:
+    try:
+        raise error from cause
+    except Exception:  # noqa: BLE001
+        return error
+
+
+def test_no_text_of_an_error_passes_an_escape_or_begins_a_line(caplog: pytest.LogCaptureFixture) -> None:
+    chance = random.Random(1)
+    for _ in range(60):
+        end = chance.choice(["\n", "\r\n", "\r", "\x85", "\u2028", "\n\n", "\x1b[1G"])
+        text = f"{odd_text(chance)}{end}FORGED{odd_text(chance)}"
+        noted = ValueError("noted")
+        noted.add_note(f"FORGED\n\n{text}")
+        errors = [ValueError(text), noted, SyntaxError(text, (text, 1, 1, text))]
+        error = chance.choice([*errors, ExceptionGroup(text, errors)])
+        if chance.random() < 0.5:
+            error = _raised(OSError(text), _raised(error))
+        caplog.clear()
+        logger_of("dura").warning("failed: %s", text, exc_info=chance.choice([error, _raised(error)]))
+        [record] = caplog.records
+        assert record.getMessage() == f"failed: {printable(text)}"
+        assert record.exc_info is not None
+        for line in logging.Formatter().format(record).split("\n"):
+            assert printable(line) == line
+            assert not line.startswith("FORGED")
+
+
+def test_an_error_of_several_lines_stays_readable(caplog: pytest.LogCaptureFixture) -> None:
+    logger_of("dura").error("failed", exc_info=ValueError("2 errors\nname\n  is missing"))
+    assert (
+        logging.Formatter().format(caplog.records[0])
+        == "failed\nValueError: 2 errors\n    name\n      is missing"
+    )
+
+
 def test_a_logger_reads_its_lines_once_however_often_it_is_asked_for() -> None:
     filters = logger_of("dura.workers").logger.filters
     assert logger_of("dura.workers").logger.filters == filters
@@ -80,7 +119,7 @@ def test_every_logger_of_dura_is_one_of_these() -> None:
     ]
     assert others == []
     for name in ("dura", "dura.workers"):
-        assert logging.getLogger(name).filters == [_hide_secrets]
+        assert logging.getLogger(name).filters == [_make_safe]
 
 
 class _Down(logging.Handler):
@@ -101,7 +140,9 @@ def test_a_log_that_fails_costs_no_run_and_is_reported_on_standard_error(
     finally:
         logger.removeHandler(down)
     assert engine.get_task(task.task_id).state == "failed"
-    assert "ConnectionError: the log's collector is down" in capsys.readouterr().err
+    reported = capsys.readouterr().err
+    assert "ConnectionError: the log's collector is down" in reported
+    assert SECRET not in reported
 
 
 def test_a_line_names_the_place_that_it_comes_from(

@@ -1,19 +1,24 @@
-"""The loggers of dura. They hide secrets in messages and tracebacks, and never raise.
+"""The loggers of dura. They hide secrets and escape control characters in messages and tracebacks, and never raise.
 
 A handler's error may contain anything, and logs are kept, copied and sent on. So each record is redacted before the application's
 log handlers get it. If one of them fails, or an error cannot be formatted, the message is lost, but not the run or the worker.
+
+Nothing in an error can pass for a line of the log: a message is one line, and in a traceback the further lines of an error are
+indented.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 import sys
 import traceback
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
+from dura.display import printable, printable_lines
 from dura.errors import InvalidValue
 from dura.redaction import HIDE_VARIABLE, SHOW_VARIABLE, Redaction
 
@@ -25,33 +30,57 @@ class Log(logging.LoggerAdapter[logging.Logger]):
         """Log a message. If that fails, print the error to standard error, unless `logging.raiseExceptions` is off."""
         try:
             super().log(level, msg, *args, stacklevel=2, **kwargs)
-        except Exception:  # noqa: BLE001 - handlers and filters are the application's
+        except Exception as error:  # noqa: BLE001 - handlers and filters are the application's
             if logging.raiseExceptions and sys.stderr is not None:
                 with suppress(Exception):
-                    traceback.print_exc()
+                    # The error that was to be logged is often its context.
+                    trace = _present_rules().text(_indented(traceback.format_exception(error)))
+                    sys.stderr.writelines(f"{line}\n" for line in printable_lines(trace))
 
 
 def logger_of(name: str) -> Log:
     """Return the logger with this name; it hides secrets."""
     logger = logging.getLogger(name)
-    logger.addFilter(_hide_secrets)
+    logger.addFilter(_make_safe)
     return Log(logger, {})
 
 
-def _hide_secrets(record: logging.LogRecord) -> bool:
-    """Redact a log record. It is a filter that lets every record pass."""
-    rules = _rules(os.environ.get(HIDE_VARIABLE, ""), os.environ.get(SHOW_VARIABLE, ""))
+def _make_safe(record: logging.LogRecord) -> bool:
+    """Redact and escape a log record. It is a filter that lets every record pass."""
+    rules = _present_rules()
     message = record.getMessage()
-    hidden = rules.text(message)
-    if hidden is not message:
-        record.msg, record.args = hidden, ()
+    if (shown := printable(rules.text(message))) != message:
+        record.msg, record.args = shown, ()
     if record.exc_info:
-        trace = "".join(traceback.format_exception(*record.exc_info)).rstrip("\n")
+        pieces = traceback.format_exception(*record.exc_info)
+        trace = _indented(pieces)
         hidden = rules.text(trace)
-        if hidden is not trace:
+        if (shown := "\n".join(printable_lines(hidden))) != "".join(pieces).rstrip():
             # Formatters use `exc_text` if it is set.
-            record.exc_text, record.exc_info = hidden, None
+            record.exc_text = shown
+        if hidden is not trace:
+            record.exc_info = None
     return True
+
+
+def _indented(trace: list[str]) -> str:
+    """Join the pieces of a traceback, with the notes of each error and the further lines of its message indented."""
+    pieces, after_message = [], False
+    for piece in trace:
+        if piece.startswith("\n") and piece.strip():  # Python's sentence between two errors of a chain.
+            pieces.append(piece)
+            after_message = False
+        elif after_message or not piece.startswith((" ", "Traceback (")):
+            pieces.append("    " * after_message + piece.removesuffix("\n").replace("\n", "\n    ") + "\n")
+            after_message = True
+        else:
+            # A `SyntaxError` has the application's text among the frames.
+            pieces.append(re.sub(r"\n(?=[^ ])", "\n    ", piece))
+    return "".join(pieces).rstrip()
+
+
+def _present_rules() -> Redaction:
+    return _rules(os.environ.get(HIDE_VARIABLE, ""), os.environ.get(SHOW_VARIABLE, ""))
 
 
 @lru_cache(maxsize=1)
