@@ -14,6 +14,9 @@ from dura.display import printable
 
 _OPTION: Final = re.compile(r"--[a-z][a-z-]*=", re.ASCII)
 
+_LONGEST_ARGUMENT: Final = 128 * 1024 - 1
+"""Bytes. Linux refuses to start a program with a longer one."""
+
 
 def command(*words: str) -> str:
     """Return the words as one line for a shell. No argument can hold a NUL; see `can_be_passed`."""
@@ -31,9 +34,14 @@ def quoted(word: str) -> str:
     return option + shlex.quote(value)
 
 
+def quoted_path(path: str) -> str:
+    """Return a store's path or address as a word that no program takes for an option."""
+    return quoted(f"./{path}" if path.startswith("-") else path)
+
+
 def can_be_passed(word: str) -> bool:
-    """Return whether a word can be an argument of a program: it has no NUL and no lone surrogate."""
-    return re.search("[\0\ud800-\udfff]", word) is None
+    """Return whether a program can be given this text: it has no NUL and no lone surrogate, and is not too long."""
+    return re.search("[\0\ud800-\udfff]", word) is None and len(word.encode()) <= _LONGEST_ARGUMENT
 
 
 def _escaped(character: str) -> str:

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import base64
+import json
 import os
 import stat
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
+from dura.display import printable
 from dura_tui.config import Settings
 from dura_tui.terminal import clipboard
+from odd_values import odd_value
 from tui.far_end import Terminal
-from tui.harness import fill, go_to, running, says
+from tui.harness import fill, go_to, monitor, running, says
 
 BARE = "\x1b]52;c;b3JkXzE=\a"
 
@@ -74,6 +78,21 @@ async def test_a_file_is_told_by_its_path(
         await pilot.press("y")
         await says(pilot, "written to", "dura-tui/copied.txt")
         assert (tmp_path / "dura-tui" / "copied.txt").read_text() == shop.failed
+
+
+async def test_a_copied_value_is_json_of_the_stored_one(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    chance = Random(1)
+    value = [odd_value(chance, 1) for _ in range(60)]
+    engine.set_state(namespace="feeds", key="odd", value=value)
+    async with running(path, clock, size=(160, 30)) as pilot:
+        await pilot.press("6")
+        await says(pilot, "odd")
+        await pilot.press("enter", "enter", "y")
+        copied = monitor(pilot).clipboard
+        assert printable(copied) == copied
+        assert json.dumps(json.loads(copied)) == json.dumps(value)
 
 
 def test_a_copied_id_reaches_the_terminal(path: Address) -> None:

@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import shlex
 from argparse import Namespace
 from datetime import datetime
 
 from dura.cli.act import open_engine
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
-from dura.cli.output import note, say, say_json
+from dura.cli.output import note, say, say_json, value_lines
 from dura.cli.show import open_monitor
 from dura.display import printable, short_id
 from dura.forms import read_answer
 from dura.lists.cells import plain
 from dura.lists.documents import document
 from dura.lists.questions import heading, wanted
-from dura.lists.text import details, json_lines
+from dura.lists.text import details
 from dura.records import Question, Want
 from dura.redaction import MARK, holds_mark
-
-_JSON_WIDTH = 74
+from dura.shell import quoted, quoted_path
 
 
 def answer(args: Namespace) -> Exit:
@@ -77,9 +75,10 @@ def _show(args: Namespace, found: Found, asked: tuple[Question, ...], now: datet
 def _say_question(args: Namespace, found: Found, question: Question, now: datetime, *, several: bool) -> None:
     say(printable(question.text))
     say(f"  {printable(found.task.name)} {found.task.task_id}, {plain(heading(question, now))}")
-    for line in json_lines(details(question) or "", _JSON_WIDTH) if details(question) else ():
+    for line in value_lines(question.details) if details(question) else ():
         say(f"  {line}")
-    step = f" --step {shlex.quote(question.step_name)}" if several else ""
-    command = f"dura answer {shlex.quote(args.path)} {short_id(found.task.task_id)}"
+    option = "--step=" if question.step_name.startswith("-") else "--step "
+    step = f" {option}{quoted(question.step_name)}" if several else ""
+    command = f"dura answer {quoted_path(args.path)} {short_id(found.task.task_id)}"
     say(f"answer: {wanted(question)}")
     say(printable(f"  {command} ANSWER{step}"))

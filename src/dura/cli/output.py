@@ -16,7 +16,11 @@ from typing import Any, Final, TextIO
 
 from dura.display import printable
 from dura.durations import duration
-from dura.jsontext import to_json
+from dura.lists.documents import escaped, written
+from dura.lists.text import json_lines
+
+JSON_WIDTH: Final = 74
+"""Objects and lists up to this width stay on one line."""
 
 _PATIENCE: Final = 0.4
 """Seconds before progress is shown."""
@@ -38,7 +42,12 @@ def say(line: str) -> None:
 
 def say_json(document: Any) -> None:
     """Print the result as one JSON document."""
-    print(to_json(document, sys.stdout.encoding))
+    print(written(document, sys.stdout.encoding))
+
+
+def value_lines(text: str) -> list[str]:
+    """A stored value laid out over printable lines, which together are JSON of the same value."""
+    return json_lines(escaped(text, sys.stdout.encoding), JSON_WIDTH)
 
 
 def note(line: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from argparse import Namespace
 from dataclasses import replace
@@ -10,7 +9,7 @@ from typing import Any, Final
 
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
-from dura.cli.output import is_terminal, note, say, say_json
+from dura.cli.output import JSON_WIDTH, is_terminal, note, say, say_json, value_lines
 from dura.display import number, plural, printable
 from dura.lists import detail
 from dura.lists.audit import AUDIT
@@ -29,16 +28,16 @@ from dura.lists.state import KEYS, NAMESPACES
 from dura.lists.summary import summary
 from dura.lists.table import Table
 from dura.lists.tasks import TASKS
-from dura.lists.text import ago, at, failure_lines, json_lines
+from dura.lists.text import ago, at, failure_lines
 from dura.lists.verdict import with_verdict
 from dura.lists.workers import WORKERS
 from dura.monitor import Monitor
 from dura.records import Snapshot, StateRow, TaskPage, TaskQuery, Want
 from dura.redaction import MARK, Redaction
+from dura.shell import quoted, quoted_path
 
 _PAGE: Final = 1_000
 """Tasks that are read at once."""
-_JSON_WIDTH: Final = 74
 
 
 def open_monitor(args: Namespace) -> Monitor:
@@ -91,7 +90,7 @@ def status(args: Namespace) -> Exit:
     from dura.lists.printing import Page
 
     if snapshot.file.origin != "dura":
-        note(f"note: to act on this store, run `dura upgrade {shlex.quote(args.path)}` first")
+        note(f"note: to act on this store, run `dura upgrade {quoted_path(args.path)}` first")
     page = Page()
     page.verdict(snapshot)
     page.facts(summary(snapshot))
@@ -122,7 +121,7 @@ def tasks(args: Namespace) -> Exit:
     if page.truncated:
         note("note: the search ended early; there may be more, or only the newest that match are in order")
     if page.next_page is not None:
-        note(f"note: there are more: raise --limit, or --after {shlex.quote(page.next_page)}")
+        note(f"note: there are more: raise --limit, or --after {quoted(page.next_page)}")
     return Exit.NOT_DONE if filtered and not page.tasks else Exit.DONE
 
 
@@ -181,7 +180,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
         page.heading("Failures", f"the latest {len(shown)} of {number(len(failed))}; see --failures")
     for attempt in shown:
         page.line((f"attempt {attempt.attempt}", "bold"), (f"  {at(attempt.ended_at, now)}", FAINT))
-        page.block(failure_lines(attempt.failure_reason or "", _JSON_WIDTH), "red")
+        page.block(failure_lines(attempt.failure_reason or "", JSON_WIDTH), "red")
     logged = latest_log(found)
     if logged is not None and log:
         lines = log_lines(logged.log or "")
@@ -194,7 +193,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
     for title, value in (("Parameters", found.params), ("Result", found.result)):
         if value is not None:
             page.heading(title)
-            page.block(json_lines(value, _JSON_WIDTH))
+            page.block(value_lines(value))
 
 
 def leases(args: Namespace) -> Exit:
@@ -249,7 +248,7 @@ def _print_value(args: Namespace, snapshot: Snapshot, row: StateRow) -> None:
     if args.json:
         say_json(document(row, taken_at=snapshot.taken_at))
         return
-    for line in json_lines(row.value, _JSON_WIDTH):
+    for line in value_lines(row.value):
         say(line)
     if is_terminal(sys.stdout):
         note(f"{printable(row.key)}, written {ago(row.updated_at, snapshot.taken_at)} ago")

@@ -6,13 +6,14 @@ place is listed under `as_text`, so that a script can tell it from a stored stri
 
 from __future__ import annotations
 
+import codecs
 import math
 from dataclasses import fields, is_dataclass
 from datetime import datetime
 from typing import Any, Final
 
 from dura.clock import to_text
-from dura.jsontext import Stored, embedded
+from dura.jsontext import Stored, embedded, to_json
 from dura.lists.cells import plain
 from dura.lists.verdict import problems
 from dura.records import (
@@ -59,7 +60,7 @@ def document(record: Any = None, **parts: Any) -> dict[str, Any]:
     return {**made, "as_text": as_text}
 
 
-def status_document(snapshot: Snapshot, *names: str) -> dict[str, Any]:
+def status_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any]:
     """A document of what every snapshot holds, of what is wrong as far as the snapshot tells, and of these parts."""
     return list_document(
         snapshot,
@@ -76,6 +77,7 @@ def status_document(snapshot: Snapshot, *names: str) -> dict[str, Any]:
             {"text": plain(problem.text), "view": problem.view, "filter": problem.filter}
             for problem in problems(snapshot, snapshot.taken_at)
         ],
+        **more,
     )
 
 
@@ -96,6 +98,19 @@ def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any
         else:
             parts[name] = part
     return document(**parts, truncated=snapshot.truncated)
+
+
+def written(made: Any, encoding: str | None = None) -> str:
+    """A document, or `Stored` text, as JSON for a stream with this encoding.
+
+    Programs read JSON as UTF-8 whatever the locale is, so any other stream gets ASCII with escapes.
+    """
+    return to_json(made, "utf-8" if codecs.lookup(encoding or "utf-8").name == "utf-8" else "ascii")
+
+
+def escaped(text: str, encoding: str | None = None) -> str:
+    """JSON text of the same value, with JSON's escapes for what a terminal could obey or the stream cannot hold."""
+    return written(Stored(text), encoding)
 
 
 def _plain(value: Any, place: str, as_text: list[str]) -> Any:

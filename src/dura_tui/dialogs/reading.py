@@ -10,8 +10,10 @@ from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.widgets import Input
 
+from dura.jsontext import is_json
 from dura.lists import cells
 from dura.lists.cells import Cell, cell
+from dura.lists.documents import escaped
 from dura.redaction import MARK
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph
@@ -86,7 +88,9 @@ class ReadingDialog(Dialog[None]):
 
     def action_copy(self) -> None:
         if self._source:
-            self.app.post_message(CopyAsked(self._source, self.heading))
+            text = escaped(self._source) if is_json(self._source) else self._source
+            what = f"only the beginning of {self.heading}" if fmt.is_cut(text) else self.heading
+            self.app.post_message(CopyAsked(text, what))
 
 
 def help_lines(view: str, about: tuple[str, ...], keymap: Keymap = DEFAULT_KEYMAP) -> list[Cell]:
