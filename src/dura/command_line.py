@@ -4,22 +4,37 @@ from __future__ import annotations
 
 import argparse
 import re
-import shlex
 import sys
 from collections.abc import Sequence
-from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from itertools import pairwise, takewhile
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.address import without_password
+from dura.shell import quoted
 
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 
 _NO_VALUE: Final = re.compile(r"argument (\S+): expected one argument")
 
+_DASHES: Final = "\0--"
+"""Stands for the value `--` while argparse works, which would drop it. No real argument has a NUL."""
+
 
 class Parser(argparse.ArgumentParser):
     """A parser that raises `OSError` if its help or version cannot be printed; argparse would ignore that."""
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        """Parse a command line. After the first `--`, another one is a value."""
+        words = list(sys.argv[1:] if args is None else args)
+        if "--" in words:
+            start = words.index("--") + 1
+            words[start:] = [_DASHES if word == "--" else word for word in words[start:]]
+        found, rest = super().parse_known_args(words, namespace)
+        return found, ["--" if word == _DASHES else word for word in rest]
+
+    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        return super()._get_value(action, "--" if arg_string == _DASHES else arg_string)
 
     def _print_message(self, message: str, file: SupportsWrite[str] | None = None) -> None:
         if file is sys.stdout:
@@ -30,7 +45,8 @@ class Parser(argparse.ArgumentParser):
 
 def without_value(words: Sequence[str]) -> str | None:
     """Return an option with the value `--`, such as `--name=--`. argparse would take it for the end of the options."""
-    return next((word for word in words if word.startswith("--") and word.endswith("=--")), None)
+    options = takewhile(lambda word: word != "--", words)
+    return next((word for word in options if word.startswith("--") and word.partition("=")[2] == "--"), None)
 
 
 def advised(message: str, words: Sequence[str]) -> str:
@@ -39,7 +55,7 @@ def advised(message: str, words: Sequence[str]) -> str:
     option = found[1] if found else ""
     for word, value in pairwise(words):
         if word == option and value.startswith("-"):
-            return f"{message}; if {value!r} is its value, write {option}={shlex.quote(value)}"
+            return f"{message}; if {value!r} is its value, write {option}={quoted(value)}"
     return message
 
 
@@ -48,6 +64,6 @@ def without_passwords(message: str, words: Sequence[str]) -> str:
     for word in words:
         address = word.partition("=")[2] if re.match(r"--?[\w-]+=", word) else word
         if (shown := without_password(address)) != address:
-            for quoted in (repr(address)[1:-1], shlex.quote(address), address):
-                message = message.replace(quoted, shown)
+            for written in (repr(address)[1:-1], quoted(address), address):
+                message = message.replace(written, shown)
     return message

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from dura.filters import parse
+from dura.shell import command, quoted_path
 from dura_tui.keys import VIEWS
 from dura_tui.view_filters import VIEW_FILTERS
 
@@ -57,12 +57,12 @@ def check_bookmark(bookmark: Bookmark, sorts: Mapping[str, Collection[str]]) -> 
 
 def bookmark_command(path: str, bookmark: Bookmark, *, read_only: bool = False) -> str:
     """The `dura-tui` command that opens a bookmark."""
-    words = ["dura-tui", path if not path.startswith("-") else f"./{path}", "--view", bookmark.view]
+    words = ["--view", bookmark.view]
     if bookmark.filter:
-        # With =, since a filter may begin with a minus.
-        words.append(f"--filter={bookmark.filter}")
+        # With =, since a filter may begin with a minus. `--` alone is no value; a space does not change a filter.
+        words.append(f"--filter={'-- ' if bookmark.filter == '--' else bookmark.filter}")
     if bookmark.sort:
         words.append(f"--sort={bookmark.sort}")
     if read_only:
         words.append("--read-only")
-    return shlex.join(words)
+    return f"dura-tui {quoted_path(path)} {command(*words)}"

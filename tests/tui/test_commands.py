@@ -27,7 +27,6 @@ from dura.records import TaskQuery, Want
 from dura_tui.actions.bulk import BulkOrder, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import ActionRequest, Target
-from dura_tui.actions.shell_commands import quoted
 from dura_tui.views.targets import target_of
 from scheduling import scheduled
 
@@ -243,5 +242,8 @@ def test_the_actor_is_named_only_where_the_command_would_name_another() -> None:
 def test_what_no_command_line_can_hold_has_no_command() -> None:
     assert Operator("/s.db").command([ActionRequest(action="emit", event_name="a\0b")]) is None
     assert Operator("/s.db").command([ActionRequest(action="emit", event_name="\ud800")]) is None
-    with pytest.raises(ValueError, match="NUL"):
-        quoted("\0")
+    assert Operator("/s.db").command([ActionRequest(action="emit", event_name="x", reason="--")]) is None
+    assert (
+        Operator("/s.db").command([ActionRequest(action="emit", event_name="x", payload="é" * 70_000)])
+        is None
+    )

@@ -12,7 +12,6 @@ copy off. That needs no answer from the target, which then stays closed.
 
 from __future__ import annotations
 
-import shlex
 from bisect import bisect
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -23,6 +22,7 @@ from typing import Any, Final
 from dura.errors import ActionRefused, DamagedValue, NotStorable
 from dura.ids import new_id
 from dura.reserved import StateNamespace
+from dura.shell import quoted_path
 from dura.store import audit, counts, state
 from dura.store.backend import Backend
 from dura.store.connection import Connection
@@ -100,7 +100,7 @@ class Copy:
         target.read(self._require_unused)
         if broken := [finding.rule for finding in source.findings() if finding.rule != COUNTERS]:
             raise ActionRefused(
-                f"{source.path} is damaged (broken: {broken[0]}). Nothing was copied. `dura check {shlex.quote(source.path)}` says more."
+                f"{source.path} is damaged (broken: {broken[0]}). Nothing was copied. `dura check {quoted_path(source.path)}` says more."
             )
         leaving = Mark(new_id(), "leaving", target.path)
 

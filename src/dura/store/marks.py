@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import shlex
 from typing import Literal, NamedTuple
 
 from dura.errors import StoreMoved
 from dura.reserved import StateNamespace
+from dura.shell import quoted_path
 from dura.store import state
 from dura.store.connection import Connection
 from dura.store.transaction import Transaction
@@ -38,7 +38,7 @@ class Mark(NamedTuple):
 
     def refusal(self, path: str) -> StoreMoved:
         """The error for a write to the store that has this mark."""
-        this, other = shlex.quote(path), shlex.quote(self.other)
+        this, other = quoted_path(path), quoted_path(self.other)
         advice = {
             "leaving": "If the copy was interrupted, "
             f"`dura copy {this} {other}` continues it, and `dura copy {this} --abort` calls it off.",

@@ -18,6 +18,7 @@ from dura.clock import Clock
 from dura.errors import ActionRefused, AlreadyAnswered, EngineError, InvalidRunState, TaskNotFound
 from dura.records import BulkAction, Snapshot
 from dura.redaction import MARK, holds_mark
+from dura.shell import quoted
 from dura_tui import format as fmt
 from dura_tui.actions import shell_commands as commands
 from dura_tui.actions.action import Action
@@ -62,7 +63,7 @@ class Operator:
             if file.origin != "dura":
                 return (
                     f"a store of dura {file.origin} can only be looked at: stop its programs, then run: "
-                    f"dura upgrade {commands.quoted(absolute(self.path))}"
+                    f"dura upgrade {quoted(absolute(self.path))}"
                 )
             if self.snapshot.moved:
                 return f"this store {self.snapshot.moved}"

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dura.clock import to_text
 from dura.errors import ActionRefused, InvalidValue
+from dura.lists.documents import escaped
 from dura.reserved import RESERVED
 from dura.states import LIVE, TERMINAL, WAKEABLE, SleepCause, State
 from dura_tui import format as fmt
@@ -101,9 +102,7 @@ class _Answer(Action):
             reason=request.reason,
             seen_event=question.event_name,
         )
-        return (
-            f"answered {request.target.title}: {fmt.clip(fmt.printable(_json(request.value)), TITLE_CELLS)}"
-        )
+        return f"answered {request.target.title}: {fmt.clip(_json(request.value), TITLE_CELLS)}"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         question = request.target.question
@@ -447,4 +446,4 @@ def _typed(form: dict[str, Any], value: Any) -> str:
 
 
 def _json(value: Any) -> str:
-    return json.dumps(value, ensure_ascii=False)
+    return escaped(json.dumps(value, ensure_ascii=False))

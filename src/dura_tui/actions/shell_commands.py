@@ -5,13 +5,13 @@ They name runs and claims, not tasks, so that they act on what the screen showed
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 from typing import Final
 
-from dura_tui import format as fmt
+from dura.command_line import without_value
+from dura.shell import can_be_passed, quoted
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 
@@ -28,7 +28,8 @@ def commands(requests: Sequence[ActionRequest], path: str, actor: str | None = N
         actor: Who acts, if it is not who the command itself would name.
 
     Returns:
-        The lines; None if a name cannot be written on a command line: it has a NUL, or is not UTF-8.
+        The lines; None if a word cannot be written on a command line: it has a NUL, is not UTF-8 or is too long, or it
+        is the value `--` of an option.
     """
     groups: list[list[ActionRequest]] = []
     for _, group in groupby(requests, key=lambda request: replace(request, target=Target())):
@@ -56,30 +57,6 @@ def _line(requests: Sequence[ActionRequest], path: str, actor: str | None) -> st
         words = [*options, "--", *positional]
     else:
         words = [*positional, *options]
+    if without_value(words) or not all(map(can_be_passed, (*positional[1:], *options))):
+        raise ValueError("a command line cannot hold one of these words")
     return " ".join(["dura", action.command_for(request.target), *map(quoted, words)])
-
-
-def quoted(word: str) -> str:
-    """A word as a shell takes it, without characters that a terminal could obey.
-
-    Raises:
-        ValueError: It has a NUL, or is not UTF-8.
-    """
-    data = word.encode()
-    if b"\0" in data:
-        raise ValueError("a command line cannot hold a NUL")
-    if fmt.printable(word) == word:
-        option, equals, value = word.partition("=")
-        if equals and option.startswith("--"):
-            return f"{option}={shlex.quote(value)}"
-        return shlex.quote(word)
-    # bash, zsh and ksh read these escapes; POSIX has them since 2024.
-    return "$'" + "".join(_escaped(character) for character in word) + "'"
-
-
-def _escaped(character: str) -> str:
-    if character in "\\'":
-        return "\\" + character
-    if fmt.printable(character) == character:
-        return character
-    return "".join(f"\\{byte:03o}" for byte in character.encode())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from contextlib import closing
 from pathlib import Path
 from time import monotonic, sleep
@@ -10,6 +9,7 @@ from typing import Final
 
 from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
 from dura.reserved import StateNamespace
+from dura.shell import quoted_path
 from dura.store import schema_version
 from dura.store.connection import Connection
 from dura.store.damage import TABLES
@@ -89,7 +89,7 @@ def require_store(
         raise schema_version.too_new(path, version)
     if version < schema_version.VERSION and not upgrade:
         raise StoreNeedsUpgrade(
-            f"{path}: an older dura wrote this store. Run `dura upgrade {shlex.quote(path)}` as the user who owns its tables. "
+            f"{path}: an older dura wrote this store. Run `dura upgrade {quoted_path(path)}` as the user who owns its tables. "
             "Programs of the older dura cannot use it afterwards.",
             path=path,
         )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shlex
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,6 +24,7 @@ from dura.errors import (
     StoreNotFound,
     from_callers_code,
 )
+from dura.shell import quoted_path
 from dura.store.damage import damaged_store, unreadable
 
 _KINDS: Final[dict[int, type[StoreError]]] = {
@@ -95,7 +95,7 @@ def translate(error: sqlite3.Error, path: str) -> StoreError:
         message = _MOVED
     elif primary == sqlite3.SQLITE_CANTOPEN:
         kind, message = _why_not_opened(path, kind, message)
-    quoted, folder = shlex.quote(path), folder_of(path)
+    quoted, folder = quoted_path(path), folder_of(path)
     return kind(message.format(path=path, quoted=quoted, folder=folder, name=name, text=error), path=path)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import sqlite3
 from contextlib import closing
 from typing import Final
@@ -17,6 +16,7 @@ from dura.errors import (
     raised_by_dura,
 )
 from dura.reserved import StateNamespace
+from dura.shell import quoted_path
 from dura.store import schema_version
 from dura.store.counts import has_triggers, rebuild
 from dura.store.sqlite import versions
@@ -72,7 +72,7 @@ def prepare(
             writer = "dura 1.3.0" if version == 1 else "an older version of dura"
             raise StoreNeedsUpgrade(
                 f"{path}: the store was written by {writer}. Upgrade it first: stop its workers, then run "
-                f"`dura upgrade {shlex.quote(path)}`, or open it with DurableEngine(path).",
+                f"`dura upgrade {quoted_path(path)}`, or open it with DurableEngine(path).",
                 path=path,
             )
         if not empty and version < schema_version.VERSION and versions.has_application_tables(connection):
@@ -109,7 +109,7 @@ def _refuse_open_transaction(path: str) -> None:
     if any(open_transactions(path)):
         raise TransactionError(
             f"{path}: dura cannot add or upgrade its tables while this thread has a transaction open on the database. "
-            f"Nothing was written. Run `dura upgrade --adopt {shlex.quote(path)}` first, or open the store when the program "
+            f"Nothing was written. Run `dura upgrade --adopt {quoted_path(path)}` first, or open the store when the program "
             "starts, by reading `app.engine`."
         )
 

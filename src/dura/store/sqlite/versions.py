@@ -8,7 +8,6 @@ A new file goes through the same migrations as an old one, so both end with the 
 
 from __future__ import annotations
 
-import shlex
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -17,6 +16,7 @@ from typing import Final
 
 from dura.errors import NotADuraStore
 from dura.reserved import FAILURE_KEY, GROUP_KEY, StateNamespace
+from dura.shell import quoted_path
 from dura.store import schema_version
 
 FIRST_WITH_ALL_COUNTERS: Final = 6
@@ -103,7 +103,7 @@ def store_version(connection: sqlite3.Connection, path: str) -> int:
             raise NotADuraStore(
                 f"{path}: this SQLite file is not a dura store ({missing}). Nothing was written; check the path. To keep "
                 "tasks in an application's own database, open it once with DurableEngine(path, adopt=True), or run "
-                f"`dura upgrade --adopt {shlex.quote(path)}`.",
+                f"`dura upgrade --adopt {quoted_path(path)}`.",
                 path=path,
             )
     if _missing(connection, "runs", ["claim_token"]):
