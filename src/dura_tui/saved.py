@@ -12,6 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from dura.typed_json import decode_json_file, read_json
 from dura_tui import config
 from dura_tui.bookmark import Bookmark
 from dura_tui.files import read_at_most, replace_file
@@ -49,8 +50,8 @@ def load(path: Path) -> tuple[Bookmark, ...]:
     if len(content) > _LARGEST:
         raise _damaged(path, f"it is larger than {_LARGEST:,} bytes")
     try:
-        document = json.loads(content)
-    except (ValueError, RecursionError) as error:
+        document = read_json(decode_json_file(content))
+    except ValueError as error:
         raise _damaged(path, str(error)) from error
     return tuple(sorted(_filters(path, document), key=lambda kept: kept.name.lower()))
 

@@ -11,6 +11,8 @@ import pytest
 from cli.shop import Command, Shop
 from conftest import dump, rows
 
+ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")
+
 
 def test_the_first_emit_wakes_who_waits_and_says_whom(dura: Command, shop: Shop) -> None:
     done = dura("emit", shop.path, "approved:ord_1", "--payload", '{"by": "ana"}', "--reason", "phoned")
@@ -59,6 +61,30 @@ def test_a_payload_comes_from_a_file_or_from_standard_input(
         event["event_name"]: event["payload"] for event in dura("events", shop.path, "--json").json["events"]
     }
     assert (payloads["one"], payloads["two"]) == (["from a file", "☃"], 42)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        *(
+            f'{mark}{{\r\n"by": "Zoë 🚲"}}\r\n'.encode(encoding)
+            for mark in ("", "\ufeff")
+            for encoding in ENCODINGS
+        ),
+        '\ufeff\ufeff{"by": "Zoë 🚲"}'.encode(),
+    ],
+    ids=range(9),
+)
+def test_a_file_or_a_pipe_is_read_as_windows_writes_it(
+    dura: Command, shop: Shop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes
+) -> None:
+    (file := tmp_path / "payload.json").write_bytes(content)
+    assert dura("set-state", shop.path, "a", "b", "--value-file", file).code == 0
+    assert dura("state", shop.path, "a", "b").json == {"by": "Zoë 🚲"}
+    with file.open() as stream:
+        monkeypatch.setattr("sys.stdin", stream)
+        assert dura("emit", shop.path, "piped", "--payload-file", "-").code == 0
+    assert rows(shop.path, "SELECT payload FROM events WHERE event_name = 'piped'") == [('{"by": "Zoë 🚲"}',)]
 
 
 @pytest.mark.parametrize("payload", ["{bad", "NaN", "[1, -Infinity]", "yes", "", "1e999", "[" * 100_000])

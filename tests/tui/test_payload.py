@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
+from random import Random
 
 import pytest
 from hypothesis import example, given
@@ -12,10 +14,15 @@ from textual.widgets import TextArea
 
 from conftest import Address, ManualClock, rows
 from dura import DurableEngine
+from dura.codec import encode
+from dura.jsontext import laid_out
 from dura.records import PayloadTemplate
 from dura.redaction import MARK
-from dura_tui.actions.payload import beginnings, first_gap, keys_of, parse_payload, values_of
+from dura_tui.actions.merging import merged
+from dura_tui.actions.payload import PayloadError, beginnings, first_gap, keys_of, parse_payload, values_of
 from dura_tui.dialogs.action import ActionDialog
+from dura_tui.widgets.editor import harmless
+from odd_values import odd_value
 from tui.harness import Screen, go_to, monitor, running, says, text, until
 from tui.test_approvals import wait
 
@@ -74,6 +81,25 @@ def test_a_written_template_has_a_gap_for_what_is_null_empty_or_hidden(value: ob
         assert leaves(whole) == [
             7 if is_open else leaf for leaf, is_open in zip(leaves(value), left_open, strict=True)
         ]
+
+
+def test_an_editor_begins_with_json_of_the_stored_value() -> None:
+    chance = Random(1)
+    for _ in range(200):
+        value = odd_value(chance)
+        stored = encode(value, "the value")
+        for begun in (laid_out(stored), values_of(replace(template(None), payload=stored))):
+            assert json.dumps(parse_payload(harmless(begun))) == json.dumps(value)
+
+
+@pytest.mark.parametrize("typed", ["9" * 5_000, '{"a": 1, "a": 2}', "0.12345678901234567891"], ids=range(3))
+def test_the_editor_refuses_what_would_not_be_stored_as_it_is_typed(typed: str) -> None:
+    with pytest.raises(PayloadError, match="at line 1"):
+        parse_payload(typed)
+
+
+def test_an_edit_that_makes_a_number_a_float_is_kept() -> None:
+    assert repr(merged({"a": 1, "b": 1}, {"a": 1.0, "b": 1}, {"a": 1, "b": 2})) == "{'a': 1.0, 'b': 2}"
 
 
 def test_a_gap_says_of_what_kind_its_value_was() -> None:

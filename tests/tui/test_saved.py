@@ -36,6 +36,13 @@ def test_filters_are_kept_replaced_and_forgotten(path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
+def test_a_file_that_was_edited_on_windows_is_read(path: Path, encoding: str) -> None:
+    saved.save(path, OTHER)
+    path.write_text(path.read_text().replace("\\u00c4", "Ä"), encoding, newline="\r\n")
+    assert saved.load(path) == (OTHER,)
+
+
 def test_a_link_to_the_file_stays_a_link(path: Path, tmp_path: Path) -> None:
     real = tmp_path / "dotfiles.json"
     path.parent.mkdir()
@@ -48,7 +55,7 @@ def test_a_link_to_the_file_stays_a_link(path: Path, tmp_path: Path) -> None:
 ENTRY = {"name": "a", "view": "tasks", "filter": "x", "sort": ""}
 
 DAMAGED = (
-    ("", "is damaged: Expecting value"),
+    ("", "is damaged: it is empty"),
     ("[1]", "not a list of filters"),
     ('{"version": 1, "filters": {}}', "not a list of filters"),
     ('{"version": 2, "filters": []}', "has version 2, which this dura-tui does not know"),

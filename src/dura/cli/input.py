@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
-import math
 import os
 import select
 import sys
@@ -12,6 +10,7 @@ from typing import Any, Final
 
 from dura.cli.exits import CommandFailed, Exit
 from dura.redaction import MARK, holds_mark
+from dura.typed_json import InvalidJson, decode_json_file, read_json
 
 LARGEST: Final = 64 * 2**20
 """The most bytes of one value."""
@@ -36,9 +35,10 @@ def read_value(what: str, text: str | None, file: str | None) -> Any:
     if text is None:
         return None
     try:
-        value = decode_strictly(text)
-    except ValueError as error:
-        raise CommandFailed(f"the {what} in {where} is not JSON: {error}{hint}", Exit.USAGE) from error
+        value = read_json(text)
+    except InvalidJson as error:
+        why = f"is not JSON: {error}{hint}" if error.malformed else f"cannot be stored: {error}"
+        raise CommandFailed(f"the {what} in {where} {why}", Exit.USAGE) from error
     if holds_mark(value):
         raise CommandFailed(
             f"the {what} in {where} holds {MARK}, which stands for a value that was not shown: nothing was done.\n"
@@ -48,33 +48,14 @@ def read_value(what: str, text: str | None, file: str | None) -> Any:
     return value
 
 
-def decode_strictly(text: str) -> Any:
-    """Decode JSON text. Raises a ValueError also for what Python allows beyond JSON, such as NaN."""
-    try:
-        return json.loads(text, parse_constant=_refuse, parse_float=_finite)
-    except RecursionError as error:
-        raise ValueError("nested too deeply") from error
-
-
-def _refuse(constant: str) -> Any:
-    raise ValueError(f"{constant} is not a JSON value")
-
-
-def _finite(text: str) -> float:
-    value = float(text)
-    if not math.isfinite(value):
-        raise ValueError(f"{text} is too large for a number")
-    return value
-
-
 def read_text(file: str, what: str) -> str:
     """All of a file as text; `-` is standard input.
 
     Raises:
-        CommandFailed: It cannot be read, is too large, is not UTF-8 text, or nothing came for too long.
+        CommandFailed: It cannot be read, is too large, is in an unknown encoding, or nothing came for too long.
     """
     try:
-        return (_standard_input() if file == "-" else _file(file)).decode("utf-8")
+        return decode_json_file(_standard_input() if file == "-" else _file(file))
     except TimeoutError:
         why = f"nothing has come through the pipe for {PATIENCE:g} s"
     except OSError as error:

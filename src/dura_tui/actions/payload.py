@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import json
 import re
-from math import isfinite
 from typing import Any, Final
 
 from dura.records import PayloadTemplate
 from dura.redaction import MARK, holds_mark
+from dura.typed_json import InvalidJson, read_json
 from dura_tui import format as fmt
 
 GAP: Final = "<value>"
@@ -28,7 +28,6 @@ _KINDS: Final[dict[type[object], str]] = {
 _GAPS: Final = (GAP, *dict.fromkeys(_KINDS.values()))
 
 _GAP_OR_STRING: Final = re.compile(rf'"[^"\\]*(?:\\.[^"\\]*)*"|({"|".join(_GAPS)})', re.DOTALL)
-_WORD: Final = re.compile(r"[\w.+-]*")
 _WRITTEN: Final = re.compile(rf'"\\u0000({"|".join(_GAPS)})"(?!:)')
 """A gap as `json.dumps` writes it: a string that begins with a NUL, and is not a key."""
 
@@ -52,31 +51,15 @@ def parse_payload(text: str) -> Any:
     """
     if not text.strip():
         raise PayloadError("type a value; null is one", slice(0, len(text)), unfinished=True)
-
-    def refuse(constant: str) -> Any:
-        place = text.find(constant)
-        raise PayloadError(
-            f"{fmt.clip(constant, 20)} is not a JSON value, or too large a number",
-            slice(place, place + len(constant)),
-        )
-
-    def finite(number: str) -> float:
-        value = float(number)
-        return value if isfinite(value) else refuse(number)
-
     try:
-        value = json.loads(text, parse_constant=refuse, parse_float=finite)
-    except json.JSONDecodeError as error:
+        value = read_json(text)
+    except InvalidJson as error:
         gap = first_gap(text)
-        if gap is None or error.pos < gap.start:
-            said = f"not JSON: {error.msg.removesuffix(' at')} at line {error.lineno}, column {error.colno}"
-            word = _WORD.match(text, error.pos)
-            raise PayloadError(said, slice(*word.span()) if word else slice(0, 0)) from error
+        if gap is None or error.at.start < gap.start:
+            raise PayloadError(f"not JSON: {error}" if error.malformed else str(error), error.at) from error
         line = text[: gap.start].count("\n") + 1
         said = f"fill in {text[gap]} at line {line}; null is a value too"
         raise PayloadError(said, gap, unfinished=True) from error
-    except RecursionError as error:
-        raise PayloadError("nested too deeply", slice(0, 0)) from error
     if holds_mark(value):
         place = max(text.find(MARK), 0)
         line = text[:place].count("\n") + 1

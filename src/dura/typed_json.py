@@ -1,0 +1,200 @@
+"""Reads JSON that people type, paste or keep in files.
+
+The value means what the text says. So two things that Python's decoder passes over in silence are refused: a key with two different
+values, and a number that would lose digits. For a text that is not JSON, the message names the likely cause.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import sys
+from contextlib import suppress
+from typing import Any, Final, NoReturn
+
+from dura.text_files import decode_text
+
+_STRING: Final = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_WORD: Final = re.compile(r"[\w.+-]*")
+_TOKEN: Final = re.compile(rf"{_STRING}|[\w.+-]+", re.DOTALL)
+_STRUCTURE: Final = re.compile(rf"(?P<string>{_STRING})(?P<colon>\s*:)?|[{{}}]", re.DOTALL)
+
+_CAUSES: Final = (
+    (r"[\u201c-\u201f\u2018-\u201b«»]", 'this is a typographic quote; write "'),
+    (r"'", 'this is a single quote; write "'),
+    (r"(?:True|False|None|TRUE|FALSE|NULL)\b", "write true, false and null in lower case, and null for None"),
+    (r"```", "this is a Markdown code fence; delete its lines"),
+    (r"//|/\*|#", "JSON has no comments"),
+    (
+        r"[^\S \t\r\n]|[\u200b-\u200f\u2060\ufeff]",
+        "this is a special space or an invisible character; delete it",
+    ),
+    (r"[\u2010-\u2015\u2212]", "this is a typographic dash; write -"),
+)
+"""By the text at which the decoder stopped."""
+
+_DECODER_CAUSES: Final = {
+    "Invalid control character": r"close the string, or write a line break in it as \n and a tab as \t",
+    "Invalid \\": r"write a backslash in a string as \\",
+    "Extra data": "there is more after the first value; put several values into a list",
+}
+"""By the beginning of the decoder's message."""
+
+_SHOWN: Final = 40
+"""Characters of a number or a key in a message."""
+
+_FLOAT_DIGITS: Final = 767
+"""The most digits that the exact value of a float has."""
+
+
+class InvalidJson(ValueError):  # noqa: N818
+    """The text is not JSON, or its value would not be what it says. The message says where and why."""
+
+    def __init__(self, message: str, at: slice, *, malformed: bool = False) -> None:
+        super().__init__(message)
+        self.at = at
+        """The part of the text to correct; empty if something is missing there."""
+        self.malformed = malformed
+        """Whether it breaks JSON's grammar."""
+
+
+def read_json(text: str) -> Any:
+    """Return the value of JSON text. A byte order mark at its beginning is ignored.
+
+    Raises:
+        InvalidJson: It is not JSON, is nested too deeply or too large for the memory, has a key with two different values, or
+            has a number that would lose digits.
+    """
+    if text.startswith("\ufeff"):
+        text = f" {text[1:]}"  # Keeps the positions.
+    try:
+        return _Reader(text).read()
+    except json.JSONDecodeError as error:
+        raise _malformed(error) from error
+    except RecursionError:
+        raise InvalidJson("it is nested too deeply", slice(0, 0)) from None
+    except MemoryError:
+        raise InvalidJson("it is too large for the memory", slice(0, 0)) from None
+
+
+def decode_json_file(content: bytes) -> str:
+    """Return the text of a JSON file, like `decode_text`. JSON begins with ASCII, so UTF-16 needs no byte order mark here.
+
+    Raises:
+        ValueError: It is in another encoding.
+    """
+    encoding = json.detect_encoding(content)
+    if encoding.endswith(("-le", "-be")):
+        with suppress(UnicodeError):
+            return content.decode(encoding)
+    return decode_text(content)
+
+
+class _Reader:
+    """Python's decoder, with checks that know the text, and so can say where something is wrong."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._objects = 0
+        """How many objects have ended."""
+
+    def read(self) -> Any:
+        return json.loads(
+            self._text,
+            parse_int=self._integer,
+            parse_float=self._float,
+            parse_constant=self._constant,
+            object_pairs_hook=self._object,
+        )
+
+    def _integer(self, token: str) -> int:
+        if 0 < (most := sys.get_int_max_str_digits()) < len(token.lstrip("-")):
+            self._refuse(token, f"has more than {most:,} digits; put it in quotes")
+        return int(token)
+
+    def _float(self, token: str) -> float:
+        value = float(token)
+        if math.isinf(value):
+            self._refuse(token, "is too large for a number; put it in quotes")
+        if repr(value) != token and (digits := _digits(token)) != _digits(repr(value)):
+            # Other programs print the same float with more digits: 0.10000000000000001.
+            places = min(len(digits), _FLOAT_DIGITS) - 1
+            if digits != _digits(f"{value:.{places}e}"):
+                self._refuse(token, f"would lose digits; write {value!r}, or put it in quotes to keep them")
+        return value
+
+    def _constant(self, token: str) -> NoReturn:
+        self._refuse(token, "is not a JSON value; write null, or put it in quotes")
+
+    def _refuse(self, token: str, why: str) -> NoReturn:
+        start = next((found.start() for found in _TOKEN.finditer(self._text) if found[0] == token), 0)
+        message = f"{_clipped(token)} at {_place(self._text, start)} {why}"
+        raise InvalidJson(message, slice(start, start + len(token)))
+
+    def _object(self, pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        made = dict(pairs)
+        if len(made) < len(pairs):
+            first: dict[str, str] = {}
+            for number, (key, value) in enumerate(pairs):
+                # As text, since `true` equals `1` in Python.
+                written = json.dumps(value, sort_keys=True)
+                if first.setdefault(key, written) != written:
+                    at = self._keys()[number]
+                    message = f"the key {_clipped(key)!r} has a second value at {_place(self._text, at.start)}; keep one"
+                    raise InvalidJson(message, at)
+        self._objects += 1
+        return made
+
+    def _keys(self) -> list[slice]:
+        """Return the places of the keys of the object that has just ended."""
+        unfinished: list[list[slice]] = []
+        ended = 0
+        for found in _STRUCTURE.finditer(self._text):
+            if found["colon"]:
+                unfinished[-1].append(slice(*found.span("string")))
+            elif found[0] == "{":
+                unfinished.append([])
+            elif found[0] == "}":
+                if ended == self._objects:
+                    break
+                ended += 1
+                unfinished.pop()
+        return unfinished[-1]
+
+
+def _digits(number: str) -> str:
+    """Return the significant digits of a number."""
+    return number.lower().partition("e")[0].replace(".", "").lstrip("-").strip("0")
+
+
+def _malformed(error: json.JSONDecodeError) -> InvalidJson:
+    text, start = error.doc, error.pos
+    if not text.strip():
+        return InvalidJson("it is empty", slice(0, len(text)), malformed=True)
+    said = error.msg.removesuffix(" at")
+    word = _WORD.match(text, start)
+    at = slice(start, word.end() if word else start)
+    cause = next((cause for opening, cause in _DECODER_CAUSES.items() if said.startswith(opening)), "")
+    before = text[:start].rstrip()
+    # Python 3.13 stops at the comma, and earlier versions at the bracket.
+    if said.startswith("Illegal trailing comma") or (
+        before.endswith(",") and text.startswith(("]", "}"), start)
+    ):
+        start = start if text[start] == "," else len(before) - 1
+        said, at, cause = "trailing comma", slice(start, start + 1), "delete it"
+    elif not said.startswith("Invalid"):
+        for pattern, named in _CAUSES:
+            if found := re.compile(pattern).match(text, start):
+                at, cause = slice(*found.span()), named
+                break
+    return InvalidJson(f"{said} at {_place(text, start)}{'; ' * bool(cause)}{cause}", at, malformed=True)
+
+
+def _place(text: str, position: int) -> str:
+    line, column = text.count("\n", 0, position) + 1, position - text.rfind("\n", 0, position)
+    return f"line {line}, column {column}"
+
+
+def _clipped(text: str) -> str:
+    return text if len(text) <= _SHOWN else f"{text[:_SHOWN]}…"

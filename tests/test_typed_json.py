@@ -1,0 +1,111 @@
+"""JSON that people give means what it says, or the message names the cause."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import pytest
+
+from dura.text_files import decode_text
+from dura.typed_json import InvalidJson, decode_json_file, read_json
+from odd_values import odd_text, odd_value
+
+
+def test_what_python_prints_reads_back() -> None:
+    chance = Random(1)
+    for _ in range(500):
+        value = odd_value(chance)
+        text = json.dumps(value, ensure_ascii=chance.random() < 0.5, indent=chance.choice([None, "\t"]))
+        assert json.dumps(read_json(text)) == json.dumps(value)
+
+
+def test_a_float_is_read_with_any_number_of_its_digits() -> None:
+    chance = Random(2)
+    for _ in range(500):
+        number = chance.uniform(-1, 1) * 10 ** chance.randrange(-300, 300)
+        assert read_json(f"{number:.{chance.randrange(16, 60)}E}") == number
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ('\ufeff{"a": 1}', {"a": 1}),
+        ('{"a": [1], "a": [1]}', {"a": [1]}),
+        ("3544790567247868102", 3544790567247868102),
+        ("[0.10000000000000001, 1.50, 1E3, 0.000, 0e-999, 4.9E-324]", [0.1, 1.5, 1000.0, 0.0, 0.0, 5e-324]),
+        ('"“quoted”, // NaN,]"', "“quoted”, // NaN,]"),
+    ],
+)
+def test_an_ordinary_spelling_gives_its_value(text: str, value: object) -> None:
+    assert repr(read_json(text)) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("text", "part", "words"),
+    [
+        (
+            '{"a": {"a": "}"},\n "b": {"c": 1, "c": true}}',
+            '"c"',
+            "'c' has a second value at line 2, column 16",
+        ),
+        ('{"a": {"b": 1}, "\\u0061": 2}', '"\\u0061"', "'a' has a second value"),
+        ("[12345678901234567.89]", "12345678901234567.89", "lose digits; write 1.2345678901234568e+16"),
+        ("1e-400", "1e-400", "would lose digits"),
+        ("1e400", "1e400", "too large"),
+        ("9" * 5_000, "9" * 5_000, "more than 4,300 digits"),
+        ('["NaN", NaN]', "NaN", "NaN at line 1, column 9 is not a JSON value"),
+        ("{“a”: 1}", "“", "typographic quote"),
+        ("{'a': 1}", "'", "single quote"),
+        ('{"a": 1,\n}', ",", "trailing comma at line 1, column 8"),
+        ("[1, ]", ",", "trailing comma"),
+        ("```json\n1\n```", "```", "code fence"),
+        ("[True]", "True", "lower case"),
+        ("[1 // one\n]", "//", "no comments"),
+        ("[1,\xa02]", "\xa0", "special space"),
+        ("\u22125", "\u2212", "typographic dash"),
+        ('"C:\\data"', "", "backslash"),
+        ('"a\nb"', "", "line break"),
+        ("1\n2\n", "2", "put several values into a list"),
+        (" ", " ", "empty"),
+        ("[" * 1_000_000, "", "nested too deeply"),
+    ],
+    ids=range(21),
+)
+def test_a_refusal_names_the_cause_and_its_place(text: str, part: str, words: str) -> None:
+    with pytest.raises(InvalidJson) as refusal:
+        read_json(text)
+    assert words in str(refusal.value)
+    assert text[refusal.value.at] == part
+
+
+def test_damaged_text_is_read_or_refused() -> None:
+    chance = Random(3)
+    for _ in range(1_000):
+        text = json.dumps(odd_value(chance, 2))
+        cut = chance.randrange(len(text))
+        text = text[:cut] + odd_text(chance) + text[cut + chance.randrange(3) :]
+        try:
+            value = read_json(text)
+        except InvalidJson:
+            continue
+        assert value == json.loads(text.removeprefix("\ufeff"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_a_file_is_read_without_its_mark_and_with_plain_line_ends(encoding: str) -> None:
+    assert decode_text("a = 'Zoë 🚲'\r\nb\n".encode(encoding)) == "a = 'Zoë 🚲'\nb\n"
+
+
+@pytest.mark.parametrize(
+    ("content", "words"),
+    [
+        ('[\n"Zoë"]'.encode("cp1252"), "line 2 has the byte 0xeb, so it may be in Windows-1252"),
+        ("[1]".encode("utf-16")[:-1], "may be cut off"),
+        (b"SQLite format 3\0", "NUL bytes"),
+    ],
+)
+def test_a_file_in_another_encoding_is_refused_with_the_cause(content: bytes, words: str) -> None:
+    for decode in (decode_text, decode_json_file):
+        with pytest.raises(ValueError, match=words):
+            decode(content)
