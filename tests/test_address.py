@@ -1,4 +1,4 @@
-"""Passwords in addresses are never shown, however the address is written."""
+"""An address leads to the store that people mean, and its password is never shown, however it is written."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from dura import DurableEngine, cli
-from dura.address import short_name, without_password
+from dura import Dura, DurableEngine, cli
+from dura.address import read_address, short_name, without_password
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura_tui import cli as tui
@@ -20,15 +21,23 @@ from dura_tui import cli as tui
 SECRET = "Qx7Z"
 
 MISTYPED = [
-    f"postgresql+psycopg://ann:{SECRET}@db/shop",
-    f"POSTGRESQL://ann:{SECRET}@db/shop",
-    f" postgresql://ann:{SECRET}@db/shop",
+    f"mysql://ann:{SECRET}@db/shop",
+    f"Host=db;Database=shop;Password={SECRET}",
+    f"sqlite+pysqlite://ann:{SECRET}@db/shop",
+    f"dbname=shop password='{SECRET}",
     f"jdbc:postgresql://db/shop?password={SECRET}",
     f"postgresql:/ann:{SECRET}@db/shop",
     f"postgresql//ann:{SECRET}@db/shop",
     f"ann:{SECRET}@db/shop",
-    f"host=/run/postgresql password={SECRET}",
 ]
+
+SERVERS = {
+    f"postgresql+psycopg://ann:{SECRET}@db/shop": f"postgresql://ann:{SECRET}@db/shop",
+    f"POSTGRESQL://ann:{SECRET}@db/shop": f"postgresql://ann:{SECRET}@db/shop",
+    f" postgres://ann:{SECRET}@db/shop\r\n": f"postgres://ann:{SECRET}@db/shop",
+    f"host=/run/postgresql password={SECRET}": f"postgresql:///?host=%2Frun%2Fpostgresql&password={SECRET}",
+    "dbname=shop user=me host=db port=6432 schema=jobs": "postgresql://me@db:6432/shop?schema=jobs",
+}
 
 
 @pytest.mark.parametrize(
@@ -88,7 +97,9 @@ def test_a_mistyped_address_is_refused_and_becomes_no_file(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("address", [*MISTYPED, f"postgresql://ann:{SECRET}\\'{SECRET}@db/{'shop' * 30}"])
+@pytest.mark.parametrize(
+    "address", [*MISTYPED, *SERVERS, f"postgresql://ann:{SECRET}\\'{SECRET}@db/{'shop' * 30}"]
+)
 def test_an_address_in_the_wrong_place_is_quoted_without_its_password(
     address: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -102,3 +113,69 @@ def test_an_address_in_the_wrong_place_is_quoted_without_its_password(
             printed = capsys.readouterr()
             assert printed.err
             assert SECRET not in printed.out + printed.err, line
+
+
+@pytest.mark.parametrize(("written", "url"), SERVERS.items())
+def test_other_ways_to_name_a_server_are_read_as_its_url(written: str, url: str) -> None:
+    assert read_address(written, pytest.fail) == url
+    assert SECRET not in without_password(written)
+
+
+@given(
+    st.fixed_dictionaries(
+        {key: st.text("ab1 '\\/@:=&?%,ä", min_size=1, max_size=6) for key in ("user", "password", "dbname")}
+    )
+)
+def test_settings_of_libpq_mean_the_same_as_their_url(settings: dict[str, str]) -> None:
+    assert conninfo_to_dict(read_address(make_conninfo(**settings), pytest.fail)) == settings
+
+
+@pytest.mark.parametrize(
+    ("written", "file"),
+    [
+        ("~/a.db", "home/a.db"), (Path("~/a.db"), "home/a.db"), ("sqlite:///a.db", "a.db"), ("sqlite:///{}/a.db", "a.db"),
+        ("sqlite+aiosqlite:///~/a.db", "home/a.db"), ("file:a%20b.db?mode=rwc", "a b.db"), ("file://{}/a.db", "a.db"),
+        ("user=ann.db", "user=ann.db"), ("~a.db", "~a.db"), ("./file:a.db", "file:a.db"),
+    ],
+)  # fmt: skip
+def test_other_ways_to_name_a_file_lead_to_it(
+    written: Any, file: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "home").mkdir()
+    address = written.format(tmp_path) if isinstance(written, str) else written
+    Dura(address).engine.close()
+    assert [found for found in tmp_path.rglob("*") if found.is_file()] == [tmp_path / file]
+    assert cli.main(["check", str(address)]) == 0
+    with Monitor(address) as monitor:
+        assert monitor.path == str(tmp_path / file)
+
+
+@pytest.mark.parametrize("written", ["file:a.db?mode=ro", "sqlite:///a.db?timeout=5", Path("sqlite:///a.db")])
+def test_an_address_of_a_file_that_means_something_else_is_refused(
+    written: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(InvalidValue, match="path"):
+        DurableEngine(written)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", ["dbname=shop user=me", "file:a.db?mode=rwc"])
+def test_a_store_that_has_the_name_of_an_address_opens_with_a_warning(
+    name: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    DurableEngine(f"./{name}").close()
+    assert not caplog.records
+    engine = DurableEngine(name)
+    engine.close()
+    assert engine.db_path == str(tmp_path / name)
+    assert "put ./ before the name" in caplog.text
+    assert cli.main(["check", name]) == 0
+    assert capsys.readouterr().err.count("put ./ before the name") == 1

@@ -42,6 +42,18 @@ def test_a_line_is_terms_and_free_text(line: str, conditions: tuple[Condition, .
     assert parse(to_line(conditions)) == conditions
 
 
+@pytest.mark.parametrize(
+    ("line", "clean"),
+    [
+        ("age>1h 30m", "age>90m"), ("age>4d 3h mail", "age>99h mail"), ("age>30 days", "age>30d"), ('age<"1h 30m"', "age<90m"),
+        ("age>1,5h", "age>90m"), ("age>5m 3d", 'age>5m "3d"'), ("age>5m 3 retries", 'age>5m "3 retries"'),
+        ("attempts>1,200 x", "attempts>1200 x"),
+    ],
+)  # fmt: skip
+def test_ages_and_counts_are_read_as_dura_prints_them(line: str, clean: str) -> None:
+    assert parse(line) == parse(clean)
+
+
 REFUSED = (
     ("state:nope", "nope", "use one of pending"),
     ("state:failed,nope x", "nope", "no state 'nope'"),
@@ -55,6 +67,7 @@ REFUSED = (
     ("name>5", ">", "name cannot be compared with >"),
     ("age:5m", ":", "compared with > or <"),
     ("age>5", "5", "has no unit"),
+    ("age>3M", "3M", "can mean minutes or months"),
     ("age>soon", "soon", "is not a duration"),
     ("age>1m,2m", "1m,2m", "one value"),
     ("attempts>2.5", "2.5", "not a whole number"),

@@ -25,6 +25,18 @@ class Color(Enum):
     GREEN = "green"
 
 
+class Decision(Enum):
+    APPROVE = 1
+    REJECT = 2
+
+
+class Visit(BaseModel):
+    at: time
+    takes: timedelta = timedelta(0)
+    fee: Decimal = Decimal(0)
+    decision: Decision = Decision.APPROVE
+
+
 @dataclass
 class Refund:
     """What the customer gets back."""
@@ -100,6 +112,10 @@ def test_form_says_what_is_wanted(name: str) -> None:
     assert describe(form) == words
 
 
+def test_choices_that_are_numbers_are_shown_by_their_names() -> None:
+    assert describe(form_of(Decision)) == "one of: APPROVE, REJECT"
+
+
 def test_question_without_a_kind_is_answered_with_yes_or_no() -> None:
     assert form_of() == {"type": "boolean"}
 
@@ -136,6 +152,12 @@ TYPED: list[tuple[Any, str, Any]] = [
     (int | None, "5", 5), (int | None, "", None), (str | None, "x", "x"), (str | None, "", None), (bool | str, "yes", True), (bool | str, "maybe", "maybe"),
     (list[int], "[1, 2]", [1, 2]), (Any, '{"a": 1}', {"a": 1}), (Refund, '{"amount": 12.5}', {"amount": 12.5}),
     (Line, '{"name": "a", "price": "1.5"}', {"name": "a", "price": "1.5"}),
+    (time, "14.30", "14:30:00"), (time, "9:30", "09:30:00"), (datetime, "2026-12-28 14.30", "2026-12-28T14:30:00"),
+    (datetime, "2026-12-25 11:36:06 UTC", "2026-12-25T11:36:06+00:00"), (date, "31.1.2026", "2026-01-31"), (timedelta, "15m", 900.0),
+    (float, "1,234.50", 1234.5), (float, "12,50", 12.5), (Decimal, "12,50", "12.50"), (int, "1,234", 1234),
+    (Decision, "approve", 1), (Decision, "Decision.REJECT", 2), (Decision, "2", 2), (Decision | None, "REJECT", 2),
+    (int | str, "2.0", "2.0"), (float | str, "1,234", "1,234"), (time | float, "14.30", 14.3),
+    (Visit, '{"at": "14.30", "takes": "1h 30m", "decision": "reject"}', {"at": "14:30:00", "takes": "PT5400.000000S", "decision": 2}),
 ]  # fmt: skip
 
 
@@ -153,7 +175,16 @@ NOT_TYPED: list[tuple[Any, str, str]] = [
     (int, "1.5", "must be a whole number, not '1.5'"),
     (float, "nan", "must be a number"),
     (float, "1e999", "must be a number, not '1e999'"),
-    (Decimal, "12,50", "must be a number, not '12,50'"),
+    (Decimal, "1,234", "'1,234' can mean 1234 or 1.234"),
+    (int | float, "1,234", "'1,234' can mean 1234 or 1.234"),
+    (int, "1.000", "'1.000' can mean 1000 or 1"),
+    (time, "14.5", "can mean 14:05, 14:30 or 14:50"),
+    (time, "14:30.5", "must be a time of day"),
+    (date, "01/02/2026", "can mean 2026-01-02 or 2026-02-01"),
+    (datetime, "2026-01-31+02:00", "must be a time"),
+    (timedelta, "3M", "can mean minutes or months"),
+    (Visit, '{"at": "9:30", "fee": "1,234"}', "fee: '1,234' can mean 1234 or 1.234"),
+    (Visit, '{"at": "9:30", "decision": "maybe"}', "decision must be one of: APPROVE, REJECT, not 'maybe'"),
     (date, "tomorrow", "must be a date (2026-01-31), not 'tomorrow'"),
     (Color, "gre", "must be one of: red, green, not 'gre'"),
     (list[int], "1, 2", "must be a list (whole number), not '1, 2'"),

@@ -13,8 +13,8 @@ from datetime import UTC, datetime
 from inspect import iscoroutinefunction
 from typing import Final, TypeVar
 
-from dura.address import is_mistyped, is_server, without_password
-from dura.clock import Clock, system_clock
+from dura.address import is_server, read_address, without_password
+from dura.clock import Clock, add_seconds, system_clock, to_text
 from dura.durations import Duration, in_seconds
 from dura.errors import InvalidValue, StoreNotFound, raised_by_dura, shown
 from dura.reserved import RESERVED, RESERVED_STEPS
@@ -29,20 +29,24 @@ _FILE_MODES: Final = frozenset(0o600 | group << 3 | others for group in (0, 4, 6
 
 
 def check_path(value: str | os.PathLike[str], what: str) -> str:
-    """Check the path of a file or the address of a server, and return it as text."""
+    """Check the path of a file or the address of a server, and return it as `read_address` does."""
     with suppress(TypeError, UnicodeEncodeError):
         found = os.fspath(value)
-        if isinstance(found, str) and is_mistyped(found):
-            raise InvalidValue(
-                f"{what} is not a valid address (it is not shown, since it may have a password). Write "
-                "postgresql://USER@HOST/DATABASE as a string, without a driver such as +psycopg. For a file of this name, put ./ before it."
-            )
         if isinstance(found, str) and b"\0" not in os.fsencode(found):
-            return found
+            try:
+                return read_address(found, _warn)
+            except raised_by_dura(ValueError) as error:
+                raise InvalidValue(f"{what} {error}") from None
     given = shown(value)
     raise InvalidValue(
         f"{what} must be a path, not {f'this {type(value).__name__}' if '://' in given else given}"
     )
+
+
+def _warn(message: str) -> None:
+    from dura.log import logger_of  # Programs that only read a store do not load `logging`.
+
+    logger_of("dura").warning("%s", message)
 
 
 def absolute(path: str) -> str:
@@ -159,6 +163,23 @@ def seconds_of(duration: Duration, what: str) -> float:
 def timeout_of(timeout: Duration | None) -> float | None:
     """`seconds_of` or None."""
     return None if timeout is None else seconds_of(timeout, "timeout")
+
+
+def time_or_seconds(value: Duration | datetime, what: str) -> str | float:
+    """Check when something ends. Returns a time in the store's format, or a duration in seconds."""
+    if not isinstance(value, str | datetime):
+        return seconds_of(value, what)
+    from dura.moments import parse_pause  # Few programs need it.
+
+    try:
+        pause = parse_pause(value)
+    except raised_by_dura(ValueError) as error:
+        raise InvalidValue(f"{what}: {error}") from None
+    if not isinstance(pause, datetime):
+        return pause
+    moment = check_optional_time(pause, what)
+    assert moment is not None
+    return add_seconds(to_text(moment), 0)  # That is before FOREVER.
 
 
 def check_integer(value: int, what: str, *, least: int | None = None) -> int:

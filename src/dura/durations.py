@@ -76,7 +76,7 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
     """
     bare = text.strip()
     if len(bare) > _LONGEST_TEXT:
-        raise ValueError(f"{text!r:.80} is too long")
+        raise ValueError(f"{text!r} is too long")
     if re.fullmatch(_NUMBER, bare):
         seconds = parse_number(bare)
         if not bare_seconds and seconds:

@@ -7,7 +7,13 @@ on its text.
 from __future__ import annotations
 
 import sys
-from typing import Final, TypeVar
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from dura.clock import system_clock
+
+if TYPE_CHECKING:
+    from dura.durations import Duration
 
 E = TypeVar("E", bound=BaseException)
 
@@ -180,13 +186,31 @@ class RetryAfter(Exception):
     """Raise it in a step or a task to say when the next attempt may begin, for example if a server asks for a pause.
 
     Args:
-        seconds: How long to wait.
+        seconds: How long to wait, or until when: a duration, a datetime with a time zone, or the text of a `Retry-After` header.
         reason: Why, for people.
+
+    Raises:
+        ValueError: It is none of these. Like any other exception, that costs an attempt.
     """
 
-    def __init__(self, seconds: float, reason: str = "") -> None:
-        super().__init__(reason or f"try again in {seconds:g} s")
-        self.seconds = seconds
+    def __init__(self, seconds: Duration | datetime, reason: str = "") -> None:
+        from dura.moments import parse_pause  # Few programs need it.
+
+        try:
+            pause = parse_pause(seconds)
+        except raised_by_dura(ValueError) as error:
+            raise ValueError(f"RetryAfter cannot tell how long to wait: {error}") from None
+        self.until: datetime | None = pause if isinstance(pause, datetime) else None
+        """When the next attempt may begin, if that was given."""
+        self.seconds: float = (
+            (pause - system_clock()).total_seconds() if isinstance(pause, datetime) else pause
+        )
+        when = f"in {self.seconds:g} s" if self.until is None else f"at {self.until.isoformat(' ')}"
+        super().__init__(reason or f"try again {when}")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A step may raise it in a process of its own."""
+        return RetryAfter, (self.until or self.seconds, str(self))
 
 
 class StepFailed(EngineError):

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, NoReturn, TypeVar
 
 from dura.durations import parse_duration
 from dura.errors import InvalidFilter
+from dura.numbers import parse_integer
 from dura.records import Condition
 from dura.states import State
 
@@ -144,6 +145,8 @@ _SPACES: Final = re.compile(r"\s*")
 _TERM: Final = re.compile(r"(?P<minus>-?)(?P<field>[A-Za-z_]+)(?P<relation>:|>=|<=|>|<)")
 _QUOTED: Final = re.compile(r'"(?:[^"\\]|\\["\\]|\\(?!["\\]))*"')
 _PLAIN_VALUE: Final = re.compile(r"[^\s,]*")
+_THOUSANDS: Final = re.compile(r"\d{1,3}(?:,\d{3})+(?!\S)")
+_MORE_OF_AGE: Final = re.compile(r"(?:,\d+ ?| +(?:\d+ ?)?)[^\W\d]+(?!\S)")
 _WORD: Final = re.compile(r"\S+")
 
 
@@ -217,7 +220,7 @@ class _Parser:
             self._refuse(f"{name} cannot be compared with {relation}: use {name}:", *term.span("relation"))
         if kind is Kind.AGE and relation == ":":
             self._refuse("an age is compared with > or <, for example age>5m", *term.span("relation"))
-        values = [self._value(name)]
+        values = [self._number(name) if is_number else self._value(name)]
         while self.line.startswith(",", self.position):
             self.position += 1
             values.append(self._value(name))
@@ -253,6 +256,20 @@ class _Parser:
             self._refuse(f"a value has at most {_LONGEST_VALUE:,} characters", start, self.position)
         return _Value(text, start, self.position)
 
+    def _number(self, name: str) -> _Value:
+        """Return an age or a count, which may have spaces and commas as dura prints it: `1h 30m`, `1,200`."""
+        start = self.position
+        if FIELDS[name].kind is Kind.COUNT:
+            text = self._take(_THOUSANDS)
+            return self._value(name) if text is None else _Value(text, start, self.position)
+        value = self._value(name)
+        while self.line[start] != '"' and (more := _MORE_OF_AGE.match(self.line, self.position)):
+            if not _continues(value.text, more[0]):
+                break
+            self.position = more.end()
+            value = _Value(self.line[start : self.position], start, self.position)
+        return value
+
     def _word(self) -> _Value:
         start = self.position
         if self.line.startswith('"', start):
@@ -283,15 +300,26 @@ def _state(text: str) -> str:
     raise ValueError(f"no state {text!r}: use one of {', '.join(State)}")
 
 
+def _continues(age: str, more: str) -> bool:
+    """Whether the next words belong to an age: its unit, or a smaller part. Otherwise they are free text, like `3d` after `age>5m`."""
+    try:
+        if age.replace(".", "", 1).isdigit():
+            return parse_duration(age + more, short=True) >= 0
+        last = re.sub(r".*[\d\s]", "1", age)
+        return more[0] == " " and parse_duration(more, short=True) < parse_duration(last, short=True)
+    except ValueError:
+        return False
+
+
 def _seconds(text: str) -> float:
     # The precision of the store's times.
     return round(parse_duration(text), 6)
 
 
 def _count(text: str) -> float:
-    if not (text.isascii() and text.isdigit()) or int(text) > _LARGEST_COUNT:
+    if not 0 <= (count := parse_integer(text)) <= _LARGEST_COUNT:
         raise ValueError(f"{text!r} is not a whole number up to {_LARGEST_COUNT:,}")
-    return float(text)
+    return float(count)
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------

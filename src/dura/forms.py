@@ -4,8 +4,8 @@ A form says what may be answered, as a small part of JSON Schema. It is stored w
 line can ask and check without the application's code. These keywords count, and all others are ignored:
 
 - `type`: `boolean`, `integer`, `number`, `string`, `null`, `array`, `object`, or a list of them
-- `enum`, `const`: the choices
-- `format`: `date`, `date-time`, `time`, `uuid`, `decimal`, `base64`
+- `enum`, `const`: the choices; `x-enum-varnames`: their names
+- `format`: `date`, `date-time`, `time`, `duration`, `seconds`, `uuid`, `decimal`, `base64`
 - `minimum`, `maximum`, `exclusiveMinimum`, `exclusiveMaximum`, `multipleOf`; `minLength`, `maxLength`, `pattern`
 - `items`, `prefixItems`, `minItems`, `maxItems`, `uniqueItems`
 - `properties`, `required`, `additionalProperties`, and `default`, `description` and `title` for people
@@ -23,10 +23,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
+from itertools import product
 from math import isfinite
 from typing import Any, Final
 
 from dura.errors import InvalidValue, raised_by_dura, shown
+from dura.formats import STORED, TYPED
+from dura.numbers import AmbiguousError, parse_integer, parse_number
 
 Form = Mapping[str, Any]
 
@@ -43,7 +46,8 @@ _WORDS: Final = {
     "time": "a time of day (12:00)",
     "uuid": "a UUID",
     "decimal": "a number",
-    "seconds": "a number of seconds",
+    "seconds": "a duration (90s, 1h 30m)",
+    "duration": "a duration (90s, 1h 30m)",
     "base64": "bytes in base64",
 }
 
@@ -54,31 +58,7 @@ _TYPES: Final[dict[str, tuple[type, ...]]] = {
 
 _ANSWERS: Final = {"yes": True, "y": True, "true": True, "no": False, "n": False, "false": False}
 
-
-def _read_decimal(text: str) -> Decimal:
-    value = Decimal(text)
-    if not value.is_finite():
-        raise ValueError
-    return value
-
-
-def _read_uuid(text: str) -> None:
-    from uuid import UUID  # Takes long to load.
-
-    UUID(text)
-
-
-def _read_base64(text: str) -> None:
-    from base64 import b64decode
-
-    b64decode(text, validate=True)
-
-
-_FORMATS: Final[dict[str, Callable[[str], object]]] = {
-    "date": date.fromisoformat, "date-time": datetime.fromisoformat, "time": time.fromisoformat, "decimal": _read_decimal,
-    "uuid": _read_uuid, "base64": _read_base64,
-}  # fmt: skip
-"""Read text of a format, or raise an error."""
+_NAMES: Final = "x-enum-varnames"
 
 _LIMITS: Final[dict[str, tuple[Callable[[Any, Any], bool], str]]] = {
     "minimum": (operator.ge, "{} or more"),
@@ -131,17 +111,44 @@ def read_answer(form: Form, text: str) -> Any:
         InvalidValue: It does not fit the form. The message says what is wanted.
     """
     wrong = _wrong(form, text, "", {})
-    for simple in sorted(_alternatives(form, {}), key=_rank):
+    # Exact spellings come first, so that `2.0` stays text where an integer or text is wanted.
+    for read, simple in product((_read, _read_spelling), sorted(_alternatives(form, {}), key=_rank)):
         try:
-            value = _read(simple, text)
-            _check(form, value, "", {})
+            return _fitted(form, read(simple, text), "", {})
         except _ProblemError as problem:
             wrong = max(wrong, problem, key=lambda each: each.depth)
-        except raised_by_dura(ValueError, ArithmeticError, RecursionError):
-            continue
-        else:
-            return value
+        except raised_by_dura(ValueError, ArithmeticError, RecursionError) as error:
+            if isinstance(error, AmbiguousError) and read is _read_spelling:
+                raise InvalidValue(str(error)) from None
     raise InvalidValue(str(wrong))
+
+
+def fit_answer(form: Form, value: Any) -> Any:
+    """Check an answer that is a JSON value, and return it as it is stored: with `09:30:00` for `9:30`, and 1 for the name of that choice.
+
+    Raises:
+        InvalidValue: It does not fit the form. The message names the field, what was given and what is wanted.
+    """
+    try:
+        return _fitted(form, value, "", {})
+    except _ProblemError as problem:
+        raise InvalidValue(str(problem)) from None
+
+
+def shown_choices(form: Form) -> dict[str, Any]:
+    """Return the choices by what people see of them: text as it is, other values by their names if they have any."""
+    choices = _choices(form) or []
+    if _NAMES in form and not all(isinstance(choice, str) for choice in choices):
+        return dict(zip(form[_NAMES], choices, strict=False))
+    return {_shown_choice(choice): choice for choice in choices}
+
+
+def is_same_question(asked: str, wanted: str) -> bool:
+    """Return whether a stored question (JSON) is the one that is wanted. An earlier dura stored no names of choices."""
+    if asked == wanted or _NAMES not in wanted:
+        return asked == wanted
+    nameless = json.loads(wanted, object_hook=lambda each: {key: each[key] for key in each if key != _NAMES})
+    return json.dumps(nameless) == json.dumps(json.loads(asked))
 
 
 def describe(form: Form) -> str:
@@ -162,8 +169,11 @@ def _wrong(form: Form, value: Any, place: str, definitions: Form, wanted: str | 
         wanted = _described(form, definitions)
         if _resolved(form, definitions)[0].get("properties"):
             wanted = f"an object with {wanted}"
-    depth = len(re.findall(r"[.\[]", place)) + bool(place)
-    return _ProblemError(f"{place or 'the answer'} must be {wanted}, not {shown(value)}", depth)
+    return _ProblemError(f"{place or 'the answer'} must be {wanted}, not {shown(value)}", _depth(place))
+
+
+def _depth(place: str) -> int:
+    return len(re.findall(r"[.\[]", place)) + bool(place)
 
 
 # --- checking --------------------------------------------------------------------------------------------------------
@@ -208,7 +218,7 @@ def _check_any(form: Form, any_of: list[Form], value: Any, place: str, definitio
 def _check_text(form: Form, value: str, place: str, definitions: Form) -> None:
     _check_limits(form, _SIZES, len(value), value, place)
     try:
-        read = _FORMATS.get(form.get("format", ""), str)(value)
+        read = STORED.get(form.get("format", ""), str)(value)
     except raised_by_dura(ValueError, ArithmeticError):
         raise _wrong(form, value, place, definitions) from None
     if isinstance(read, Decimal):
@@ -228,10 +238,8 @@ def _check_limits(form: Form, limits: Form, size: Any, value: Any, place: str) -
 def _check_items(form: Form, value: list[Any], place: str, definitions: Form) -> None:
     if form.get("uniqueItems") and len(set(map(json.dumps, value))) < len(value):
         raise _wrong(form, value, place, definitions, "a list without repetitions")
-    first = form.get("prefixItems", [])
     for index, item in enumerate(value):
-        part = first[index] if index < len(first) else form.get("items", True)
-        _check(part, item, f"{place or 'answer'}[{index}]", definitions)
+        _check(_item(form, index), item, f"{place or 'answer'}[{index}]", definitions)
 
 
 def _check_fields(form: Form, value: Mapping[str, Any], place: str, definitions: Form) -> None:
@@ -251,6 +259,48 @@ def _check_fields(form: Form, value: Mapping[str, Any], place: str, definitions:
 # --- reading ---------------------------------------------------------------------------------------------------------
 
 
+def _fitted(form: Form | bool, value: Any, place: str, definitions: Form) -> Any:
+    """Check a JSON value. Where it does not fit, read its texts as the times, durations and names that the form wants."""
+    form, definitions = _resolved(form, definitions)
+    try:
+        _check(form, value, place, definitions)
+    except _ProblemError as problem:
+        wrong = problem
+    else:
+        return value
+    for simple in _alternatives(form, definitions):
+        try:
+            changed = _respelled(simple, value, place, definitions)
+            _check(form, changed, place, definitions)
+        except _ProblemError as problem:
+            if problem.depth > _depth(place):  # It is what remains wrong with the parts.
+                wrong = problem
+        except AmbiguousError as error:
+            raise _ProblemError(f"{place and f'{place}: '}{error}", _depth(place)) from None
+        except raised_by_dura(ValueError, ArithmeticError):
+            continue
+        else:
+            return changed
+    raise wrong
+
+
+def _respelled(form: Form, value: Any, place: str, definitions: Form) -> Any:
+    if type(value) is str and (_NAMES in form or form.get("format") in TYPED):
+        return _read_spelling(form, value)
+    if type(value) is list:
+        return [
+            _fitted(_item(form, index), item, f"{place or 'answer'}[{index}]", definitions)
+            for index, item in enumerate(value)
+        ]
+    if type(value) is dict:
+        fields, others = form.get("properties", {}), form.get("additionalProperties", True)
+        return {
+            name: _fitted(fields.get(name, others), item, f"{place and f'{place}.'}{name}", definitions)
+            for name, item in value.items()
+        }
+    return value
+
+
 def _alternatives(form: Form | bool, definitions: Form) -> Iterator[Form]:
     """Yield the forms of one type that an answer can have."""
     form, definitions = _resolved(form, definitions)
@@ -267,7 +317,8 @@ def _rank(form: Form) -> int:
     """Order alternatives: those that accept only certain texts first, those that accept any text last."""
     if _choices(form) is not None or "format" in form or "pattern" in form:
         return 0
-    return 2 if form.get("type") == "string" else 1
+    # A number comes before an integer, since `1,234` is ambiguous if it may have a fraction.
+    return {"integer": 2, "string": 3}.get(form.get("type", ""), 1)
 
 
 def _read(form: Form, text: str) -> Any:
@@ -275,7 +326,7 @@ def _read(form: Form, text: str) -> Any:
     choices = _choices(form)
     bare = text.strip()
     if choices is not None:
-        return _chosen(choices, bare)
+        return _chosen({_shown_choice(choice): choice for choice in choices}, bare)
     match form.get("type"):
         case "null" if bare.lower() in ("", "null", "none"):
             return None
@@ -285,8 +336,8 @@ def _read(form: Form, text: str) -> Any:
             return int(bare)
         case "number":
             return float(bare) if set(bare) & set(".eE") else int(bare)
-        case "string" if form.get("format") in _FORMATS:
-            value = _FORMATS[form["format"]](bare)
+        case "string" if form.get("format") in STORED:
+            value = STORED[form["format"]](bare)
             return value.isoformat() if isinstance(value, date | datetime | time) else bare
         case "string":
             return text
@@ -294,8 +345,25 @@ def _read(form: Form, text: str) -> Any:
             return json.loads(bare)
 
 
-def _chosen(choices: list[Any], text: str) -> Any:
-    names = {_shown_choice(choice): choice for choice in choices}
+def _read_spelling(form: Form, text: str) -> Any:
+    """`_read` for the other ways to write a value."""
+    bare = text.strip()
+    if _NAMES in form:
+        names = dict(zip(form[_NAMES], _choices(form) or (), strict=False))
+        return _chosen(names, bare.removeprefix(f"{form.get('title')}."))
+    if form.get("format") in TYPED:
+        return TYPED[form["format"]](bare)
+    match form.get("type"):
+        case "integer":
+            return parse_integer(bare)
+        case "number":
+            number = parse_number(bare)
+            return float(number) if number.as_tuple().exponent else int(number)
+        case _:
+            return _read(form, text)
+
+
+def _chosen(names: Mapping[str, Any], text: str) -> Any:
     if text in names:
         return names[text]
     found = [choice for name, choice in names.items() if name.lower() == text.lower()]
@@ -312,8 +380,8 @@ def _described(form: Form | bool, definitions: Form, *, in_field: bool = False) 
     form, definitions = _resolved(form, definitions)
     if any_of := form.get("anyOf") or form.get("oneOf"):
         return " or ".join(dict.fromkeys(_described(part, definitions, in_field=in_field) for part in any_of))
-    if (choices := _choices(form)) is not None:
-        return f"one of: {', '.join(map(_shown_choice, choices))}"
+    if _choices(form) is not None:
+        return f"one of: {', '.join(shown_choices(form))}"
     if (fields := form.get("properties")) and not in_field:
         needed = form.get("required", ())
         return ", ".join(_described_field(name, fields[name], definitions, name in needed) for name in fields)
@@ -357,6 +425,11 @@ def _resolved(form: Form | bool, definitions: Form) -> tuple[Form, Form]:
         named = definitions.get(found["$ref"].rpartition("/")[2], {})
         found = {**named, **{name: value for name, value in found.items() if name != "$ref"}}
     return found, definitions
+
+
+def _item(form: Form, index: int) -> Any:
+    first = form.get("prefixItems", [])
+    return first[index] if index < len(first) else form.get("items", True)
 
 
 def _types(form: Form) -> list[str]:

@@ -47,7 +47,7 @@ def parse_integer(text: str) -> int:
         raise _ambiguous(bare, bare)
     value = _read(bare)
     if value.adjusted() >= _MOST_DIGITS or value != value.to_integral_value():
-        raise ValueError(f"{text!r:.80} is not a whole number")
+        raise ValueError(f"{text!r} is not a whole number")
     return int(value)
 
 
@@ -71,4 +71,4 @@ def _read(text: str) -> Decimal:
             return value
     except InvalidOperation:
         pass
-    raise ValueError(f"{text!r:.80} is not a number")
+    raise ValueError(f"{text!r} is not a number")

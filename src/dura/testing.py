@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
 
-from dura.address import is_server
+from dura.address import is_server, without_password
 from dura.app import application
 from dura.app.application import Dura
 from dura.app.replay_check import ReplayCheck
@@ -103,7 +103,7 @@ class Sandbox:
         return DurableEngine(self._new_address(app), clock=lambda: self.now, synchronous="NORMAL")
 
     def _new_address(self, app: Dura) -> str:
-        name = "store.db" if is_server(app.path) else Path(app.path).name
+        name = "store.db" if is_server(shown := without_password(app.path)) else Path(shown).name
         return str(Path(self._folder.name, f"{list(self._apps).index(app.path)}-{name}"))
 
     def add(self, app: Dura) -> None:

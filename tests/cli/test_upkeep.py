@@ -58,7 +58,7 @@ def test_a_dry_run_takes_every_age_and_no_moment_still_to_come(dura: Command, sh
     assert "must not be later than now" in done.err
 
 
-@pytest.mark.parametrize("age", ["30", "soon", "-1d", "1e3d", "99999999999999d", ""])
+@pytest.mark.parametrize("age", ["30", "3M", "1:30", "soon", "-1d", "1e3d", "99999999999999d", ""])
 def test_an_age_without_a_unit_or_sense_removes_nothing(dura: Command, shop: Shop, age: str) -> None:
     before = dump(shop.path)
     assert dura("cleanup", shop.path, f"--older-than={age}").code == 2

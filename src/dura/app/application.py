@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
@@ -199,7 +200,7 @@ class Dura:
             queue: Only workers that serve this queue take it.
             priority: Tasks with a higher one start first.
             attempts: How often the function may fail outside of its steps, before the task fails. Steps have attempts of their own.
-            deadline: How long after its creation a task fails if it has not ended, in seconds or as a timedelta.
+            deadline: How long after its creation a task fails if it has not ended.
             was: The task's former name, so that tasks which were spawned under it go on.
             limit: How many tasks with the same key may have begun and not ended.
         """
@@ -274,7 +275,7 @@ class Dura:
 
         Args:
             name: The schedule's name, which is unique in the store.
-            when: A `Cron`, an `Every`, or an interval in seconds or as a timedelta.
+            when: A `Cron`, an `Every`, or an interval.
             task: A task of this application. It may have options, except for a key.
             *args: The task's arguments.
             **kwargs: Its keyword arguments.
@@ -283,7 +284,7 @@ class Dura:
 
         if check_name(name, "name") in self.schedules:
             raise InvalidValue(f"there are two schedules with the name {name!r}. Give one of them another.")
-        if isinstance(when, str):
+        if isinstance(when, str) and re.search(r"[*@?]|^[\d\s,/-]{9}", when):
             raise InvalidValue(
                 f"schedule {name!r} needs a Cron or an interval, not a string. Write Cron({shown(when)})."
             )
@@ -295,6 +296,10 @@ class Dura:
         if new.idempotency_key is not None:
             raise InvalidValue(
                 f"schedule {name!r} gives each task a key of its own. Remove the option `key`."
+            )
+        if new.not_before:
+            raise InvalidValue(
+                f"schedule {name!r} says when its tasks start. Give `delay` a duration, not a datetime."
             )
         self.schedules[name] = when if isinstance(when, Cron | Every) else Every(when), new
 
@@ -327,7 +332,7 @@ class Dura:
             concurrency: How many async tasks run at the same time, in addition.
             queues: Only take tasks of these queues; by default of any.
             heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop, in seconds or as a timedelta.
+            grace: How long running tasks may take to finish when the workers stop.
         """
         from dura.workers.pool import prepare_pool
 
@@ -360,7 +365,7 @@ class Dura:
         concurrency: int = CONCURRENCY,
         queues: Sequence[str] | None = None,
         processes: int = 1,
-        lease: float = DEFAULT_LEASE_SECONDS,
+        lease: Duration = DEFAULT_LEASE_SECONDS,
         heartbeat: Heartbeat | None = None,
         grace: Duration = GRACE_SECONDS,
     ) -> None:
@@ -373,14 +378,17 @@ class Dura:
             concurrency: How many async tasks run at the same time, in addition.
             queues: Only take tasks of these queues; by default of any.
             processes: The number of processes to spread the workers over, for tasks that compute in Python.
-            lease: How long a task stays with a worker that can no longer be reached, in seconds.
+            lease: How long a task stays with a worker that can no longer be reached.
             heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop, in seconds or as a timedelta.
+            grace: How long running tasks may take to finish when the workers stop.
         """
         from dura.workers.pool import prepare_pool
 
         options = self._options(
-            concurrency=concurrency, queues=queues, claim_timeout_secs=lease, heartbeat=heartbeat
+            concurrency=concurrency,
+            queues=queues,
+            claim_timeout_secs=seconds_of(lease, "lease"),
+            heartbeat=heartbeat,
         )
         run = prepare_pool(options, workers, processes=processes, shutdown_grace_secs=_grace_seconds(grace))
         run = self._with_scheduler(run)

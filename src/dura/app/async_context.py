@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
@@ -14,8 +15,9 @@ from dura.app.children import Children, Outcomes
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
+from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
-from dura.checks import check_unreserved_name, seconds_of, timeout_of
+from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
 from dura.store.outcomes import Stored
@@ -123,10 +125,10 @@ class AsyncContext(BaseContext):
 
         return await self._step(as_step(self._run, self._read_step(step, fn, args, kwargs)))  # type: ignore[no-any-return]
 
-    async def sleep(self, name: str, duration: Duration) -> None:
-        """Let the task sleep, for any time, without occupying a worker. The end is set when the task first gets here."""
+    async def sleep(self, name: str, duration: Duration | datetime) -> None:
+        """Let the task sleep, for any time or until a datetime, without occupying a worker. The end is set when the task first gets here."""
         full = self._name(name)
-        await self._wait(full, "sleep", SLEEP_EVENT, seconds_of(duration, "duration"))
+        await self._wait(full, "sleep", SLEEP_EVENT, **end_of_sleep(self._run, duration))
 
     @overload
     async def wait_for_event(self, event: str, *, timeout: Duration | None = None) -> Any: ...

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
 from dura.app.attempt import Attempt
@@ -12,9 +13,10 @@ from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.retrying import Retry, pending_retry, step_failed
 from dura.app.run import Stop
 from dura.app.skipping import SKIPPED, Placeholder
+from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
 from dura.app.timeouts import limited
-from dura.checks import check_unreserved_name, seconds_of, timeout_of
+from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
 from dura.store.events import Wait
@@ -144,16 +146,16 @@ class Context(BaseContext):
         """
         self._run.register(Undo(self._name(name), fn, args, kwargs))
 
-    def sleep(self, name: str, duration: Duration) -> None:
+    def sleep(self, name: str, duration: Duration | datetime) -> None:
         """Let the task sleep, for any time, without occupying a worker.
 
         Args:
             name: The step; unique within the task.
-            duration: How long, in seconds or as a timedelta. The end is set when the task first gets here.
+            duration: How long, or until when: a datetime with a time zone. The end is set when the task first gets here.
         """
         full = self._name(name)
         self._run.begin(full, "sleep")
-        self._run.wait(full, SLEEP_EVENT, seconds_of(duration, "duration"))
+        self._run.wait(full, SLEEP_EVENT, **end_of_sleep(self._run, duration))
 
     @overload
     def wait_for_event(self, event: str, *, timeout: Duration | None = None) -> Any: ...
@@ -169,7 +171,7 @@ class Context(BaseContext):
         Args:
             event: Its name, which is also the step's.
             kind: The type of its payload.
-            timeout: How long to wait, in seconds or as a timedelta; by default without end.
+            timeout: How long to wait; by default without end.
             default: What to return when the time is over.
 
         Returns:
@@ -250,7 +252,7 @@ class Context(BaseContext):
             kind: What the answer must be: `bool` for yes or no, an Enum or Literal for a choice, a dataclass for a form, `str`, `int` ...
             details: What they need to know to decide; any JSON value or dataclass.
             to: Whom it is for, as a hint.
-            timeout: How long to wait, in seconds or as a timedelta; by default without end.
+            timeout: How long to wait; by default without end.
             default: The answer if nobody has given one in time.
 
         Returns:
@@ -270,7 +272,7 @@ class Context(BaseContext):
 
         Args:
             questions: The questions.
-            timeout: How long to wait for each, in seconds or as a timedelta; by default without end.
+            timeout: How long to wait for each; by default without end.
 
         Returns:
             The answers, in the same order.
@@ -303,8 +305,8 @@ class Context(BaseContext):
             name: The step; unique within the task.
             fn: The function.
             args: Its arguments.
-            every: The time between two calls, in seconds or as a timedelta.
-            timeout: How long to ask, in seconds or as a timedelta; by default without end.
+            every: The time between two calls.
+            timeout: How long to ask; by default without end.
             default: What to return when the time is over.
 
         Raises:

@@ -70,7 +70,7 @@ class Handle(Generic[R]):
         Inside another task, that task is parked and needs no worker meanwhile.
 
         Args:
-            timeout: How long to wait, in seconds or as a timedelta; by default without end.
+            timeout: How long to wait; by default without end.
 
         Raises:
             TaskFailed: It has failed or was cancelled.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
@@ -14,7 +14,7 @@ from dura.app.definition import Definition
 from dura.app.handle import Handle
 from dura.app.run import TaskRun, current_run
 from dura.app.spawns import Spawn, Spawns
-from dura.checks import check_integer, check_name, check_step_name, seconds_of
+from dura.checks import check_integer, check_name, check_step_name, seconds_of, time_or_seconds
 from dura.durations import Duration
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
@@ -28,6 +28,8 @@ R = TypeVar("R")
 
 _CONTEXTS: Final = ("Context", "AsyncContext")
 
+_CALENDAR_SECONDS: Final = 10_000 * 366 * 86_400
+
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TaskOptions:
@@ -37,7 +39,7 @@ class TaskOptions:
     priority: int = 0
     deadline: Duration | None = None
     key: str | None = None
-    delay: Duration | None = None
+    delay: Duration | datetime | None = None
 
     def __post_init__(self) -> None:
         check_name(self.queue, "queue")
@@ -47,7 +49,7 @@ class TaskOptions:
         if self.key is not None:
             check_name(self.key, "key")
         if self.delay is not None:
-            seconds_of(self.delay, "delay")
+            time_or_seconds(self.delay, "delay")
 
 
 class Task(Generic[F, P, R]):
@@ -70,7 +72,7 @@ class Task(Generic[F, P, R]):
         self,
         *,
         key: str | None = None,
-        delay: Duration | None = None,
+        delay: Duration | datetime | None = None,
         priority: int | None = None,
         queue: str | None = None,
         deadline: Duration | None = None,
@@ -79,10 +81,10 @@ class Task(Generic[F, P, R]):
 
         Args:
             key: Only one task in the store can have a key. If there is one already, `spawn` returns its handle.
-            delay: How long before it may start, in seconds or as a timedelta.
+            delay: How long before it may start, or when: a datetime with a time zone.
             priority: Tasks with a higher one start first.
             queue: Only workers that serve this queue take it.
-            deadline: How long after its creation the task fails if it has not ended, in seconds or as a timedelta.
+            deadline: How long after its creation the task fails if it has not ended.
         """
         given = {"key": key, "delay": delay, "priority": priority, "queue": queue, "deadline": deadline}
         changes: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
@@ -164,25 +166,31 @@ class Task(Generic[F, P, R]):
     def new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NewTask:
         """What the store needs to spawn it."""
         options, limit = self._options, self.definition.limit
+        delay = None if options.delay is None else time_or_seconds(options.delay, "delay")
         new = new_task(
             new_ids(2),
             name=self.name,
             params=self.definition.parameters.dump(args, kwargs),
             idempotency_key=options.key,
-            available_after=_timedelta(options.delay),
+            available_after=None if isinstance(delay, str) else _timedelta(delay, "delay"),
             priority=options.priority,
             queue=options.queue,
             max_reclaims=MOST_CRASHES,
             undoes=self.definition.takes_context,
-            deadline=_timedelta(options.deadline),
+            deadline=_timedelta(options.deadline, "deadline"),
         )
+        if isinstance(delay, str):
+            new = new._replace(not_before=delay)
         if limit is None:
             return new
         return new._replace(limit_key=self.definition.limit_key(args, kwargs) or "", limit_count=limit.count)
 
 
-def _timedelta(duration: Duration | None) -> timedelta | None:
-    return duration if duration is None or isinstance(duration, timedelta) else timedelta(seconds=duration)
+def _timedelta(duration: Duration | None, what: str) -> timedelta | None:
+    """The duration, or one that outlasts the calendar too."""
+    if duration is None:
+        return None
+    return timedelta(seconds=max(-_CALENDAR_SECONDS, min(seconds_of(duration, what), _CALENDAR_SECONDS)))
 
 
 def main_module_of(depth: int) -> str:

@@ -171,7 +171,7 @@ def extend(parser: argparse.ArgumentParser) -> None:
     until = parser.add_mutually_exclusive_group(required=True)
     help_text = "extend the lease to this long from now: seconds, or a duration such as 15m"
     _add(until, "--by", "SECONDS", help_text, values.extension)
-    _add(until, "--until", "TIME", "when the lease ends, as ISO text", values.moment)
+    _add(until, "--until", "TIME", "when the lease ends; in UTC unless it has a zone", values.moment)
     _operator(parser)
 
 
@@ -251,7 +251,13 @@ def cleanup(parser: argparse.ArgumentParser) -> None:
     which = parser.add_mutually_exclusive_group()
     help_text = "only tasks that ended longer ago than 90s, 15m, 12h or 30d (default 30d)"
     _add(which, "--older-than", "DURATION", help_text, values.age, default=parse_duration("30d"))
-    _add(which, "--before", "TIME", "only tasks that ended before this time, as ISO text", values.moment)
+    _add(
+        which,
+        "--before",
+        "TIME",
+        "only tasks that ended before this time; in UTC unless it has a zone",
+        values.moment,
+    )
     help_text = "count what would be removed, and remove nothing"
     parser.add_argument("--dry-run", action="store_true", help=help_text)
     _operator(parser, lock_timeout="30s")
@@ -283,7 +289,7 @@ def copy(parser: argparse.ArgumentParser) -> None:
         "target",
         "TARGET",
         "where the store goes: a postgresql:// address, or a new file",
-        str,
+        values.address,
         nargs="?",
     )
     help_text = "call off an unfinished copy, so that PATH accepts work again"

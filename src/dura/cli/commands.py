@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from dura.cli import act, answer, arguments, copy, maintain, show, work
+from dura.cli import act, answer, arguments, copy, maintain, show, values, work
 from dura.cli.exits import MEANINGS, CommandFailed, Exit
 from dura.command_line import Parser, advised, without_value
 
@@ -62,7 +62,12 @@ class Command:
             allow_abbrev=False,
         )
         if self.has_path:
-            parser.add_argument("path", metavar="PATH", help="the store's file, or its postgresql:// address")
+            parser.add_argument(
+                "path",
+                metavar="PATH",
+                type=values.address,
+                help="the store's file, or its postgresql:// address",
+            )
         self.arguments(parser)
         if self.has_path:
             parser.add_argument("--json", action="store_true", help="print JSON")

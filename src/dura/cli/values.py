@@ -6,11 +6,18 @@ import argparse
 from datetime import UTC, datetime
 from typing import Final
 
+from dura.address import read_address
+from dura.cli.output import note
+from dura.clock import system_clock
 from dura.durations import parse_duration
 from dura.errors import InvalidFilter
 from dura.filters import marked, parse
 from dura.lists.tasks import AGE_ORDERS
+from dura.moments import parse_moment
+from dura.numbers import AmbiguousError, parse_integer
 from dura.records import TASK_SORTS, Condition
+
+_LARGEST_COUNT: Final = 999_999_999
 
 _LONGEST_LOCK_TIMEOUT: Final = 24 * 86_400
 """Seconds: SQLite counts the milliseconds in 31 bits."""
@@ -27,20 +34,37 @@ def text(value: str) -> str:
 
 def count(value: str) -> int:
     """A whole number from 1 on."""
-    if not (value.isascii() and value.isdigit() and len(value) < 10 and int(value)):
-        raise argparse.ArgumentTypeError(f"{value!r} is not a whole number from 1 to 999999999")
-    return int(value)
+    return _count_from(1, value)
 
 
 def count_or_none(value: str) -> int:
     """A whole number from 0 on."""
-    return 0 if value == "0" else count(value)
+    return _count_from(0, value)
+
+
+def _count_from(least: int, value: str) -> int:
+    try:
+        if least <= (found := parse_integer(value)) <= _LARGEST_COUNT:
+            return found
+    except AmbiguousError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+    except ValueError:
+        pass
+    raise argparse.ArgumentTypeError(f"{value!r} is not a whole number from {least} to {_LARGEST_COUNT}")
+
+
+def address(value: str) -> str:
+    """A store: the path of its file, or the URL of its server."""
+    try:
+        return read_address(value, lambda warning: note(f"warning: {warning}"))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"it {error}") from error
 
 
 def age(value: str, *, bare_seconds: bool = False) -> float:
-    """A duration in seconds; a number needs its unit, unless it may be seconds."""
+    """A duration in seconds. A number needs its unit and `M` may be months, unless it is so short that it may be bare seconds."""
     try:
-        return parse_duration(value, bare_seconds=bare_seconds)
+        return parse_duration(value, bare_seconds=bare_seconds, short=bare_seconds)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 
@@ -62,12 +86,11 @@ def lock_timeout(value: str) -> float:
 
 
 def moment(value: str) -> datetime:
-    """A time as ISO text; without a time zone it is UTC."""
+    """A time; without a time zone it is UTC."""
     try:
-        found = datetime.fromisoformat(value)
+        found = parse_moment(value, system_clock())
     except ValueError as error:
-        example = "2026-01-31T09:30:00+00:00"
-        raise argparse.ArgumentTypeError(f"{value!r} is not a time as ISO text, such as {example}") from error
+        raise argparse.ArgumentTypeError(str(error)) from error
     return found.replace(tzinfo=UTC) if found.tzinfo is None else found
 
 

@@ -66,6 +66,8 @@ class Wait:
     timeout_seconds: float | None
     lease_seconds: float | None
     """The length of the claim's lease, if it is known."""
+    until: str | None = None
+    """When the wait is over, if that is a fixed time. `timeout_seconds` is then how far away it was."""
     question: str | None = None
     """JSON: what a person is asked, if the step waits for an answer. `event` is then a new name, for a question that is new."""
     together: str = ""
@@ -216,7 +218,9 @@ def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | N
     if event_name == POLL_EVENT:
         return _next_poll(tx, wanted)
     if registered is not None and wanted.question is not None and registered[2] is not None:
-        if registered[2] == wanted.question:
+        from dura.forms import is_same_question  # Only loaded if there are questions.
+
+        if is_same_question(registered[2], wanted.question):
             event_name = registered[0]
         else:
             # The question or its details have changed since: an answer to the old question must not count.
@@ -231,10 +235,7 @@ def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | N
     if registered is not None and _clock_was_set(registered[1], tx.now if event is None else event.at):
         _forget(tx, wanted)
         registered = None
-    if registered is not None:
-        deadline = registered[1]
-    else:
-        deadline = None if wanted.timeout_seconds is None else add_seconds(tx.now, wanted.timeout_seconds)
+    deadline = _deadline(tx, wanted) if registered is None else registered[1]
     if event is not None and (registered is None or deadline is None or event.at <= deadline):
         return event, event_name, None
     fired = wanted.is_timer and (wanted.timeout_seconds or 0) <= 0
@@ -255,6 +256,12 @@ def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | N
         ),
     )
     return None, event_name, deadline
+
+
+def _deadline(tx: Transaction, wanted: Wait) -> str | None:
+    if wanted.until is not None:
+        return max(wanted.until, tx.now)  # Waits that have ended are delivered in the order of these times.
+    return None if wanted.timeout_seconds is None else add_seconds(tx.now, wanted.timeout_seconds)
 
 
 def _next_poll(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | None]:

@@ -45,6 +45,8 @@ class NewTask(NamedTuple):
     # These belong to the run, or are counted from the time of the transaction.
     priority: int = 0
     delay_seconds: float = 0.0
+    not_before: str = ""
+    """When it may start, in place of a delay."""
     deadline_seconds: float | None = None
     kept_for: str = ""
     """The task whose later runs find this one by its key."""
@@ -88,6 +90,8 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
             ref = None if key is None else _existing(tx, made, key, name)
             if ref is None:
                 available_at = add_seconds(tx.now, new.delay_seconds) if new.delay_seconds else tx.now
+                if new.not_before:
+                    available_at = max(new.not_before, tx.now)
                 deadline_at = ""
                 if new.deadline_seconds is not None:
                     deadline_at = add_seconds(tx.now, new.deadline_seconds)

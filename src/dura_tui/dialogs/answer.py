@@ -16,7 +16,7 @@ from textual.widgets import OptionList
 from textual.widgets.option_list import Option
 
 from dura.errors import InvalidValue
-from dura.forms import check_answer, describe, read_answer
+from dura.forms import check_answer, describe, fit_answer, read_answer, shown_choices
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.printing import lines, to_text
 from dura.lists.questions import heading
@@ -95,8 +95,8 @@ def _answer_for(form: Form) -> _Choices | _Line | _Rows | _Json:
     """
     if form.get("type") == "boolean":
         return _YesOrNo({"yes": True, "no": False})
-    if choices := form.get("enum"):
-        return _Choices({each if isinstance(each, str) else json.dumps(each): each for each in choices})
+    if form.get("enum"):
+        return _Choices(shown_choices(form))
     if form.get("type") == "object" and form.get("properties"):
         return _Rows(form)
     is_json = not form.keys() & {"type", "anyOf", "oneOf", "const"} or {"object", "array"} & _types(form)
@@ -187,7 +187,7 @@ class _Json(JsonEditor):
         value, fault = super().read()
         if not fault:
             try:
-                check_answer(self._form, value)
+                value = fit_answer(self._form, value)
             except InvalidValue as error:
                 return None, cell(f"✗ {fmt.printable(str(error))}", "red")
         return value, fault

@@ -275,7 +275,7 @@ class _ExtendDialog(ActionDialog):
 
     def _seconds(self) -> float | None:
         try:
-            seconds = float(self._line.value)
+            seconds = parse_duration(self._line.value, bare_seconds=True, short=True)
         except ValueError:
             return None
         return seconds if 0 < seconds <= _MOST_SECS else None
@@ -283,7 +283,7 @@ class _ExtendDialog(ActionDialog):
     def fault(self) -> Cell:
         if self._seconds() is not None:
             return EMPTY
-        return cell(f"✗ a number of seconds above 0, at most {fmt.number(_MOST_SECS)} (a week)", "red")
+        return cell("✗ seconds, or a duration such as 1h 30m: above 0, at most a week", "red")
 
     def go_to_fault(self) -> None:
         self._line.focus()

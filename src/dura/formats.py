@@ -1,0 +1,78 @@
+"""The values of a form's `format`: what an answer must look like in the store, and what people may type for it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import date, datetime, time
+from decimal import Decimal
+from typing import Any, Final, TypeVar
+
+from dura.durations import parse_duration
+from dura.moments import parse_date, parse_moment, parse_time_of_day
+from dura.numbers import parse_number
+
+T = TypeVar("T")
+
+
+def _agreed(iso: Callable[[str], T], parse: Callable[[str], T]) -> Callable[[str], T]:
+    """Read ISO 8601 only where Python reads what people mean. It takes `14.30` for 14:00:00.3."""
+
+    def read(text: str) -> T:
+        if (value := iso(text)) != parse(text):
+            raise ValueError
+        return value
+
+    return read
+
+
+def _read_decimal(text: str) -> Decimal:
+    value = Decimal(text)
+    if not value.is_finite():
+        raise ValueError
+    return value
+
+
+def _read_uuid(text: str) -> None:
+    from uuid import UUID  # Takes long to load.
+
+    UUID(text)
+
+
+def _read_base64(text: str) -> None:
+    from base64 import b64decode
+
+    b64decode(text, validate=True)
+
+
+def _read_duration(text: str) -> None:
+    """ISO 8601, or the clock of a timedelta, which pydantic reads too."""
+    if re.fullmatch(r"[-+]?(P.*|.*:\d\d:.*)", text) is None:
+        raise ValueError
+    parse_duration(text.lstrip("-+"))
+
+
+def _seconds(text: str) -> float:
+    return parse_duration(text, bare_seconds=True)
+
+
+STORED: Final[dict[str, Callable[[str], object]]] = {
+    "date": date.fromisoformat,
+    "date-time": _agreed(datetime.fromisoformat, parse_moment),
+    "time": _agreed(time.fromisoformat, parse_time_of_day),
+    "decimal": _read_decimal,
+    "duration": _read_duration,
+    "uuid": _read_uuid,
+    "base64": _read_base64,
+}
+"""Read text as it is stored, or raise an error."""
+
+TYPED: Final[dict[str, Callable[[str], Any]]] = {
+    "date": lambda text: parse_date(text).isoformat(),
+    "date-time": lambda text: parse_moment(text).isoformat(),
+    "time": lambda text: parse_time_of_day(text).isoformat(),
+    "decimal": lambda text: str(parse_number(text)),
+    "duration": lambda text: f"PT{_seconds(text):f}S",
+    "seconds": _seconds,
+}
+"""Turn what people type into what is stored, or raise ValueError."""
