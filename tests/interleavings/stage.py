@@ -189,10 +189,11 @@ class Stage:
             finally:
                 del in_block.held
 
-        def begin_under_the_lock(self: Database, *about: Any) -> Any:
-            if hasattr(in_block, "held"):
+        def begin_under_the_lock(self: Database, *about: Any, checkpoint: bool = True) -> Any:
+            # After a checkpoint, `_begin` calls itself with the lock held.
+            if checkpoint and hasattr(in_block, "held"):
                 in_block.held.enter_context(lock)
-            return begin(self, *about)
+            return begin(self, *about, checkpoint=checkpoint)
 
         def commit_under_the_lock(self: Database, batch: Any) -> None:
             give_way("leads")
