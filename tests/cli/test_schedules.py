@@ -19,7 +19,11 @@ def test_the_list_has_the_next_time_and_the_latest_task(
     [row] = dura("schedules", path, "--json").json["schedules"]
     assert row["next_at"].startswith("2026-01-01T01:00")
     assert [(task["task_id"], task["state"]) for task in row["recent"]] == [(task_id, "pending")]
-    assert "0 2 * * * Europe/Berlin" in dura("schedules", path).out
+    assert row["description"] == "every day at 02:00 (Europe/Berlin)"
+    assert row["next_times"][0] == row["next_at"] < row["next_times"][1] < row["next_times"][2]
+    listed = dura("schedules", path).out
+    assert row["description"] in listed
+    assert "0 2 * * * Europe/Berlin" in listed
     assert "schedule nightly is overdue" in dura("status", path).out
 
 

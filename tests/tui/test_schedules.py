@@ -28,7 +28,12 @@ async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
     engine.spawn_task(name="report", params=None)
     async with running(path, clock) as pilot:
         await go_to(pilot, "h", "nightly")
-        await says(pilot, "0 2 * * * Europe/Berlin", "1h", "none yet")
+        await says(pilot, "every day at 02:00 (Europe/Berlin)", "1h", "none yet")
+        await says(
+            pilot,
+            "due 2026-01-01 01:00:00, 2026-01-02 01:00:00, 2026-01-03 01:00:00 UTC",
+            "0 2 * * * Europe/Berlin",
+        )
         for key, question, then in (
             ("z", "Pause this schedule?", "‖ paused"),
             ("Z", "Resume this schedule?", "z pause"),

@@ -6,6 +6,7 @@ what the newest one has registered. A pool only serves the names that its own co
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -13,13 +14,18 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
+from dura.clock import from_text
 from dura.engine import DurableEngine
 from dura.errors import EngineError, StoreBusy
 from dura.log import logger_of
 from dura.store import schedules
+from dura.timing import Cron, next_times
+from dura.workers.journal import RunLog
 from dura.workers.takeover import PATIENCE
+from dura.zones import zone_of
 
 logger = logger_of("dura.app")
+_start_logger = logger_of("dura.schedules")
 
 _LONGEST_WAIT: Final = 1.0
 """Seconds until it notices that the clock was set, or that a schedule was resumed or changed."""
@@ -40,10 +46,15 @@ class Scheduler:
         self._engine = engine
         self._problems: dict[str, str] = {}
         """What was logged last, by schedule."""
-        engine.database.write(lambda tx: schedules.register(tx, app, self.definitions))
+        self._registered, self._registered_at = engine.database.write(
+            lambda tx: (schedules.register(tx, app, self.definitions), from_text(tx.now))
+        )
 
     def run_beside(self, pool: Callable[[], None]) -> None:
         """Run a pool, and the scheduler on a thread until the pool ends."""
+        level = _visible_level()
+        for name, schedule in self._registered.items():
+            _start_logger.log(level, "schedule %r: %s", name, _announcement(schedule, self._registered_at))
         stop = threading.Event()
         thread = threading.Thread(target=self._work, args=(stop,), name="dura-scheduler", daemon=True)
         try:
@@ -95,3 +106,32 @@ class Scheduler:
                 "restart this worker."
             )
         return None if schedule.paused else schedule.next_at
+
+
+def _visible_level() -> int:
+    """The level for the schedules at the start. They are shown unless the application sets a level for dura's loggers.
+
+    A misread expression looks like any other until it is put into words, and most programs never switch INFO on.
+    """
+    own, package = _start_logger.logger, logging.getLogger("dura")
+    if not own.level and not package.level:
+        own.setLevel(logging.INFO)
+    handlers = (*own.handlers, *package.handlers, *logging.getLogger().handlers)
+    # As long as the application has no handler, only warnings are printed.
+    unseen = own.isEnabledFor(logging.INFO) and all(isinstance(handler, RunLog) for handler in handlers)
+    return logging.WARNING if unseen else logging.INFO
+
+
+def _announcement(schedule: schedules.Schedule, now: datetime) -> str:
+    """A schedule in words, with its next due times in its own zone."""
+    timing = schedule.timing
+    text, tz = timing.description, "UTC"
+    if isinstance(timing, Cron):
+        six = ", whose first field is the second," if len(timing.expression.split()) == 6 else ""
+        text, tz = f"{timing.expression!r}{six} is due {text}", timing.tz
+    if schedule.paused:
+        return f"{text}; paused"
+    times = (time.astimezone(zone_of(tz)) for time in next_times(timing, schedule.next_at, now))
+    overdue = "overdue since" if schedule.next_at <= now else "next at"
+    first, *later = (time.isoformat(" ", "seconds") for time in times)
+    return f"{text}; {overdue} {first}, then {' and '.join(later)}"

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from dura.display import printable
-from dura.durations import duration
 from dura.lists import cells
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.table import CellContext, Column, Table, text
@@ -13,11 +12,26 @@ from dura.lists.text import ago, at
 from dura.records import ScheduleRow, Want
 
 
+def facts(row: ScheduleRow) -> list[str]:
+    """What a narrow list has no room for: the schedule in words, its cron expression, and its next due times."""
+    times = ", ".join(f"{time:%Y-%m-%d %H:%M:%S}" for time in row.next_times)
+    lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times} UTC")
+    return [printable(line) for line in lines if line]
+
+
 def when(row: ScheduleRow) -> str:
-    """For example `0 2 * * * Europe/Berlin` or `every 15m`."""
-    if row.every_seconds is not None:
-        return f"every {duration(row.every_seconds).removesuffix(' 00s')}"
-    return printable(f"{row.cron} {row.tz}") if row.cron else "(damaged)"
+    """As `Cron` or `Every` reads it: `0 2 * * * Europe/Berlin` or `every 15m`."""
+    return printable(f"{row.cron} {row.tz}") if row.cron else row.description or "(damaged)"
+
+
+def _cron(row: ScheduleRow, _: CellContext) -> Cell:
+    return cell(when(row), FAINT) if row.cron else EMPTY
+
+
+def _times(row: ScheduleRow, context: CellContext) -> Cell:
+    return (
+        cell(", ".join(at(time, context.now) for time in row.next_times), FAINT) if row.next_times else EMPTY
+    )
 
 
 def _next(row: ScheduleRow, context: CellContext) -> Cell:
@@ -51,14 +65,15 @@ SCHEDULES: Final[Table[ScheduleRow]] = Table(
     empty="No schedules. Workers register those of their application when they start.",
     columns=(
         text("SCHEDULE", "name", 0, "bold", sort="name"),
-        text("TASK", "task_name", min_width=110, sort="task"),
-        Column("WHEN", 0, lambda row, _: cell(when(row)), min_width=70),
+        text("TASK", "task_name", min_width=125, sort="task"),
+        Column("WHEN", 0, lambda row, _: cell(printable(row.description or when(row))), min_width=40),
+        Column("CRON", 0, _cron, min_width=220),
         Column("NEXT IN", 11, _next, right=True, sort="next", sort_key="next_at"),
-        Column("AT (UTC)", 19, lambda row, context: cell(at(row.next_at, context.now), FAINT), min_width=130),
-        Column("LAST", 22, _last, min_width=50),
-        Column("LAST ID", 8, _last_id, min_width=140),
-        Column("RECENT", 10, _recent, min_width=95),
-        text("MISSED", "missed", 6, FAINT, min_width=150),
-        text("APP", "app", 0, FAINT, min_width=170),
+        Column("AT (UTC)", 0, _times, min_width=150),
+        Column("LAST", 22, _last, min_width=78),
+        Column("LAST ID", 8, _last_id, min_width=190),
+        Column("RECENT", 10, _recent, min_width=105),
+        text("MISSED", "missed", 6, FAINT, min_width=180),
+        text("APP", "app", 0, FAINT, min_width=195),
     ),
 )

@@ -115,3 +115,7 @@ class ScheduleRow:
     paused_reason: str | None
     recent: tuple[ScheduledTask, ...]
     """Up to ten tasks, the latest first."""
+    description: str | None = None
+    """When it is due, in words: `every day at 02:00 (Europe/Berlin)`."""
+    next_times: tuple[datetime, ...] = ()
+    """`next_at`, and the next two due times that have not passed; empty while it is paused."""

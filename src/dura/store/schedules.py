@@ -60,8 +60,8 @@ def read(connection: Connection, name: str) -> Schedule | None:
         return None
 
 
-def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -> None:
-    """Make these the schedules of an application. Each keeps its pause, and its next due time if that still is one.
+def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -> dict[str, Schedule]:
+    """Make these the schedules of an application, and return them. Each keeps its pause, and its next due time if that still is one.
 
     Raises:
         InvalidValue: Another application has a schedule of the same name for another task.
@@ -73,6 +73,7 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
     for name, old in stored.items():
         if old is not None and old.app == app and name not in definitions:
             state.delete(tx, StateNamespace.SCHEDULES, name)
+    registered = {}
     for name, (timing, task) in definitions.items():
         new = Schedule(app=app, timing=timing, task=task, next_at=timing.after(from_text(tx.now)))
         if (old := stored.get(name)) is not None:
@@ -86,6 +87,8 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
             if timing.after(old.next_at - datetime.resolution) == old.next_at:
                 new = replace(new, next_at=min(old.next_at, new.next_at))
         _write(tx, name, new)
+        registered[name] = new
+    return registered
 
 
 def spawn_due(tx: Transaction, name: str) -> None:

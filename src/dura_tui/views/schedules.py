@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from rich.text import Text
+from textual.app import ComposeResult
+
 from dura.display import printable
 from dura.filters import quoted
-from dura.lists.schedules import SCHEDULES
+from dura.lists.schedules import SCHEDULES, facts
 from dura.records import ScheduleRow
 from dura.reserved import schedule_key
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View
+from dura_tui.widgets.bars import Line, message_text
+from dura_tui.widgets.live_table import LiveTable
 
 
 class SchedulesView(FilteredView[ScheduleRow]):
@@ -21,14 +26,29 @@ class SchedulesView(FilteredView[ScheduleRow]):
     ABOUT = (
         "LAST is the latest task of a schedule, and when it was spawned. RECENT shows the last ten, the latest on the right.",
         "A schedule is overdue if no worker that has it is running.",
+        "Below the list is the schedule under the cursor: in words, as it is stored, and its next due times.",
         "enter  the schedule's tasks",
     )
+
+    def __init__(self, *, id: str) -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._details = Line()
+
+    def compose(self) -> ComposeResult:
+        yield from super().compose()
+        yield self._details
 
     def draw(self, now: datetime) -> None:
         if self.snapshot is not None:
             found = [row for row in self.snapshot.schedules if (self.text or "").lower() in row.name.lower()]
             self.show_records(self.in_order(found), now)
             self.draw_caption(len(found))
+            self.cursor_moved(self.table)
+
+    def cursor_moved(self, table: LiveTable[ScheduleRow]) -> None:
+        about = facts(table.record) if table.record else []
+        lines = [message_text(self.size.width, fact, "", most_lines=3) for fact in about]
+        self._details.put(Text("\n").join(lines))
 
     def describe(self) -> str:
         row = self.table.record
@@ -37,8 +57,7 @@ class SchedulesView(FilteredView[ScheduleRow]):
         if row.paused_at is not None:
             why = f": {row.paused_reason}" if row.paused_reason else ""
             return printable(f"paused by {row.paused_by or 'a program'}{why}")
-        due = f" at {row.next_at:%Y-%m-%d %H:%M:%S} UTC" if row.next_at else ""
-        return printable(f"spawns {row.task_name}{due}")
+        return printable(f"spawns {row.task_name}")
 
     def open(self) -> None:
         if (row := self.table.record) is not None:

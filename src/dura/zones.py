@@ -1,0 +1,124 @@
+"""Time zones as people name them, and their names in the IANA database, which is what a store holds."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta, tzinfo
+from functools import cache
+from typing import Final
+
+from dura.checks import check_name
+from dura.errors import InvalidValue, shown
+
+_ABBREVIATIONS: Final = {
+    "AST": ("America/Halifax", "America/Puerto_Rico", "Asia/Riyadh"),
+    "BST": ("Europe/London", "Asia/Dhaka"),
+    "CDT": ("America/Chicago", "America/Havana"),
+    "CEST": ("Europe/Berlin",),
+    "CST": ("America/Chicago", "Asia/Shanghai", "America/Havana"),
+    "EDT": ("America/New_York",),
+    "IST": ("Asia/Kolkata", "Europe/Dublin", "Asia/Jerusalem"),
+    "MDT": ("America/Denver",),
+    "PDT": ("America/Los_Angeles",),
+    "PST": ("America/Los_Angeles", "Asia/Manila"),
+}
+"""Common abbreviations that are not names of zones, and the zones that they may stand for."""
+
+_OFFSET: Final = re.compile(r"(?P<base>UTC|GMT)? ?(?P<sign>[+-])(?P<hours>\d\d?)(?P<minutes>:?\d\d)?")
+_FIXED: Final = re.compile(r"EST|MST|HST|Etc/GMT[+-][1-9]\d?")
+"""Zones whose names suggest summer time, or the opposite sign."""
+
+
+def zone_name(zone: str | tzinfo) -> str:
+    """The IANA name of a time zone.
+
+    Args:
+        zone: A name in any case, an offset of whole hours such as `+02:00`, a `ZoneInfo` or a `datetime.timezone`.
+
+    Raises:
+        InvalidValue: There is no such zone, or the name has several readings.
+    """
+    written = _written(zone) if isinstance(zone, tzinfo) else check_name(zone, "tz").strip()
+    if written.upper() in ("UTC", "Z"):
+        return "UTC"
+    # Some file systems ignore case. They open `europe/berlin`, which workers on other systems could not.
+    if not written.islower() and _opened(written):
+        return written
+    if name := _names().get(written.upper().replace(" ", "_")):
+        return name
+    if offset := _OFFSET.fullmatch(written.upper()):
+        return _name_of_offset(offset)
+    zone_of(written)
+    return written
+
+
+def zone_of(name: str) -> tzinfo:
+    """The zone with this IANA name. Raises `InvalidValue` if there is none."""
+    if zone := _opened(name):
+        return zone
+    if meant := _ABBREVIATIONS.get(name.upper()):
+        raise InvalidValue(
+            f"{name!r} is an abbreviation, not a time zone. Write the one that you mean: {' or '.join(map(repr, meant))}."
+        )
+    city = "/" + name.upper().replace(" ", "_")
+    like = min((known for upper, known in _names().items() if upper.endswith(city)), default="Europe/Berlin")
+    raise InvalidValue(
+        f"there is no time zone {shown(name)}. Use a name like {like!r}. If this system has no time zones, "
+        "install the package tzdata."
+    )
+
+
+def zone_in_words(name: str) -> str:
+    """The name of a zone, with its offset if the name is misleading: `Etc/GMT+2, UTC-02:00 all year`."""
+    if not _FIXED.fullmatch(name):
+        return name
+    offset = f"{datetime(2025, 1, 1, tzinfo=zone_of(name)):%z}"
+    return f"{name}, UTC{offset[:3]}:{offset[3:]} all year"
+
+
+def _written(zone: tzinfo) -> str:
+    """The name that a zone has, or its offset."""
+    for attribute in ("key", "zone"):  # Of zoneinfo and of pytz.
+        if isinstance(name := getattr(zone, attribute, None), str):
+            return name
+    # `datetime.now().astimezone().tzinfo` is today's offset, under a name such as CEST. It would miss the next change.
+    if zone.utcoffset(None) is None or not (zone.tzname(None) or "").startswith("UTC"):
+        raise InvalidValue(
+            f"tz must have an IANA name, which {shown(zone)} has not. Use a name like 'Europe/Berlin'."
+        )
+    return "UTC" if zone.utcoffset(None) == timedelta(0) else f"{datetime(2025, 1, 1, tzinfo=zone):%z}"
+
+
+def _opened(name: str) -> tzinfo | None:
+    if name == "UTC":
+        return UTC  # Also on systems without a database of time zones.
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+    try:
+        return ZoneInfo(name)
+    except (ZoneInfoNotFoundError, OSError, ValueError):
+        return None
+
+
+@cache
+def _names() -> dict[str, str]:
+    """All names of zones, by their spelling in upper case."""
+    from zoneinfo import available_timezones
+
+    return {name.upper(): name for name in available_timezones()}
+
+
+def _name_of_offset(offset: re.Match[str]) -> str:
+    sign, hours, minutes = offset["sign"], int(offset["hours"]), int((offset["minutes"] or "0").lstrip(":"))
+    if not hours and not minutes:
+        return "UTC"
+    opposite = "-" if sign == "+" else "+"
+    if minutes or not _opened(name := f"Etc/GMT{opposite}{hours}"):
+        raise InvalidValue(f"no time zone has the name {offset[0]!r}. Use a name like 'Asia/Kolkata'.")
+    # Python writes `UTC+02:00`. Other spellings with a name in front are also values of the variable TZ.
+    if offset["base"] and not (offset["base"] == "UTC" and offset["minutes"]):
+        raise InvalidValue(
+            f"the time zone {offset[0]!r} has two readings, since POSIX reverses the sign. Write '+{hours:02}:00' for "
+            f"ahead of UTC, '-{hours:02}:00' for behind UTC, or a name like 'Europe/Berlin', which follows summer time."
+        )
+    return name
