@@ -6,17 +6,21 @@ until a snapshot shows the measure at or below the limit again.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from decimal import Decimal
+from functools import partial
 from typing import Final
 
 from dura.durations import parse_duration
 from dura.lists.summary import failures_per_minute
+from dura.numbers import AmbiguousError, parse_integer, parse_number
 from dura.records import Snapshot
 from dura_tui import format as fmt
 
-_UNITS: Final = {"": 1, "b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12}
+_PREFIXES: Final = ("", "k", "m", "g", "t")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,16 +48,26 @@ def _failures(snapshot: Snapshot) -> float:
 
 
 def _bytes(text: str) -> float:
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([kmgt]?b?)", text.lower())
-    if match is None or match[2] not in _UNITS:
+    match = re.fullmatch(r"(\d[^a-z]*?)\s*(?:([kmgt])(i)?)?(?:b|bytes?)?", text.lower())
+    if match is None:
         raise ValueError(f"{text!r} is not a size: write bytes, or for example 64MB")
-    return float(match[1]) * _UNITS[match[2]]
+    if not match[2]:
+        return _number(match[1])
+    return float(parse_number(match[1]) * (1024 if match[3] else 1000) ** _PREFIXES.index(match[2]))
 
 
 def _number(text: str) -> float:
-    if not re.fullmatch(r"\d{1,9}(\.\d+)?", text):
-        raise ValueError(f"{text!r} is not a number")
-    return float(text)
+    """Read a count or a rate, also as the monitor prints them: `1,000`, `0.4`, `12.3k`."""
+    if text[-1:] in ("k", "K", "M", "G"):
+        value = parse_number(text[:-1]) * 1000 ** _PREFIXES.index(text[-1].lower())
+    else:
+        try:
+            value = parse_number(text)
+        except AmbiguousError:
+            value = Decimal(parse_integer(text))
+    if not 0 <= float(value) < math.inf:
+        raise ValueError(f"{text!r} is not a limit: write a number of 0 or more")
+    return float(value)
 
 
 MEASURES: Final = {
@@ -64,7 +78,7 @@ MEASURES: Final = {
             label="oldest due",
             example="5m",
             help="how long the oldest ready run has been due",
-            read=parse_duration,
+            read=partial(parse_duration, short=True),
             value=_oldest_due,
             text=fmt.whole_duration,
         ),
@@ -99,13 +113,22 @@ class Alert:
     limit: float
 
 
+def measure_named(written: str) -> Measure | None:
+    """A measure by its name, by the label that the monitor shows, or by its first word; in any case."""
+    name = re.sub(r"[\s_]+", "-", written.strip().lower())
+    for measure in MEASURES.values():
+        if name in (measure.name, measure.label.replace(" ", "-"), measure.name.partition("-")[0]):
+            return measure
+    return None
+
+
 def alert(name: str, limit: str) -> Alert:
     """An alert from the texts of its name and limit.
 
     Raises:
         ValueError: There is no such measure, or the limit is wrong.
     """
-    measure = MEASURES.get(name.strip())
+    measure = measure_named(name)
     if measure is None:
         raise ValueError(f"there is no alert {name.strip()!r}, only {', '.join(MEASURES)}")
     try:

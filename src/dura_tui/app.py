@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from rich.markup import escape
 from textual import on
 from textual.app import App, SystemCommand
+from textual.binding import Binding
 from textual.message import Message
 from textual.screen import Screen
 
@@ -62,6 +63,7 @@ _HEIGHTS: Final = [(0, "-low"), (20, "-high"), (36, "-tall")]
 
 _TICK_SECONDS: Final = 1.0
 _SLOW_TICK_SECONDS: Final = 5.0
+_WARNING_SECONDS: Final = 20.0
 
 
 class DuraApp(Typeahead, DrawingApp, ThemedApp):
@@ -228,6 +230,10 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         if store is self.stores[0]:
             self.set_interval(_SLOW_TICK_SECONDS if self.settings.slow else _TICK_SECONDS, self.tick)
             self.app_resume_signal.subscribe(store.main, self._resumed)
+            if self.keymap.as_textual():
+                self.screen_change_signal.subscribe(store.main, self._fit_keys, immediate=True)
+            if self.settings.warning:
+                self.notify(self.settings.warning, severity="warning", markup=False, timeout=_WARNING_SECONDS)
 
     def read_rest(self) -> None:
         """Read the styles of everything that is shown after the first screen."""
@@ -247,6 +253,16 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
             for store in self.stores:
                 store.judge()
         await self.take_keys()
+
+    def _fit_keys(self, screen: Screen[object]) -> None:
+        """Leave a dialog the keys that it names in its last line, whatever the settings do with them elsewhere."""
+        bindings = Binding.make_bindings(
+            each for kind in type(screen).__mro__ for each in vars(kind).get("BINDINGS", ())
+        )
+        own = (
+            {binding.key for binding in bindings if binding.id is None} if isinstance(screen, Dialog) else ()
+        )
+        self.set_keymap(self.keymap.as_textual(without=own))
 
     def _resumed(self, _: App[object]) -> None:
         # Another program has used the terminal in the meantime.
@@ -436,8 +452,10 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
                 partial(self.action_store, number),
             )
         for key in KEYS:
-            text = unavailable if unavailable and key.group == "Actions" else key.help
-            yield SystemCommand(key.name, f"{self.keymap.shown(key)}  {text}", self._runner(key.action))
+            text = unavailable if unavailable and key.group == "Actions" else self.keymap.help(key)
+            yield SystemCommand(
+                key.name, f"{self.keymap.first(key.action)}  {text}".lstrip(), self._runner(key.action)
+            )
         with suppress(SavedFiltersError):
             for kept in saved.load(saved.default_path()):
                 # The palette reads markup in both.

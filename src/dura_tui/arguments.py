@@ -34,7 +34,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--reveal", action="store_true", help="also show what may be secret")
     parser.add_argument(
         "--refresh",
-        type=_seconds,
+        type=_argument(config.refresh_seconds),
         metavar="SECONDS",
         help=f"seconds between two looks at the file (default {config.DEFAULT_REFRESH:g})",
     )
@@ -77,7 +77,7 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--timeout",
-        type=_argument(partial(parse_duration, bare_seconds=True)),
+        type=_argument(partial(parse_duration, bare_seconds=True, short=True)),
         metavar="DURATION",
         help="with --watch: give up after this time, for example 10m",
     )
@@ -120,18 +120,6 @@ class _Parser(Parser):
                 f"which store? Give the path of its file{', or --demo' if options.watch is None else ''}"
             )
         return options
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = 0.0
-    if not config.LEAST_REFRESH <= seconds <= config.MOST_REFRESH:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a number of seconds from {config.LEAST_REFRESH:g} to {config.MOST_REFRESH:g}"
-        )
-    return seconds
 
 
 def _argument(parse: Callable[[str], Parsed]) -> Callable[[str], Parsed]:

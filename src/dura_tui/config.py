@@ -1,7 +1,7 @@
 """The settings of the monitor, and the file they come from.
 
 The file is TOML in `$XDG_CONFIG_HOME/dura-tui/config.toml`; every setting is optional. It is checked as a whole: unknown
-settings, values that do not fit, and keys with two meanings are reported together, each with its line and what to write
+settings, values that do not fit, and keys that are assigned twice are reported together, each with its line and what to write
 instead. Nothing here loads Textual.
 """
 
@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import os
 import re
+import unicodedata
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
 
-from dura_tui.alerts import MEASURES, Alert, alert
+from dura.durations import parse_duration
+from dura.text_files import decode_text
+from dura_tui.alerts import MEASURES, Alert, alert, measure_named
 from dura_tui.files import read_at_most
 from dura_tui.keys import KEYS, MOVING, UNASSIGNABLE, Key, Keymap, as_textual, displayed, grouped
 
@@ -57,9 +60,35 @@ class Settings:
         """Between two looks at the file."""
         return self.refresh or (SLOW_REFRESH if self.slow else DEFAULT_REFRESH)
 
+    @property
+    def warning(self) -> str:
+        """What to tell someone whose file has `pause = "p"`: in dura 2.0.0, that was the name of `freeze`. Empty for others."""
+        key = self.keymap.first("act('pause')")
+        if self.keymap.first("freeze") or not key or "pause" not in self.keymap.as_textual():
+            return ""
+        return (
+            f"Your settings give {key} to pause, which pauses a queue or a schedule. "
+            "To stop the screen with that key, write freeze instead of pause."
+        )
+
 
 class SettingsError(Exception):
     """The settings cannot be used; the message has one line for each fault."""
+
+
+def refresh_seconds(text: str) -> float:
+    """Read the time between two looks: seconds, or a duration such as `500ms`.
+
+    Raises:
+        ValueError: It is neither, or out of range.
+    """
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = parse_duration(text, bare_seconds=True, short=True)
+    if not LEAST_REFRESH <= seconds <= MOST_REFRESH:
+        raise ValueError(f"{text!r} is not a number of seconds from {LEAST_REFRESH:g} to {MOST_REFRESH:g}")
+    return seconds
 
 
 def default_text() -> str:
@@ -98,7 +127,7 @@ def default_text() -> str:
 [alerts]
 {alerts}
 
-# A key, or several. No key can have two meanings.
+# A key, or several. A key that you assign loses its default meaning, which stays in the palette (^p).
 [keys]
 {keys}
 """
@@ -124,18 +153,18 @@ def load(path: str | None) -> Settings:
     Raises:
         SettingsError: It cannot be read, or something in it is wrong.
     """
-    file = Path(path) if path is not None else default_path()
+    file = Path(os.path.expanduser(path)) if path is not None else default_path()
     try:
         content = read_at_most(file, _MAX_BYTES + 1)
         if len(content) > _MAX_BYTES:
             raise SettingsError(f"{file}: not a settings file: it has more than {_MAX_BYTES // 1024} KiB")
-        return parse(content.decode("utf-8"), str(file))
+        return parse(decode_text(content), str(file))
     except (FileNotFoundError, NotADirectoryError):
         if path is None:
             return Settings()
         raise SettingsError(f"{file}: no such file; --print-config prints one to begin with") from None
-    except (OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else error
         raise SettingsError(f"{file}: cannot be read: {why}") from error
 
 
@@ -155,7 +184,7 @@ def parse(text: str, name: str) -> Settings:
         document = tomllib.loads(text)
     except (ValueError, RecursionError) as error:
         # Numbers of thousands of digits and brackets nested a thousand deep raise none of tomllib's own errors.
-        raise SettingsError(f"{name}: not valid TOML: {error}") from error
+        raise SettingsError(f"{name}: not valid TOML: {error}{_look_alike(text)}") from error
     faults: list[tuple[int, str]] = []
     settings = _read(document, lambda where, what: faults.append((_line_of(text, where), what)))
     if faults:
@@ -163,6 +192,15 @@ def parse(text: str, name: str) -> Settings:
         more = [f"and {len(lines) - _MAX_FAULTS} more"] if len(lines) > _MAX_FAULTS else []
         raise SettingsError("\n".join(lines[:_MAX_FAULTS] + more))
     return settings
+
+
+def _look_alike(text: str) -> str:
+    """A remark on the first space or quote that only looks like one of TOML's, as in text from a web page."""
+    found = re.search("(?m)^[^#\n]*?([\xa0\u2018\u2019\u201c\u201d])", text)
+    if found is None:
+        return ""
+    line = text.count("\n", 0, found.start()) + 1
+    return f"; line {line} has a {unicodedata.name(found[1]).lower()}: type the plain character instead"
 
 
 Complain = Callable[[tuple[str, ...], str], None]
@@ -176,6 +214,11 @@ def _read(document: dict[str, Any], complain: Complain) -> Settings:
             values["keymap"] = _keymap(value, complain)
         elif name == "alerts":
             values["alerts"] = _alerts(value, complain)
+        elif name == "refresh" and isinstance(value, str):
+            try:
+                values[name] = refresh_seconds(value)
+            except ValueError as error:
+                complain((name,), f"refresh: {error}")
         elif name not in _ACCEPTED:
             complain((name,), f"there is no setting {name!r}{_meant(name, (*_ACCEPTED, 'keys', 'alerts'))}")
         elif not _ACCEPTED[name][0](value):
@@ -221,7 +264,7 @@ def _alerts(table: Any, complain: Complain) -> tuple[Alert, ...]:
         return ()
     alerts: list[Alert] = []
     for name, limit in table.items():
-        if name not in MEASURES:
+        if measure_named(name) is None:
             complain(("alerts", name), f"there is no alert {name!r}{_meant(name, tuple(MEASURES))}")
             continue
         try:
@@ -249,10 +292,10 @@ def _keymap(table: Any, complain: Complain) -> Keymap:
             changed[name] = tuple(dict.fromkeys(_key(key, name, complain) for key in written))
     keymap = Keymap(changed)
     for key, one, other in keymap.conflicts():
-        late, early = (other, one) if other.id in changed else (one, other)
         complain(
-            ("keys", late.id),
-            f"{displayed(key)!r} is also the key of {early.id}: assign another one to {late.id} or {early.id}",
+            ("keys", other.id),
+            f"{displayed(key)!r} is also the key of {one.id}: assign another one to {other.id} or {one.id}, "
+            "or remove one of the lines",
         )
     return keymap
 

@@ -8,7 +8,7 @@ from dura_tui.actions.action import Action
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Selection, Target
-from dura_tui.keys import Keymap
+from dura_tui.keys import PALETTE, Keymap
 from dura_tui.views.view import Hint, View
 
 
@@ -23,7 +23,18 @@ def hints(view: View, operator: Operator, keymap: Keymap, *, frozen: bool) -> li
     # How to go on must be in sight, even where there is no room for all.
     found.insert(0 if frozen else -1, freeze)
     found.append(("?", "help", "screen.help"))
-    return [(keymap.for_action(action) or key, label, action) for key, label, action in found]
+    return _with_keys(found, keymap)
+
+
+def _with_keys(found: Sequence[Hint], keymap: Keymap) -> list[Hint]:
+    """The hints with the keys of the settings. The palette takes the place of the first one that has no key."""
+    shown: dict[Hint, None] = {}
+    for default, label, action in found:
+        key = keymap.first(action)
+        shown[
+            (PALETTE, "commands", "app.command_palette") if key == "" else (key or default, label, action)
+        ] = None
+    return list(shown)
 
 
 def _actions(view: View, operator: Operator) -> list[Hint]:

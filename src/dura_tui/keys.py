@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 from dura_tui.actions.registry import ACTIONS
@@ -39,6 +40,7 @@ def as_textual(written: str) -> str:
     Raises:
         ValueError: There is no such key.
     """
+    written = unicodedata.normalize("NFC", written)
     if len(written) == 1 and written.isprintable() and written != " ":
         return _name_of(written)
     *modifiers, last = written.lower().replace("^", "ctrl+", 1).split("+")
@@ -100,7 +102,7 @@ VIEW_KEYS: Final = (
 VIEWS: Final = tuple(view.name for view in VIEW_KEYS)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Key:
     """A key and what it does."""
 
@@ -118,10 +120,15 @@ class Key:
         """Its name in the settings, for example `next-page`."""
         return self.name.lower().replace(" ", "-")
 
+    @cached_property
+    def defaults(self) -> tuple[str, ...]:
+        """Its keys unless the settings assign others, as Textual names them."""
+        return tuple(map(as_textual, self.written.split()))
+
     @property
     def keys(self) -> str:
         """As Textual's bindings want it."""
-        return ",".join(map(as_textual, self.written.split()))
+        return ",".join(self.defaults)
 
     @property
     def shown(self) -> str:
@@ -197,10 +204,15 @@ MOVING: Final = _group(
 )
 """Keys that the tables and texts bind themselves, by these names."""
 
+SPARE: Final = ("space", "ctrl+home", "ctrl+end")
+"""Further keys of tables and texts. Each is the id of its own binding, which gives way if the settings assign the key."""
+
+PALETTE: Final = "^p"
+
 FIXED: Final = (
     ("enter", "Open what is under the cursor"),
     ("tab", "To the other table"),
-    ("^p", "Command palette: every view and action by name"),
+    (PALETTE, "Command palette: every view and action by name"),
 )
 """Keys that cannot be changed."""
 
@@ -211,6 +223,9 @@ UNASSIGNABLE: Final = frozenset(
     )
 )  # fmt: skip
 """Keys that cannot be assigned: tables, dialogs or Textual need them."""
+
+_NO_KEY: Final = "none"
+"""What no terminal sends. Textual keeps the default for a binding without keys."""
 
 
 def grouped() -> list[tuple[str, list[Key]]]:
@@ -223,7 +238,11 @@ def grouped() -> list[tuple[str, list[Key]]]:
 
 
 class Keymap:
-    """The keys as they are now: those of this table, except where the settings assign others."""
+    """The keys as they are now: those of this table, except where the settings assign others.
+
+    An assigned key is taken away from whatever has it by default, so that a new default never breaks a file of settings.
+    What is left without a key is still in the palette, or has a fixed key such as an arrow.
+    """
 
     def __init__(self, changed: Mapping[str, Sequence[str]] | None = None) -> None:
         """Apply the settings.
@@ -232,39 +251,54 @@ class Keymap:
             changed: The assigned keys by name, each as Textual names it.
         """
         self._changed = {name: tuple(keys) for name, keys in (changed or {}).items()}
+        self._assigned = {key for keys in self._changed.values() for key in keys}
         self._by_action = {key.action: key for key in KEYS}
 
     def keys(self, key: Key) -> tuple[str, ...]:
-        """The keys that do it, as Textual names them."""
-        return self._changed.get(key.id, tuple(key.keys.split(",")))
+        """The keys that do it, as Textual names them; none if the settings have given them all away."""
+        if key.id in self._changed:
+            return self._changed[key.id]
+        return tuple(name for name in key.defaults if name not in self._assigned)
+
+    def first(self, action: str) -> str | None:
+        """The first key of an action of the main screen, as it is shown; empty if it has lost its keys, None if it is no such action."""
+        key = self._by_action.get(action.removeprefix("screen."))
+        return None if key is None else "".join(map(displayed, self.keys(key)[:1]))
 
     def shown(self, key: Key) -> str:
-        """The first of its keys, as it is shown."""
-        return displayed(self.keys(key)[0])
+        """What to press: the first of its keys, or else a fixed key, or the way through the palette (`^p Wake`)."""
+        if keys := self.keys(key):
+            return displayed(keys[0])
+        return f"{PALETTE} {key.name}" if key.action else key.help.split()[-1]
 
     def help(self, key: Key) -> str:
-        """What it does. Other keys that the table mentions no longer apply once the key was changed."""
-        return key.help.partition("; also")[0] if key.id in self._changed else key.help
+        """What it does. Other keys that the table mentions no longer apply once its keys have changed."""
+        return key.help if self.keys(key) == key.defaults else key.help.partition("; also")[0]
 
     def for_action(self, action: str) -> str | None:
-        """The key of an action of the main screen, as it is shown; None if it has no key."""
+        """What to press for an action of the main screen, for a sentence; None if it is not in the table."""
         key = self._by_action.get(action.removeprefix("screen."))
         return self.shown(key) if key is not None else None
 
     def for_view(self, view: ViewKey) -> str:
-        """The key of a view, as the tabs show it."""
-        return self.for_action(f"view('{view.name}')") or view.key
+        """The key of a view, as the tabs show it; empty if it has none."""
+        return self.first(f"view('{view.name}')") or ""
 
     def by_name(self) -> dict[str, str]:
         """What is shown for every key, by its name: for texts that mention keys."""
         return {key.id: self.shown(key) for key in (*KEYS, *MOVING)}
 
-    def as_textual(self) -> dict[str, str]:
-        """The changed keys for Textual's `set_keymap`."""
-        return {name: ",".join(keys) for name, keys in self._changed.items()}
+    def as_textual(self, without: Collection[str] = ()) -> dict[str, str]:
+        """The changed keys for Textual's `set_keymap`, `without` those that a dialog needs for itself."""
+        keymap = {}
+        for key in (*KEYS, *MOVING):
+            if (keys := self.keys(key)) != key.defaults:
+                keymap[key.id] = ",".join(name for name in keys if name not in without) or _NO_KEY
+                keymap |= {name: _NO_KEY for name in keys if name in SPARE and name not in key.defaults}
+        return keymap
 
     def conflicts(self) -> Iterator[tuple[str, Key, Key]]:
-        """Each key that would do two things, with both."""
+        """Each key that is assigned twice, with both meanings."""
         taken: dict[str, Key] = {}
         for key in (*KEYS, *MOVING):
             for name in self.keys(key):

@@ -26,7 +26,7 @@ from dura_tui.actions.requests import Outcome, Target
 from dura_tui.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
 from dura_tui.dialogs.dialog import Dialog, Result
 from dura_tui.hints import hints
-from dura_tui.keys import KEYS, VIEWS
+from dura_tui.keys import KEYS, PALETTE, VIEWS
 from dura_tui.messages import CopyAsked
 from dura_tui.view_filters import VIEW_FILTERS
 from dura_tui.views.panes import Panes
@@ -153,7 +153,7 @@ class MainScreen(Screen[None]):
         self._stores.put(store_line(width, app.stores, self.store, next_key))
         if self.is_active:
             # Below a dialog, Textual would draw the whole screen for each change.
-            views_key = app.keymap.for_action("views") or ""
+            views_key = app.keymap.first("views") or PALETTE
             self._tabs.put(tab_line(width, self._offered(), self.panes.tab, views_key))
         self._draw_trouble(fresh, now)
         self._draw_status(now)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from random import Random
 
 import pytest
 
@@ -10,7 +11,7 @@ from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
-from dura_tui.alerts import Alarms, parse_alert
+from dura_tui.alerts import MEASURES, Alarms, Measure, parse_alert
 from dura_tui.app import DuraApp
 from dura_tui.config import Settings
 from tui.harness import Screen, gone, monitor, running, says, text, tick, until
@@ -30,6 +31,13 @@ def look(path: Address, clock: ManualClock) -> Snapshot:
         ("wal-size>64MB", 64e6),
         ("wal-size>1.5 gb", 1.5e9),
         ("wal-size>4096", 4096.0),
+        ("oldest-due>1h 30m", 5400.0),
+        ("oldest-due>5M", 300.0),
+        ("failures-per-minute>1,000", 1000.0),
+        ("failures-per-minute>0,5", 0.5),
+        ("wal-size>1,5 GB", 1.5e9),
+        ("wal-size>64MiB", 64 * 2**20),
+        ("wal-size>1,048,576 bytes", 2**20),
     ],
 )
 def test_a_limit_is_read_with_its_unit(said: str, limit: float) -> None:
@@ -41,15 +49,30 @@ def test_a_limit_is_read_with_its_unit(said: str, limit: float) -> None:
     ("said", "why"),
     [
         ("oldest-due", "write for example"),
-        ("oldest>5m", "only oldest-due, failures-per-minute, wal-size"),
+        ("failed>5", "only oldest-due, failures-per-minute, wal-size"),
         ("oldest-due>5", "has no unit"),
         ("failures-per-minute>many", "is not a number"),
         ("wal-size>-1", "is not a size"),
+        ("wal-size>1,500MB", "can mean 1500 or 1.5"),
+        ("failures-per-minute>-1", "0 or more"),
     ],
 )
 def test_what_is_not_an_alert_is_refused_with_a_reason(said: str, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         parse_alert(said)
+
+
+@pytest.mark.parametrize("measure", MEASURES.values(), ids=MEASURES)
+def test_an_alert_can_be_typed_as_the_monitor_shows_it(measure: Measure) -> None:
+    dice = Random(1)
+    for _ in range(200):
+        shown = measure.text(10 ** dice.uniform(-1, 10))
+        alert = parse_alert(f"{measure.label}>{shown}")
+        assert (alert.measure, measure.text(alert.limit)) in (
+            (measure, shown),
+            (measure, shown.removesuffix(".0")),
+        )
+    assert parse_alert(f"{measure.name.partition('-')[0].upper()} > 0").measure is measure
 
 
 def test_an_alert_rises_once_and_falls(path: Address, engine: DurableEngine, clock: ManualClock) -> None:

@@ -10,6 +10,7 @@ from textual.keys import _character_to_key
 
 from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
+from dura_tui.arguments import make_parser
 from dura_tui.config import Settings, SettingsError, default_text, load, parse
 from dura_tui.keys import DEFAULT_KEYMAP, KEYS, MOVING, as_textual, displayed
 from tui.far_end import Terminal
@@ -54,6 +55,20 @@ def test_a_missing_file_is_the_defaults_unless_it_was_asked_for(
     assert load(None).theme == "dura-light"
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_is_read_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
+    file = tmp_path / "config.toml"
+    file.write_text('slow = true\n[keys]\nquit = "o\u0308"\n', encoding, newline="\r\n")
+    settings = load(str(file))
+    assert (settings.slow, settings.keymap.for_action("quit")) == (True, "ö")
+
+
+@pytest.mark.parametrize("written", ["0.5", ".5", "5e-1", "0,5", "500ms", "0.5 s"])
+def test_the_time_between_looks_is_written_as_any_duration(written: str) -> None:
+    assert parse(f'refresh = "{written}"', "c").seconds == 0.5
+    assert make_parser().parse_args(["s.db", "--refresh", written]).refresh == 0.5
+
+
 # --- what is refused -------------------------------------------------------------------------------------------------
 
 
@@ -72,12 +87,12 @@ def test_a_missing_file_is_the_defaults_unless_it_was_asked_for(
         ("[keys]\nfreeze = 'f99'", "c.toml, line 2: 'f99' is not a key: write a character"),
         ("[keys]\nfreeze = 'enter'", "c.toml, line 2: 'enter' cannot be assigned to freeze"),
         (
-            "[keys]\nfreeze = 'q'",
-            "c.toml, line 2: 'q' is also the key of quit: assign another one to freeze or quit",
+            "[keys]\nfreeze = 'f3'\nquit = 'f3'",
+            "c.toml, line 3: 'f3' is also the key of freeze: assign another one to quit or freeze",
         ),
-        ("[keys]\ndown = 'k'", "c.toml, line 2: 'k' is also the key of up"),
-        ("keys.freeze = 'q'", "c.toml, line 1: 'q' is also the key of quit"),
-        ("[alerts]\nwal = 3", "c.toml, line 2: there is no alert 'wal'; did you mean 'wal-size'?"),
+        ("keys.freeze = 'f99'", "c.toml, line 1: 'f99' is not a key"),
+        ('refresh = "2h"', "c.toml, line 1: refresh: '2h' is not a number of seconds from 0.1 to 3600"),
+        ("[alerts]\nwall = 3", "c.toml, line 2: there is no alert 'wall'; did you mean 'wal-size'?"),
         ("[alerts]\noldest-due = 'x'", "c.toml, line 2: oldest-due: 'x' is not a duration"),
         ("[alerts]\nwal-size = '3 bits'", "c.toml, line 2: wal-size: '3 bits' is not a size"),
         (
@@ -92,7 +107,7 @@ def test_what_is_wrong_is_reported_with_its_line_and_what_to_write(settings: str
 
 
 def test_all_that_is_wrong_is_reported_at_once_in_the_order_of_the_lines() -> None:
-    lines = faults("thme = 1\n[keys]\nfoo = 'x'\nsort = 'q'")
+    lines = faults("thme = 1\n[keys]\nfoo = 'x'\nsort = 'f99'")
     assert [line.partition(":")[0] for line in lines] == [
         "c.toml, line 1",
         "c.toml, line 3",
@@ -109,6 +124,7 @@ def test_two_keys_may_change_places() -> None:
 
 def test_what_is_not_toml_is_reported_with_its_place() -> None:
     assert "at line 2" in faults("slow = true\nrefresh = = 1")[0]
+    assert "line 2 has a no-break space" in faults("# \u201cdark\u201d\nrefresh =\xa01")[0]
 
 
 @pytest.mark.parametrize("settings", ["refresh = " + "9" * 5000, "refresh = " + "[" * 5000])

@@ -188,7 +188,7 @@ class FilteredView(View, Generic[Record]):
         if self.where:
             nothing = "Nothing matches the filter."
             if self.stopped_early:
-                nothing = f"Nothing found: {self.STOPPED_EARLY}."
+                nothing = f"Nothing found: {self._stopped_text}."
             keys = [self._hidden(0), f"{self._key('back')} clears the filter."]
             self.table.empty = f"{nothing} {'; '.join(filter(None, keys))}"
         super().show(snapshot, now)
@@ -235,7 +235,7 @@ class FilteredView(View, Generic[Record]):
             if self._is_full(shown):
                 pieces.append((f" of {self.ORDER}: the first {self.LIMIT:,}", "yellow"))
         if self.stopped_early:
-            pieces.append((f"   {self.STOPPED_EARLY}", "yellow"))
+            pieces.append((f"   {self._stopped_text}", "yellow"))
         if pieces and not text.plain.strip():
             pieces[0] = (pieces[0][0].lstrip(), pieces[0][1])
         for piece, style in pieces:
@@ -253,6 +253,10 @@ class FilteredView(View, Generic[Record]):
         more = (self.snapshot.matching or 0) - shown if self.lists_everything else 0
         count = f"{more:,}+" if self.snapshot.matching_capped else f"{more:,}"
         return f"{key} shows {count} more {without}" if more > 0 else ""
+
+    @property
+    def _stopped_text(self) -> str:
+        return self.STOPPED_EARLY.format_map(dura_app(self).keymap.by_name())
 
     def _key(self, action: str) -> str:
         return dura_app(self).keymap.for_action(action) or ""
@@ -347,7 +351,7 @@ Query = TypeVar("Query", TaskQuery, AuditQuery)
 class PagedView(FilteredView[Record], Generic[Record, Query]):
     """A list that is read page by page."""
 
-    STOPPED_EARLY = "search stopped early: n looks on"
+    STOPPED_EARLY = "search stopped early: {next-page} looks on"
 
     query_now: Query
     """The page that is shown."""

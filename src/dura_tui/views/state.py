@@ -22,6 +22,7 @@ from dura.records import Condition, StateRow, Want
 from dura.reserved import RESERVED
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
+from dura_tui.running_app import dura_app
 from dura_tui.view_filters import VIEW_FILTERS, complete
 from dura_tui.views.namespaces import Branch, branches
 from dura_tui.views.selections import listed
@@ -210,7 +211,8 @@ class StateView(View):
         if part != self._part:
             self._part = part
             self.snapshot = None
-            with_part = f"No key with {clip(printable(repr(part)), 20)}; esc shows all."
+            back = dura_app(self).keymap.for_action("back")
+            with_part = f"No key with {clip(printable(repr(part)), 20)}; {back} shows all."
             self.keys.empty = with_part if part else KEYS.empty
             self.keys.reset()
             self.post_message(View.WantChanged())

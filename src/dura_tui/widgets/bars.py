@@ -151,6 +151,11 @@ class Tab:
     used: bool = True
     """Whether the store has anything to show there."""
 
+    @property
+    def prefix(self) -> str:
+        """What stands before its label: its key, if it has one."""
+        return f" {self.key} " if self.key else " "
+
 
 def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v") -> Text:
     """The views by key and name, the active one reversed. Each is clickable.
@@ -171,9 +176,9 @@ def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v") -> T
             room -= len(count)
             count = count if room >= 0 else ""
         if tab.name == active:
-            text.append(f" {tab.key} {tab.label}{count} ", "bold reverse blue")
+            text.append(f"{tab.prefix}{tab.label}{count} ", "bold reverse blue")
         else:
-            text.append(f" {tab.key} ", "bold blue")
+            text.append(tab.prefix, "bold blue")
             text.append(tab.label, _clicked(f"screen.view('{tab.name}')"))
             text.append(f"{count} ", tab.alert or "bright_black")
     if rest:
@@ -184,7 +189,7 @@ def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v") -> T
 
 def _tab_width(tab: Tab) -> int:
     """Cells of a tab, with its count only if that needs attention."""
-    return cell_len(f" {tab.key} {tab.label} ") + (len(tab.count) + 1 if tab.alert and tab.count else 0)
+    return cell_len(f"{tab.prefix}{tab.label} ") + (len(tab.count) + 1 if tab.alert and tab.count else 0)
 
 
 def _clicked(action: str) -> Style:

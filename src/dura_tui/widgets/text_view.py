@@ -120,7 +120,7 @@ class TextView(ScrollView, can_focus=True):
         Binding("g", "scroll_home", show=False, id="first"),
         Binding("G", "scroll_end", show=False, id="last"),
         Binding("ctrl+d,ctrl+f", "page_down", show=False, id="page-down"),
-        Binding("space", "page_down", show=False),
+        Binding("space", "page_down", show=False, id="space"),
         Binding("ctrl+u,ctrl+b", "page_up", show=False, id="page-up"),
     ]
 

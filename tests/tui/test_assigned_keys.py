@@ -1,0 +1,95 @@
+"""A key of the settings wins over a default, so that no new default breaks a file of settings."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from conftest import Address, ManualClock
+from dura import DurableEngine
+from dura_tui.config import Settings, parse
+from dura_tui.dialogs.reading import help_lines
+from dura_tui.keys import KEYS, MOVING, displayed
+from scheduling import scheduled
+from tui.harness import fill, monitor, running, says, table, text, until, view
+
+FIXTURES = Path(__file__).parent.parent / "fixtures"
+ALL = (*KEYS, *MOVING)
+
+
+def printed_by(release: str) -> Settings:
+    """The settings that a release prints, with every line switched on."""
+    printed = (FIXTURES / f"settings-{release}.toml").read_text()
+    return parse(re.sub(r"(?m)^#(?=[a-z-]+ = )", "", printed), release)
+
+
+def test_the_settings_of_11dd368_change_nothing() -> None:
+    settings = printed_by("11dd368")
+    assert (settings.keymap.as_textual(), settings.warning) == ({}, "")
+
+
+async def test_with_the_settings_of_f67ff24_the_monitor_says_what_p_does_and_asks_before_it_pauses(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    scheduled(engine)
+    async with running(path, clock, settings=printed_by("f67ff24")) as pilot:
+        [warning] = pilot.app._notifications
+        assert "give p to pause, which pauses a queue or a schedule" in warning.message
+        await pilot.press("h")
+        await says(pilot, "nightly", "p pause")
+        assert "freeze" not in text(pilot).splitlines()[-1]
+        await pilot.press("p")
+        await says(pilot, "Pause this schedule?")
+
+
+@pytest.mark.parametrize("keys", ["pause = 'p'\nfreeze = 'f3'", "pause = 'f3'", "quit = 'p'"])
+def test_other_settings_get_no_warning(keys: str) -> None:
+    assert parse(f"[keys]\n{keys}", "c").warning == ""
+
+
+def test_any_action_takes_any_default_key_from_its_owner() -> None:
+    for owner in ALL:
+        for name in owner.defaults:
+            for taker in ALL:
+                keymap = parse(f"[keys]\n{taker.id} = '{displayed(name)}'", "c").keymap
+                assert keymap.keys(taker) == (name,)
+                assert owner is taker or name not in keymap.keys(owner)
+
+
+def test_the_help_names_no_key_that_was_taken() -> None:
+    keymap = parse("[keys]\nquit = ['w', 'j', '^f', 'esc']", "c").keymap
+    lines = [
+        " ".join("".join(piece for piece, _ in line).split()) for line in help_lines("", ("{wake}",), keymap)
+    ]
+    assert {"^p Wake", "↓ Down", "^d A page down", "w Quit"} <= set(lines)
+    assert any(line.startswith("backspace Back") for line in lines)
+
+
+async def test_what_has_lost_its_key_is_in_the_palette(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    fill(engine)
+    scheduled(engine)
+    settings = parse("[keys]\ntasks = 'h'\nfreeze = 'j'\ndown = ['?', 'n']\nnext-store = 'y'", "c")
+    async with running(path, clock, size=(130, 24), settings=settings) as pilot:
+        await says(pilot, "h Tasks", "  Schedules", "j freeze", "^p commands")
+        assert "? help" not in text(pilot)
+        await pilot.press("h")
+        await until(pilot, lambda: view(pilot).id == "tasks" and table(pilot).row_count > 1)
+        await pilot.press("question_mark", "j")
+        assert (table(pilot).cursor_row, monitor(pilot).frozen) == (1, True)
+        await pilot.press("j")
+        [command] = [
+            each for each in pilot.app.get_system_commands(pilot.app.screen) if each.title == "Schedules"
+        ]
+        assert command.help.startswith("Schedules: ")
+        command.callback()
+        await says(pilot, "nightly")
+        await pilot.press("z")
+        await says(pilot, "y does it")
+        await pilot.press("y")
+        await says(pilot, "‖ paused")
+        await pilot.press("y")
+        await says(pilot, "only one store is open")
