@@ -16,7 +16,7 @@ from dura.lists.runs import APPROVALS, LEASES, SLEEPING
 from dura.lists.schedules import SCHEDULES
 from dura.lists.state import NAMESPACES
 from dura.lists.summary import summary
-from dura.lists.table import Table, want_all
+from dura.lists.table import Table, together, want_all
 from dura.lists.tasks import AGE_ORDERS, TASKS
 from dura.lists.verdict import with_verdict
 from dura.lists.workers import WORKERS
@@ -42,6 +42,15 @@ _TABLES: Final[dict[str, tuple[Table[Any], ...]]] = {
 
 _FILTERED_ON_SCREEN: Final = ("workers", "queues", "state", "schedules")
 """Views that read everything; the monitor itself leaves out what does not match."""
+
+_BESIDE_OVERVIEW: Final = (LEASES, SLEEPING, EVENTS, NAMESPACES, FAILURE_GROUPS, APPROVALS)
+"""Lists that the overview has in JSON only."""
+
+_ALWAYS_IN_JSON: Final = (
+    "hidden", "read_seconds", "waiting", "waiting_capped", "audit_page", "chosen", "entry", "event", "event_waits",
+    "failed_tasks", "finished_steps", "found", "known", "removable", "state", "task", "template",
+)  # fmt: skip
+"""Fields of the snapshot that scripts for dura 2.0.0 expect in every document. Those that the view does not read are empty."""
 
 
 def _tables(view: str | None) -> tuple[Table[Any], ...]:
@@ -75,15 +84,17 @@ def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
     want = want_all(_tables(view), 200, where)
     if want.tasks is not None and sort:
         want = replace(want, tasks=replace(want.tasks, sort=sort))
-    return with_verdict(want) if view == "overview" else want
+    return with_verdict(together(want_all(_BESIDE_OVERVIEW, 20), want)) if view == "overview" else want
 
 
 def as_document(snapshot: Snapshot, view: str | None = None) -> dict[str, Any]:
     """A JSON document of the lists of a view, or of all lists."""
-    parts = [part for table in _tables(view) for part in table.parts]
+    tables = (*_tables(view), *(_BESIDE_OVERVIEW if view == "overview" else ()))
+    parts = [part for table in tables for part in table.parts]
     if snapshot.throughput is not None:
         parts.append("throughput")
-    return status_document(snapshot, *dict.fromkeys(parts))
+    always = {name: getattr(snapshot, name) for name in _ALWAYS_IN_JSON}
+    return status_document(snapshot, *dict.fromkeys(parts), **always)
 
 
 def print_lists(snapshot: Snapshot, view: str | None = None) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Hashable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from io import TextIOWrapper
 from threading import Event
 from time import monotonic
 from typing import Final
@@ -78,6 +79,9 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
 
     A store that is busy is read again after the next `refresh` seconds.
     """
+    if isinstance(console.file, TextIOWrapper):
+        # What the locale's encoding lacks is written as an escape.
+        console.file.reconfigure(errors="backslashreplace")
     ends = monotonic() + timeout if timeout is not None else None
     told: set[Hashable] = set()
     pause = Event()

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import subprocess
 import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 
 import pytest
 
 from conftest import Address, ManualClock
 from dura import DurableEngine
+from dura_tui.cli import main
 from tui.harness import EVENT, Shop, fill
 
 NO_TEXTUAL = """
@@ -105,6 +108,37 @@ def test_each_view_is_printed_alone_with_its_filter(
     assert (done.returncode, done.stderr) == (0, "")
     assert [word for word in words if word not in done.stdout] == []
     assert [word for word in without if word in done.stdout] == []
+
+
+def test_the_json_of_the_overview_has_the_lists_of_all_runs(
+    path: Address, shop: Shop, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main([str(path), "--json", "--view", "overview"]) == 0
+    document = json.loads(capsys.readouterr().out)
+    assert [lease["task_id"] for lease in document["leases"]] == [shop.running]
+    assert [approval["task_id"] for approval in document["approvals"]] == [shop.waiting]
+    assert document["waiting"] == 1
+    assert all(document[name] for name in ("sleepers", "awaited", "events", "namespaces", "failure_groups"))
+
+
+@pytest.mark.parametrize("reveal", [(), ("--reveal",)])
+def test_json_says_whether_it_hides_secrets_and_hides_them_in_the_page_of_the_audit(
+    path: Address, engine: DurableEngine, capsys: pytest.CaptureFixture[str], reveal: tuple[str, ...]
+) -> None:
+    engine.set_state(namespace="db", key="login", value={"password": "hunter2"}, actor="ann")
+    assert main([str(path), "--json", *reveal]) == 0
+    printed = capsys.readouterr().out
+    document = json.loads(printed)
+    assert ("hunter2" in printed, document["hidden"]) == (bool(reveal), not reveal)
+    assert [(entry["actor"], entry["target"]) for entry in document["audit_page"]["entries"]] == [
+        ("ann", "db/login")
+    ]
+
+
+def test_a_task_is_followed_in_a_locale_that_lacks_its_characters(path: Address, shop: Shop) -> None:
+    with redirect_stdout(io.TextIOWrapper(pipe := io.BytesIO(), "ascii")):
+        assert main([str(path), "--watch", shop.failed]) == 3
+        assert shop.failed in pipe.getvalue().decode()
 
 
 def test_the_json_of_a_view_holds_what_the_view_shows(path: Address, shop: Shop) -> None:

@@ -10,6 +10,7 @@ from dura.records.calls import (
     OpenQuestion,
     TaskInfo,
     TaskRef,
+    maker,
 )
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
@@ -122,4 +123,5 @@ __all__ = [
     "Waiter",
     "Want",
     "WorkerRow",
+    "maker",
 ]

@@ -2,8 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable
+from dataclasses import dataclass, fields
+from typing import Any, TypeVar
+
+R = TypeVar("R")
+
+
+def maker(record: type[R]) -> Callable[..., R]:
+    """Return a constructor of a record that takes its fields by position; the last ones may have their defaults."""
+    names = [field.name for field in fields(record)]  # type: ignore[arg-type]  # records are dataclasses
+    return lambda *values: record(**dict(zip(names[: len(values)], values, strict=True)))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
