@@ -21,7 +21,7 @@ from every_call import everything
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 OWN_ROWS = re.compile(
-    r"SCAN (CONSTANT ROW|\d+ CONSTANT ROWS|done|found|names|\(subquery-\d+\)|SUBQUERY \d+|(json_each|pick|one) VIRTUAL TABLE INDEX \d+:)$"
+    r"SCAN (CONSTANT ROW|\d+ CONSTANT ROWS|\d+-ROW VALUES CLAUSE|done|found|names|\(subquery-\d+\)|SUBQUERY \d+|(json_each|pick|one) VIRTUAL TABLE INDEX \d+:)$"
 )
 """Rows that a statement makes itself: constant ones, one a queue or name of a walk over an index, those of a list that it was
 given."""
@@ -32,6 +32,7 @@ SORTS_ONE_TASK = re.compile(r"(WHERE (task_id|parent_id) = '\w+'.* ORDER BY rowi
 
 def costs(statement: str, step: str) -> bool:
     """Whether the step's cost grows with the store."""
+    step = step.replace("COVERING INDEX runs_", "INDEX runs_")  # Newer versions of SQLite need no row.
     if "TEMP B-TREE" in step:
         return not SORTS_ONE_TASK.search(statement)
     if statement.startswith("SELECT count(*)") and step.endswith("USING INDEX runs_running"):

@@ -90,9 +90,18 @@ def scans(found: Plans) -> list[str]:
             step = re.match(r"SCAN (?:main\.)?(\w+)(.*)", line)
             if step is None or step[1] in derived or " VIRTUAL TABLE" in step[2]:
                 continue
-            if (
-                step[1] in ("tasks", "runs", "checkpoints", "step_attempts", "a", "t", "r", "c", "f")
-                and " USING INDEX runs_" not in step[2]
+            if step[1] in (
+                "tasks",
+                "runs",
+                "checkpoints",
+                "step_attempts",
+                "a",
+                "t",
+                "r",
+                "c",
+                "f",
+            ) and not re.match(
+                " USING (COVERING )?INDEX runs_(pending|running|sleeping)| USING INDEX runs_", step[2]
             ):
                 walked.append(line)
     return walked

@@ -237,7 +237,7 @@ run_workers(DurableEngine("store.db"), handlers={"job": job}, worker_count=8, pr
     ("command", "cause"),
     [
         ('"$0" unguarded.py', "RuntimeError:"),
-        ('"$0" -c "$(cat unguarded.py)"', "AttributeError: Can't get attribute 'job'"),
+        ('"$0" -c "$(cat unguarded.py)"', "attribute 'job'"),
         ('"$0" < unguarded.py', "FileNotFoundError"),
     ],
     ids=["without a guard", "an argument", "standard input"],
