@@ -244,6 +244,29 @@ def test_zone_comes_back_with_its_rules() -> None:
     assert there_and_back(datetime, again).isoformat() == again.isoformat()
 
 
+@pytest.mark.parametrize(
+    "value",
+    [
+        NOON.replace(tzinfo=None, fold=1), NOON.replace(tzinfo=timezone(timedelta(hours=1), "CET")), time(2, 30, fold=1),
+        NOON.replace(tzinfo=ZoneInfo("Europe/Berlin"), fold=1), Decimal("1.50E+3"), -0.0,
+        *(datetime(2026, month, day, 2, 30, fold=fold, tzinfo=ZoneInfo("Europe/Berlin"))
+          for month, day in ((3, 29), (10, 25)) for fold in (0, 1)),
+    ],
+    ids=repr,
+)  # fmt: skip
+def test_what_equality_does_not_notice_comes_back_too(value: Any) -> None:
+    assert repr(there_and_back(type(value), value)) == repr(value)
+
+
+def test_list_stays_a_list_beside_a_tuple_of_its_length() -> None:
+    assert there_and_back(tuple[int, int] | list[int], [1, 2]) == [1, 2]
+
+
+def test_keys_that_are_the_same_in_json_are_refused() -> None:
+    with pytest.raises(NotStorable, match="keys that are the same"):
+        as_json({1: "a", "1": "b"})
+
+
 def test_equal_sets_are_stored_as_the_same_text() -> None:
     codec = codec_of(set[str | int])
     assert codec.dump({"a", "b", 10, 9}) == codec.dump({9, 10, "b", "a"})
@@ -419,6 +442,23 @@ class Doubling:
 def test_class_that_changes_itself_when_it_is_made_again_is_refused() -> None:
     with pytest.raises(NotStorable, match="__post_init__ that can run twice"):
         codec_of(Doubling).dump(Doubling([]))
+
+
+def test_class_with_a_constructor_of_its_own_does_not_convert_twice() -> None:
+    @dataclass(init=False)
+    class Price:
+        cents: int
+
+        def __init__(self, cents: int) -> None:
+            self.cents = cents * 100
+
+    class Shifted(Point):
+        def __new__(cls, x: int, y: int) -> Any:
+            return super().__new__(cls, x + 1, y)
+
+    assert there_and_back(Price, Price(2)).cents == 200
+    with pytest.raises(NotStorable, match="__new__ that can run twice"):
+        codec_of(Shifted).dump(Shifted(1, 1))
 
 
 # --- functions -------------------------------------------------------------------------------------------------------

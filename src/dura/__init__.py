@@ -63,6 +63,7 @@ _LAZY: Final = {
     "records": ("ClaimedTask", "Emitted", "FailureInfo", "Finding", "OpenQuestion", "TaskInfo", "TaskRef"),
     "retry": ("RetryStrategy",),
     "timing": ("Cron", "Every"),
+    "values.registering": ("register_type",),
     "workers": ("keep_alive", "process_task", "run_worker", "run_workers"),
 }
 """Names by their modules, which are loaded when they are first used."""
@@ -84,6 +85,7 @@ if TYPE_CHECKING:
     from dura.records import ClaimedTask, Emitted, FailureInfo, Finding, OpenQuestion, TaskInfo, TaskRef
     from dura.retry import RetryStrategy
     from dura.timing import Cron, Every
+    from dura.values.registering import register_type
     from dura.workers import keep_alive, process_task, run_worker, run_workers
 else:
     __getattr__ = lazy_exports(__name__, _LAZY)
@@ -151,6 +153,7 @@ __all__ = [
     "current_context",
     "keep_alive",
     "process_task",
+    "register_type",
     "run_worker",
     "run_workers",
 ]

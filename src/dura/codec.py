@@ -1,47 +1,55 @@
 """Stored values: JSON text.
 
-A value is returned as JSON has it: a tuple becomes a list, and a number as a key becomes text. The engine also returns the decoded
+A value is returned as JSON has it: a tuple becomes a list, a number as a key becomes text, and a scalar of numpy becomes Python's. The engine also returns the decoded
 text when it has just computed a value, so that the first run and later ones see the same.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from inspect import iscoroutine
+from json.encoder import encode_basestring
 from typing import Any, Final
 
+from dura.bounds import DEEPEST, SHORT, OutOfBoundsError, check_bounds, check_length, with_deep_stack
 from dura.errors import NotStorable, raised_by_dura
+from dura.natives import natives
 
 _encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False)
 _ascii_encoder = json.JSONEncoder(allow_nan=False)
 """For text with lone surrogates, which UTF-8 cannot hold."""
 
-_LONGEST: Final = 200_000_000
-"""Characters of a value. SQLite's limit for a row is 1 GB, and a character takes up to four bytes."""
+_write: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
+    None, _encoder.default, encode_basestring, None, ": ", ", ", False, False, False
+)  # fmt: skip
+"""What `_encoder` makes anew for each value, which takes longer than encoding a small one. It leaves cycles to `check_bounds`."""
 
-_SCALARS: Final[dict[type, Callable[[Any], str]]] = {
-    bool: lambda value: "true" if value else "false",
-    int: int.__repr__,
-    str: json.encoder.encode_basestring,
-}
-"""Encode what most steps return. Starting the encoder would take longer."""
+_SCALARS: Final = frozenset({bool, int, str})
 
 
-def encode(value: Any, what: str) -> str:
+def encode(value: Any, what: str, *, dumped: bool = False) -> str:
     """Encode a value as JSON text. `what` names it in the error, for example `the result of run 1f…`.
+
+    `dumped` says that it comes from `Codec.dump`, which has measured it.
 
     Raises:
         NotStorable: It has a type that JSON does not have, NaN, Infinity or a cycle, or too many levels, or is too large.
     """
     if value is None:
         return "null"
-    scalar = _SCALARS.get(type(value))
+    # Most steps return one of these. Starting the encoder would take longer.
+    kind = type(value)
+    if kind is int and value.bit_length() < SHORT:
+        return repr(value)
+    if kind is str and len(value) < SHORT and value.isascii():
+        return encode_basestring(value)
+    if kind is bool:
+        return "true" if value else "false"
     try:
-        text = _encoder.encode(value) if scalar is None else scalar(value)
-        if not text.isascii() and not _fits_utf8(text):
-            text = _ascii_encoder.encode(value)
-    except raised_by_dura(TypeError, ValueError, RecursionError) as error:
+        return with_deep_stack(_encode, value, dumped)
+    except OutOfBoundsError as error:
+        raise error.of(what) from None
+    except raised_by_dura(TypeError, ValueError, RecursionError, MemoryError) as error:
         if iscoroutine(value):
             value.close()
             raise NotStorable(
@@ -50,11 +58,20 @@ def encode(value: Any, what: str) -> str:
         raise NotStorable(
             f"{what} cannot be stored: {error}. Pass JSON values: dict, list, str, finite numbers, bool, None."
         ) from error
-    if len(text) > _LONGEST:
-        raise NotStorable(
-            f"{what} is too large: as JSON it has {len(text):,} characters, more than {_LONGEST:,}. Store the data elsewhere, and its "
-            "address here."
-        )
+
+
+def _encode(value: Any, dumped: bool) -> str:
+    if not dumped:
+        check_bounds(value)
+    try:
+        text = "".join(_write(value, 0))
+    except raised_by_dura(TypeError):
+        text = _encoder.encode(value := natives(value))
+    if not text.isascii() and not _fits_utf8(text):
+        text = _ascii_encoder.encode(value)
+    check_length(len(text))
+    if dumped and len(text) > DEEPEST and text.count("[") + text.count("{") > DEEPEST:
+        check_bounds(value)  # Converting may have added levels.
     return text
 
 
@@ -79,4 +96,9 @@ def is_scalar(value: Any) -> bool:
 
 def decode(text: str | bytes | None) -> Any:
     """Decode JSON text from the store, or its bytes. NULL is None."""
-    return None if text is None else json.loads(text)
+    if text is None:
+        return None
+    try:
+        return json.loads(text)
+    except raised_by_dura(RecursionError):
+        return with_deep_stack(json.loads, text)

@@ -10,6 +10,7 @@ import json
 import re
 from typing import Any, Final, NamedTuple
 
+from dura.bounds import with_deep_stack
 from dura.display import printable
 
 _SPACES: Final = re.compile(r"\s*")
@@ -42,7 +43,7 @@ def is_json(text: str, *, strict: bool = False) -> bool:
     With `strict`, NaN and the infinities are refused, which Python reads and writes.
     """
     try:
-        (_strict_decoder if strict else _decoder).decode(text)
+        with_deep_stack((_strict_decoder if strict else _decoder).decode, text)
     except (ValueError, RecursionError):
         return False
     return True
@@ -52,7 +53,7 @@ def parts(text: str) -> list[Part]:
     """Return the values of a JSON object or list in order, those of repeated keys too; none for any other text."""
     if not text.lstrip().startswith(("{", "[")) or not is_json(text):
         return []
-    return [Part(json.loads(key) if key else "", value) for key, value in _items(text)]
+    return [Part(json.loads(key) if key else "", value) for key, value in with_deep_stack(_items, text)]
 
 
 def _items(text: str) -> list[tuple[str, str]]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from threading import Lock
 from typing import Any, Final
 
 from dura.app.retrying import forgive
@@ -16,8 +15,10 @@ from dura.app.run import Stop, TaskRun
 from dura.app.spawns import Spawns
 from dura.app.steps import StepCall
 from dura.codec import encode, is_scalar
-from dura.errors import EngineError, StepTimeout
+from dura.errors import EngineError, NotStorable, StepTimeout
+from dura.locks import Lock
 from dura.log import logger_of
+from dura.natives import native
 from dura.reserved import POLL_EVENT
 from dura.store import attempts, operators
 from dura.store.events import Wait
@@ -114,13 +115,19 @@ class Attempt:
         if isinstance(result, Stored):
             self.is_stored = True
             return result
-        if step.poll is not None and (result is None or result is False):
+        if step.poll is not None and (result is None or native(result) is False):
             return None
-        dumped = step.codec.dump(result, step.name)
-        if dumped is result and is_scalar(result):
-            self.as_is = Stored(encode(result, "the step's result")), result
-            return self.as_is[0]
-        return Stored(encode(dumped, f"the result of step {step.name!r} of task {run.task_id}"))
+        try:
+            dumped = step.codec.dump(result, step.name)
+            if dumped is result and is_scalar(result):
+                self.as_is = Stored(encode(result, "the step's result")), result
+                return self.as_is[0]
+            what = f"the result of step {step.name!r} of task {run.task_id}"
+            return Stored(encode(dumped, what, dumped=True))
+        except NotStorable as error:
+            raise NotStorable(
+                f"{error} The function has returned, and is not called again unless the task is requeued."
+            ) from error.__cause__
 
     def too_slow(self, seconds: float) -> StepTimeout:
         """The error for a call that has overrun its timeout."""

@@ -15,6 +15,7 @@ from dura.checks import check_integer, check_name
 from dura.durations import Duration
 from dura.errors import InvalidValue, shown
 from dura.values import Codec, Parameters, parameters, returns
+from dura.values.annotations import signature_of, text_of
 
 if TYPE_CHECKING:
     from dura.app.limit import Limit
@@ -123,7 +124,7 @@ def _check_function(fn: Callable[..., Any], name: str | None) -> None:
 def _takes_context(fn: Callable[..., Any], *, is_async: bool) -> bool:
     """Whether the first parameter is a context, by its annotation."""
     try:
-        first = next(iter(inspect.signature(fn).parameters.values()), None)
+        first = next(iter(signature_of(fn).parameters.values()), None)
     except (TypeError, ValueError):
         return False
     if first is None:
@@ -135,9 +136,7 @@ def _takes_context(fn: Callable[..., Any], *, is_async: bool) -> bool:
                 "argument like others."
             )
         return False
-    found = (
-        first.annotation if isinstance(first.annotation, str) else getattr(first.annotation, "__name__", "")
-    )
+    found = text_of(first.annotation) or str(getattr(first.annotation, "__name__", ""))
     found = found.strip("'\"").rpartition(".")[2]
     if found not in _CONTEXTS:
         return False

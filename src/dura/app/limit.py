@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from typing import Any, Protocol
 from dura.checks import check_integer, check_name
 from dura.errors import InvalidValue
 from dura.values import Parameters
+from dura.values.annotations import signature_of
 
 
 class Definition(Protocol):
@@ -55,7 +55,7 @@ def check_limit(limit: object, task: Definition, others: Iterable[Definition]) -
         raise InvalidValue(
             f'the limit of {task.name} must be a Limit, such as Limit("{task.name}", 10), not {type(limit).__name__}'
         )
-    known = list(inspect.signature(task.fn).parameters)[task.takes_context :]
+    known = list(signature_of(task.fn).parameters)[task.takes_context :]
     for _, name in _parts(limit):
         if name is not None and name not in known:
             raise InvalidValue(

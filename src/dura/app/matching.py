@@ -9,13 +9,24 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from dura.bounds import with_deep_stack
+from dura.codec import decode
+from dura.notes import may_have_notes, without_notes
+
 Pairs = dict[int, int]
 """The position of the earlier task, by the position of the call."""
 
 
 def canonical(params: str) -> str:
     """The same text for equal params, whatever the order of their keys."""
-    return json.dumps(json.loads(params), sort_keys=True)
+    return with_deep_stack(_sorted_json, decode(params))
+
+
+def plain(params: str) -> str:
+    """`canonical` without notes: the text for the same arguments if a release that wrote no notes has stored them."""
+    if not may_have_notes(params):
+        return canonical(params)
+    return with_deep_stack(_sorted_json, with_deep_stack(without_notes, decode(params)))
 
 
 def match_items(earlier: Sequence[str], items: Sequence[str]) -> Pairs | None:
@@ -24,6 +35,8 @@ def match_items(earlier: Sequence[str], items: Sequence[str]) -> Pairs | None:
     if earlier == items[: len(earlier)]:
         return in_place
     pairs = _equal(list(map(canonical, earlier)), list(map(canonical, items)))
+    if len(pairs) < len(earlier):
+        pairs = _equal(list(map(plain, earlier)), list(map(plain, items)))
     if len(pairs) == len(earlier):
         return pairs
     recognised = by_fields(earlier, items)
@@ -50,6 +63,10 @@ def by_fields(earlier: Sequence[str], calls: Sequence[str]) -> Pairs | None:
     return pairs if len(set(pairs.values())) == len(found) else None
 
 
+def _sorted_json(value: Any) -> str:
+    return json.dumps(value, sort_keys=True)
+
+
 def _equal(earlier: Sequence[str], items: Sequence[str]) -> Pairs:
     pairs = {position: position for position, params in enumerate(earlier) if items[position] == params}
     moved: dict[str, list[int]] = {}
@@ -66,14 +83,17 @@ def _distinct_fields(documents: Sequence[str]) -> dict[tuple[Any, ...], dict[Any
     """The positions of the documents by field and value, for the fields that differ in all of them."""
     fields: dict[tuple[Any, ...], dict[Any, int]] = {}
     for position, document in enumerate(documents):
-        for path, value in _leaves(json.loads(document), ()):
+        for path, value in _leaves(with_deep_stack(without_notes, decode(document))):
             fields.setdefault(path, {})[value] = position
     return {path: values for path, values in fields.items() if len(values) == len(documents)}
 
 
-def _leaves(value: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:
-    if isinstance(value, dict | list):
-        for key, part in value.items() if isinstance(value, dict) else enumerate(value):
-            yield from _leaves(part, (*path, key))
-    else:
-        yield path, value
+def _leaves(document: Any) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    left: list[tuple[tuple[Any, ...], Any]] = [((), document)]
+    while left:
+        path, value = left.pop()
+        if isinstance(value, dict | list):
+            parts = value.items() if isinstance(value, dict) else enumerate(value)
+            left.extend(((*path, key), part) for key, part in parts)
+        else:
+            yield path, value

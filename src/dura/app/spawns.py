@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from threading import Lock
 
-from dura.app.matching import by_fields, canonical
+from dura.app.matching import by_fields, canonical, plain
 from dura.app.memory import Memory
 from dura.app.run_store import RunStore
 from dura.errors import InvalidValue, Unfit
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.store.children import BATCH
 from dura.store.outcomes import Stored, child_in
@@ -94,7 +94,7 @@ class Spawns:
     def keyed(self, new: NewTask) -> NewTask:
         """Give a key to a task that cannot be spawned as a step. The same call with the same params gets it again in the next run."""
         if new.idempotency_key is None:
-            call = self._store.key_of(self.scope, new.task_name, canonical(new.params))
+            call = self._store.key_of(self.scope, new.task_name, plain(new.params))
             with self._lock:
                 self._counts[call] = self._counts.get(call, 0) + 1
                 new = new._replace(idempotency_key=f"{call}-{self._counts[call]}")
@@ -136,7 +136,8 @@ class Spawns:
         return history.step_spawns if self.scope else history.outcomes
 
     def _claim_equal(self, series: _Series, spawn: Spawn) -> None:
-        if series.earlier and (positions := series.by_params.get(canonical(spawn.new.params))):
+        params, known = spawn.new.params, series.by_params
+        if series.earlier and (positions := known.get(canonical(params)) or known.get(plain(params))):
             self._claim(series, positions.popleft(), spawn)
 
     def _claim(self, series: _Series, position: int | None, spawn: Spawn) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from threading import Lock, get_ident
+from threading import get_ident
 from typing import Final, Protocol, TypeVar
+
+from dura.locks import Lock
 
 R = TypeVar("R")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from dura.bounds import with_deep_stack
 from dura.checks import (
     check_function,
     check_integer,
@@ -19,6 +20,7 @@ from dura.codec import encode, is_scalar
 from dura.current import current
 from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, WorkflowSuspended
+from dura.notes import may_have_notes, without_notes
 from dura.reserved import SLEEP_EVENT
 from dura.store import checkpoints, events, outcomes
 from dura.store.checkpoints import Holder, Result, keep_all
@@ -192,7 +194,10 @@ class StepCalls(OpenedStore):
             return True, None
         if outcome.value is None:
             return False, on_timeout
-        return False, self._decoded(outcome.value, f"the outcome of step {step_name!r} of task {task_id}")
+        payload = self._decoded(outcome.value, f"the outcome of step {step_name!r} of task {task_id}")
+        if may_have_notes(outcome.value):  # `app.emit` adds them for readers that name a type.
+            payload = with_deep_stack(without_notes, payload)
+        return False, payload
 
     def wait_for_event(
         self,

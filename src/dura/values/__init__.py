@@ -6,8 +6,8 @@ for which this is impossible is refused at the first call.
 
 from __future__ import annotations
 
-from dura.values.builder import as_json, codec_of
+from dura.values.builder import as_json, as_payload, codec_of
 from dura.values.codecs import Codec
 from dura.values.functions import Parameters, parameters, returns
 
-__all__ = ["Codec", "Parameters", "as_json", "codec_of", "parameters", "returns"]
+__all__ = ["Codec", "Parameters", "as_json", "as_payload", "codec_of", "parameters", "returns"]

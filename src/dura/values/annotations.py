@@ -1,18 +1,45 @@
-"""Reads annotations, which may be text: `from __future__ import annotations`."""
+"""Reads annotations, which may be text (`from __future__ import annotations`) or, since Python 3.14, not evaluated yet."""
 
 from __future__ import annotations
 
 import inspect
 import sys
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, ForwardRef, Generic, TypeVar, get_args, get_origin, get_type_hints
 
 
 class Unreadable:
     """Stands for an annotation with a name that does not exist at run time."""
 
     def __init__(self, annotation: object) -> None:
-        self.text = annotation if isinstance(annotation, str) else repr(annotation)
+        self.text = text_of(annotation) or repr(annotation)
+
+
+def text_of(annotation: object) -> str | None:
+    """Return the text of an annotation that is not evaluated; None for others."""
+    if isinstance(annotation, ForwardRef):
+        return annotation.__forward_arg__
+    return annotation if isinstance(annotation, str) else None
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """`inspect.signature`, also if annotations name what does not exist, or not yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def annotations_of(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a function, or those in the body of a class, also if they name what does not exist."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(owner, format=Format.FORWARDREF)
+    return (
+        inspect.get_annotations(owner) if isinstance(owner, type) else getattr(owner, "__annotations__", {})
+    )
 
 
 def read(annotation: Any, names: Mapping[str, Any]) -> Any:
@@ -47,7 +74,7 @@ def fields_of_class(cls: type, variables: Mapping[Any, Any]) -> dict[str, Any]:
         module = sys.modules.get(base.__module__)
         parameters = {parameter.__name__: parameter for parameter in getattr(base, "__type_params__", ())}
         names = {**vars(base), **(vars(module) if module else {}), **parameters, base.__name__: base}
-        for name, annotation in inspect.get_annotations(base).items():
+        for name, annotation in annotations_of(base).items():
             found[name] = replaced(read(annotation, names), known)
     return found
 

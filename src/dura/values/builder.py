@@ -6,6 +6,7 @@ import dataclasses
 import json
 from collections import abc
 from collections.abc import Iterator
+from datetime import datetime, time
 from enum import Enum
 from functools import lru_cache
 from inspect import Parameter
@@ -29,12 +30,19 @@ from typing import (
     get_origin,
 )
 
+from dura.bounds import OutOfBoundsError, check_bounds, with_deep_stack
 from dura.errors import InvalidValue, NotStorable, raised_by_dura
+from dura.natives import native, native_type
+from dura.notes import without_notes
 from dura.values.annotations import Unreadable, fields_of_class
-from dura.values.classes import Field, fields_codec, is_of_pydantic, pydantic_codec, typed_dict_codec
+from dura.values.classes import Field, fields_codec, typed_dict_codec
 from dura.values.codecs import Codec
 from dura.values.containers import dict_codec, in_fixed_order, list_codec, tuple_codec, union_codec
+from dura.values.custom import registered_codec, scalar_codec
+from dura.values.models import is_of_pydantic, pydantic_codec
+from dura.values.parts import parts_of
 from dura.values.plain import AS_IS, JSON, plain_codec
+from dura.values.registry import registered
 from dura.values.scalars import SCALARS, enum_codec, literal_codec, path_codec
 
 ANY: Final = plain_codec("Name its type in the annotation, or in Step(..., returns=...).")
@@ -66,25 +74,49 @@ def codec_of(annotation: Any) -> Codec:
     try:
         return _kept_codec_of(annotation)
     except TypeError:  # Annotated[int, []] cannot be a key.
-        return _Builder().codec(annotation)
+        return _build(annotation)
 
 
 @lru_cache(1024)
 def _kept_codec_of(annotation: Any) -> Codec:
-    return _Builder().codec(annotation)
+    return _build(annotation)
+
+
+def _build(annotation: Any) -> Codec:
+    builder = _Builder()
+    codec = builder.codec(annotation)
+    codec.reads_notes = builder.has_notes
+    return codec
+
+
+def forget_annotations() -> None:
+    """Forget the codecs that were built, since a type has got another one."""
+    _kept_codec_of.cache_clear()
+
+
+def is_built_in(cls: type) -> bool:
+    """Whether a class is one of Python's own scalars and containers that are stored without a registration."""
+    return cls in SCALARS or cls in _CONTAINERS or cls is object
 
 
 def as_json(value: Any) -> Any:
     """Convert a value by the type that it has now, and lists, sets and dicts item by item.
 
-    This is for values that only people read, and for callers that name the type when they read it: without an annotation, a date comes back
-    as text.
+    This is for values that only people read: without an annotation, a date comes back as text.
 
     Raises:
         InvalidValue: Values of this type cannot be stored.
     """
+    return with_deep_stack(without_notes, as_payload(value))
+
+
+def as_payload(value: Any) -> Any:
+    """`as_json` with notes, for callers that name the type when they read it with `Codec.load_payload`."""
     try:
-        return _as_json(value)
+        with_deep_stack(check_bounds, value, parts_of)
+        return with_deep_stack(_as_json, value)
+    except OutOfBoundsError as error:
+        raise error.of("a value") from None
     except raised_by_dura(RecursionError):
         raise NotStorable("a value contains itself, or has too many levels") from None
 
@@ -94,13 +126,24 @@ def _as_json(value: Any) -> Any:
     if kind in AS_IS:
         return value
     if kind is dict:
-        keys = ((_as_json(key), item) for key, item in value.items())
-        return {key if type(key) is str else json.dumps(key): _as_json(item) for key, item in keys}
+        done = {_as_key(key): _as_json(item) for key, item in value.items()}
+        if len(done) < len(value):
+            raise NotStorable(
+                'a dict has keys that are the same in JSON, as 1 and "1" are. Use keys of one type.'
+            )
+        return done
     if kind in (list, tuple):
-        return list(map(_as_json, value))
+        return [_as_json(item) for item in value]
     if kind in (set, frozenset):
         return in_fixed_order(list(map(_as_json, value)))
-    return codec_of(kind).dump(value, what="a value")
+    if kind not in registered:
+        value = native(value)
+    return codec_of(type(value)).dump(value, what="a value")
+
+
+def _as_key(key: Any) -> str:
+    stored = _as_json(key)
+    return stored if type(stored) is str else json.dumps(without_notes(stored))
 
 
 class _Builder:
@@ -108,6 +151,8 @@ class _Builder:
 
     def __init__(self) -> None:
         self._begun: dict[Any, Codec] = {}
+        self.has_notes = False
+        """Whether one of the types may have notes in its JSON values."""
 
     def codec(self, annotation: Any) -> Codec:
         """Return the codec for an annotation, or for a part of it."""
@@ -122,6 +167,7 @@ class _Builder:
             return union_codec([self.codec(each) for each in arguments])
         annotation = _SAME.get(annotation, annotation)
         if annotation in SCALARS:
+            self.has_notes |= annotation in (datetime, time)
             return SCALARS[annotation]
         if annotation in (Any, object, Self, Parameter.empty) or isinstance(annotation, _VARIABLES):
             return ANY
@@ -132,7 +178,9 @@ class _Builder:
         generic = origin or annotation
         if generic in _CONTAINERS:
             return self._container(_CONTAINERS[generic], arguments)
-        if hasattr(generic, "__value__"):
+        if generic in registered:
+            return registered_codec(generic, registered[generic])
+        if hasattr(type(generic), "__value__") or "__value__" in getattr(generic, "__dict__", ()):
             return self._alias(annotation, generic, arguments)
         if isinstance(generic, type):
             return self._class(annotation, generic, arguments)
@@ -148,6 +196,10 @@ class _Builder:
 
     def _alias(self, annotation: Any, alias: Any, arguments: tuple[Any, ...]) -> Codec:
         """Return the codec for `type Tree = list[Tree] | int`."""
+        try:
+            meaning = alias.__value__
+        except NameError:
+            return _unreadable(alias.__name__)
         found: Codec
 
         def convert(value: Any) -> Any:
@@ -157,13 +209,16 @@ class _Builder:
             return found.restore(stored)
 
         self._begun[annotation] = Codec(alias.__name__, JSON, convert, restore, lambda: found.schema())
-        found = self.codec(alias.__value__[arguments] if arguments else alias.__value__)
+        found = self.codec(meaning[arguments] if arguments else meaning)
         return found
 
     def _class(self, annotation: Any, cls: Any, arguments: tuple[Any, ...]) -> Codec:
         name = _name(annotation)
         if is_of_pydantic(cls):
+            self.has_notes = True
             return pydantic_codec(annotation, name)
+        if native_type(cls) is not None:
+            return scalar_codec(cls)
         if issubclass(cls, Enum) and len(cls):
             return enum_codec(cls)
         if issubclass(cls, PurePath):
@@ -212,8 +267,9 @@ def _unreadable(annotation: Any) -> Codec:
 
 def _unsupported(annotation: Any) -> InvalidValue:
     return InvalidValue(
-        f"Values of type {_name(annotation)} cannot be stored. Use JSON values or a dataclass, or name the type that arrives "
-        "with Step(..., returns=...)."
+        f"Values of type {_name(annotation)} cannot be stored. Use JSON values or a dataclass, or register the type with "
+        "dura.register_type. A step can also name the type that arrives with Step(..., returns=...), or store nothing with "
+        "Step(..., discard_result=True)."
     )
 
 

@@ -1,18 +1,22 @@
-"""Classes with fields: dataclasses, NamedTuple and TypedDict, and the types of pydantic."""
+"""Classes with fields: dataclasses, NamedTuple and TypedDict."""
 
 from __future__ import annotations
 
 import dataclasses
 import inspect
 import json
-import sys
 from contextlib import suppress
-from typing import Any, NamedTuple
+from contextvars import ContextVar, copy_context
+from typing import Any, Final, NamedTuple
 
 from dura.errors import InvalidValue, shown
+from dura.notes import without_notes
+from dura.values.annotations import signature_of
 from dura.values.codecs import Codec, Convert, Schema, WrongTypeError
 from dura.values.containers import DICT
-from dura.values.plain import JSON
+
+_is_checking: Final = ContextVar("dura_is_checking", default=False)
+"""Whether a value is converted a second time. Checking its parts again would double the work at each level."""
 
 
 class Field(NamedTuple):
@@ -37,20 +41,24 @@ def fields_codec(cls: type, wanted: str, fields: list[Field]) -> Codec:
         fields: The fields. They can be added later, before the first use, since a class may contain itself.
     """
     set_later: set[str] = set()
-    runs_code = False
+    code = _own_code(cls)
+    runs_code, is_tuple = code is not None, issubclass(cls, tuple)
     if dataclasses.is_dataclass(cls):
         set_later = {field.name for field in dataclasses.fields(cls) if not field.init}
-        runs_code = hasattr(cls, "__post_init__")
         _check_init(cls, wanted)
 
     def convert(value: Any) -> dict[str, Any]:
         if type(value) is not cls:
             raise WrongTypeError(value, wanted)
         done = dump_fields(value)
-        # `__post_init__` runs again when the value is loaded, and may reject its own result.
-        if runs_code and dump_fields(restore(json.loads(json.dumps(done)))) != done:
-            raise WrongTypeError(value, f"{wanted} with a __post_init__ that can run twice")
+        # The class's code runs again when the value is loaded, and may reject its own result.
+        if runs_code and not _is_checking.get() and copy_context().run(once_more, done) != done:
+            raise WrongTypeError(value, f"{wanted} with a {code} that can run twice")
         return done
+
+    def once_more(stored: dict[str, Any]) -> dict[str, Any]:
+        _is_checking.set(True)
+        return dump_fields(restore(json.loads(json.dumps(stored))))
 
     def dump_fields(value: Any) -> dict[str, Any]:
         done = {}
@@ -84,11 +92,11 @@ def fields_codec(cls: type, wanted: str, fields: list[Field]) -> Codec:
         else:
             try:
                 made = cls(**arguments)
+            except RecursionError:
+                raise
             except Exception as error:
-                raise WrongTypeError(
-                    values, f"{wanted}, whose __post_init__ raised {shown(error)}"
-                ) from error
-        if runs_code or set_later:
+                raise WrongTypeError(values, f"{wanted}, whose {code} raised {shown(error)}") from error
+        if (runs_code or set_later) and not is_tuple:
             for name, item in values.items():
                 object.__setattr__(made, name, item)  # It may be frozen.
         return made
@@ -100,6 +108,18 @@ def fields_codec(cls: type, wanted: str, fields: list[Field]) -> Codec:
     return Codec(wanted, DICT, convert, restore, schema)
 
 
+def _own_code(cls: Any) -> str | None:
+    """Return the name of the method that the application has written to make instances; None if all are generated."""
+    if hasattr(cls, "__post_init__"):
+        return "__post_init__"
+    if issubclass(cls, tuple):
+        maker = next(base for base in cls.__mro__ if "__new__" in vars(base))
+        return None if "_fields" in vars(maker) else "__new__"
+    # `dataclass` compiles its method from text, inside a function of this name.
+    code = getattr(cls.__init__, "__code__", None)
+    return None if code is None or code.co_qualname.startswith("__create_fn__") else "__init__"
+
+
 def _object_schema(cls: type, fields: list[Field]) -> Schema:
     properties = {}
     for field in fields:
@@ -108,7 +128,7 @@ def _object_schema(cls: type, fields: list[Field]) -> Schema:
             schema["description"] = field.description
         if field.default is not dataclasses.MISSING:
             with suppress(WrongTypeError):  # `x: int = None`
-                schema["default"] = field.codec.convert(field.default)
+                schema["default"] = without_notes(field.codec.convert(field.default))
     found: Schema = {"type": "object", "title": cls.__name__, "properties": properties}
     found["required"] = [field.name for field in fields if field.required]
     text = vars(cls).get("__doc__")
@@ -131,7 +151,7 @@ def _check_init(cls: type, wanted: str) -> None:
     """Check that a dataclass can be made from its fields."""
     names = [field.name for field in dataclasses.fields(cls) if field.init]
     try:
-        inspect.signature(cls).bind(**dict.fromkeys(names))
+        signature_of(cls).bind(**dict.fromkeys(names))
     except TypeError as error:
         raise InvalidValue(
             f"Values of type {wanted} cannot be stored, since it cannot be made from its fields: {error}. Give every "
@@ -168,61 +188,3 @@ def typed_dict_codec(cls: type, wanted: str, fields: list[Field], others: Codec)
         return done
 
     return Codec(wanted, DICT, convert, restore, lambda: _object_schema(cls, fields))
-
-
-def is_of_pydantic(annotation: Any) -> bool:
-    """Whether an annotation is a model, a dataclass or another type of pydantic. Only then is pydantic used."""
-    return "pydantic" in sys.modules and (
-        hasattr(annotation, "__get_pydantic_core_schema__") or "__pydantic_core_schema__" in vars(annotation)
-    )
-
-
-def pydantic_codec(cls: Any, wanted: str) -> Codec:
-    """Return the codec for a type of pydantic.
-
-    Its JSON may lack something, for example a secret or an excluded field, so each value is read back when it is stored.
-    """
-    from pydantic import BaseModel, RootModel, TypeAdapter
-    from pydantic.json_schema import GenerateJsonSchema
-
-    adapter = TypeAdapter(cls)
-
-    def convert(value: Any) -> Any:
-        try:
-            stored = adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings=False)
-            back = restore(stored)
-        except WrongTypeError:
-            raise WrongTypeError(value, wanted) from None
-        except Exception as error:
-            raise WrongTypeError(
-                value, f"{wanted} that pydantic can write as JSON ({shown(error)})"
-            ) from error
-        if type(back) is not type(value) or back != value:
-            raise WrongTypeError(value, f"{wanted} that comes back equal from the JSON that pydantic makes")
-        return stored
-
-    def restore(stored: Any) -> Any:
-        try:
-            return adapter.validate_json(json.dumps(stored, allow_nan=False))
-        except Exception as error:
-            raise WrongTypeError(stored, f"{wanted} ({shown(error)})") from error
-
-    def schema() -> Schema:
-        return adapter.json_schema(schema_generator=Generator)
-
-    class Generator(GenerateJsonSchema):
-        def enum_schema(self, schema: Any) -> Schema:
-            """Add the names of the members."""
-            names = [member.name for member in schema["members"]]
-            return {**super().enum_schema(schema), "x-enum-varnames": names}
-
-        def decimal_schema(self, schema: Any) -> Schema:
-            """Say that text must be a number, which pydantic leaves out."""
-            parts = super().decimal_schema(schema).get("anyOf", [])
-            number: Schema = next((part for part in parts if part.get("type") == "number"), {})
-            places = schema.get("decimal_places")
-            step = {"multipleOf": float(f"1e-{places}")} if places is not None else {}
-            return {**step, **number, "type": ["string", "number"], "format": "decimal"}
-
-    is_dict = isinstance(cls, type) and issubclass(cls, BaseModel) and not issubclass(cls, RootModel)
-    return Codec(wanted, DICT if is_dict else JSON, convert, restore, schema)

@@ -7,7 +7,11 @@ from collections.abc import Callable
 from inspect import iscoroutine
 from typing import Any, Final
 
-from dura.errors import NotStorable, Unfit, raised_by_dura, shown
+from dura.bounds import OutOfBoundsError, check_bounds, with_deep_stack
+from dura.errors import NotStorable, Unfit, shown
+from dura.notes import without_notes
+from dura.values.advice import for_subclass, type_name
+from dura.values.parts import parts_of, parts_of_models
 
 Convert = Callable[[Any], Any]
 Schema = dict[str, Any]
@@ -30,13 +34,11 @@ class WrongTypeError(Exception):
     def message(self, where: str, what: str) -> str:
         """Say which value is wrong, where it is, and what is wanted instead."""
         place = what + "".join(reversed(self.path))
-        kind = type(self.value).__name__
+        kind = type_name(type(self.value))
         found = kind if self.value is None or _hidden(f"{where}.{place}") else f"{kind}: {shown(self.value)}"
         text = f"{place} must be {self.wanted}, not {found}."
-        base = self.wanted.partition("[")[0]
-        if any(base == each.__name__ for each in type(self.value).__mro__[1:]):
-            text += f" It would come back as {base}: convert it, or name {kind} in the annotation."
-        return " ".join(filter(None, (where and f"{where}:", text, self.advice)))
+        advice = self.advice or for_subclass(self.value, self.wanted.partition("[")[0])
+        return " ".join(filter(None, (where and f"{where}:", text, advice)))
 
 
 class Codec:
@@ -45,7 +47,17 @@ class Codec:
     A value comes back equal and of the same type, or `dump` refuses it. Both methods may return the value itself or parts of it.
     """
 
-    __slots__ = ("as_is", "convert", "keeps", "kinds", "restore", "schema", "wanted")
+    __slots__ = (
+        "as_is",
+        "coerces",
+        "convert",
+        "keeps",
+        "kinds",
+        "reads_notes",
+        "restore",
+        "schema",
+        "wanted",
+    )
 
     def __init__(
         self,
@@ -57,6 +69,7 @@ class Codec:
         *,
         as_is: frozenset[type] = NOTHING,
         keeps: bool = False,
+        coerces: bool = False,
     ) -> None:
         self.wanted = wanted
         """The type, as messages name it."""
@@ -72,6 +85,10 @@ class Codec:
         """Every value of these types is accepted and is its own JSON value, so that most values need no function call."""
         self.keeps = keeps
         """Whether all values are their own JSON values."""
+        self.coerces = coerces
+        """Whether it also takes values of another type, which a union should rather give to another member."""
+        self.reads_notes = False
+        """Whether the type has parts whose JSON values can have notes."""
 
     def dump(self, value: Any, where: str = "", what: str = "result") -> Any:
         """Convert a value to its JSON value.
@@ -82,23 +99,34 @@ class Codec:
             what: Names the value in it.
 
         Raises:
-            NotStorable: The value, or one inside it, does not have the type of the annotation.
+            NotStorable: The value, or one inside it, does not have the type of the annotation, or is past a limit.
         """
         if type(value) in self.as_is:
             return value
         try:
-            return self.convert(value)
+            return with_deep_stack(self._checked, value)
         except WrongTypeError as problem:
-            if getattr(value, "is_lazy", None) is True:  # The results of `ctx.map`.
+            if getattr(type(value), "is_lazy", None) is True:  # The results of `ctx.map`.
                 return self.dump(list(value), where, what)
             if iscoroutine(problem.value):
                 problem.value.close()
                 problem.advice = "An async function was called and not awaited."
             raise NotStorable(problem.message(where, what)) from None
-        except raised_by_dura(RecursionError):
+        except OutOfBoundsError as error:
+            raise error.of(f"{where and where + ': '}{what}") from None
+        except RecursionError:
             raise NotStorable(
                 f"{where and where + ': '}{what} contains itself, or has too many levels."
             ) from None
+        except Exception as error:
+            # It comes from the value's class, and would come again if the function that made the value were called again.
+            raise NotStorable(
+                f"{where and where + ': '}{what} cannot be stored: converting it raised {shown(error)}."
+            ) from error
+
+    def _checked(self, value: Any) -> Any:
+        check_bounds(value, parts_of_models if self.reads_notes else parts_of)
+        return self.convert(value)
 
     def load(self, stored: Any, where: str = "", what: str = "result") -> Any:
         """Convert a JSON value back.
@@ -109,9 +137,13 @@ class Codec:
         if type(stored) in self.as_is:
             return stored
         try:
-            return self.restore(stored)
+            return with_deep_stack(self.restore, stored)
         except WrongTypeError as problem:
             raise Unfit(problem.message(where, f"the stored {what}")) from None
+
+    def load_payload(self, stored: Any) -> Any:
+        """`load` for a value from `as_payload`, whose sender may have used another type."""
+        return self.load(stored if self.reads_notes else with_deep_stack(without_notes, stored))
 
 
 def _hidden(place: str) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from dura.errors import InvalidValue, raised_by_dura
+from dura.notes import without_notes
 from dura.values.codecs import NOTHING, Codec, Convert, Schema, WrongTypeError
 from dura.values.plain import TEXT, unchanged
 
@@ -60,7 +61,9 @@ def list_codec(cls: Any, item: Codec) -> Codec:
 def in_fixed_order(items: list[Any]) -> list[Any]:
     """Sort the items of a set, so that equal sets are stored as the same text."""
     kinds = set(map(type, items))
-    return sorted(items) if len(kinds) == 1 and kinds <= {str, int, float} else sorted(items, key=repr)
+    if kinds in ({int}, {float}):
+        return sorted(items)
+    return sorted(items, key=without_notes if kinds == {str} else lambda item: repr(without_notes(item)))
 
 
 def tuple_codec(items: Sequence[Codec]) -> Codec:
@@ -97,7 +100,7 @@ def tuple_codec(items: Sequence[Codec]) -> Codec:
             "maxItems": size,
         }
 
-    return Codec(wanted, LIST, convert, restore, schema)
+    return Codec(wanted, LIST, convert, restore, schema, coerces=True)
 
 
 def dict_codec(key: Codec, item: Codec) -> Codec:
@@ -111,7 +114,7 @@ def dict_codec(key: Codec, item: Codec) -> Codec:
 
     def dump_key(value: Any) -> str:
         stored = key.convert(value)
-        return stored if text_keys else json.dumps(stored)
+        return stored if text_keys else json.dumps(without_notes(stored))
 
     def load_key(stored: str) -> Any:
         if not text_keys:
@@ -173,13 +176,14 @@ def union_codec(members: Sequence[Codec]) -> Codec:
             f"{wanted} cannot be stored: two of these types have the same name. Rename one of them."
         )
     untagged = [member for member in members if member not in tagged]
+    exact_first = sorted(members, key=lambda member: member.coerces)
     in_order = sorted(
         members, key=lambda member: member.keeps
     )  # A date before text, which accepts everything.
 
     def convert(value: Any) -> Any:
         problems = []
-        for member in members:
+        for member in exact_first if type(value) is list else members:
             try:
                 stored = member.convert(value)
             except WrongTypeError as problem:

@@ -12,7 +12,7 @@ from typing import Any, Final, get_args, get_origin
 from weakref import ref
 
 from dura.errors import InvalidValue, Unfit, shown
-from dura.values.annotations import names_of_function, read
+from dura.values.annotations import annotations_of, names_of_function, read, signature_of
 from dura.values.builder import ANY, codec_of
 from dura.values.codecs import Codec
 
@@ -44,7 +44,7 @@ def _find(function: Any) -> Codec:
     if not inspect.isroutine(function) and not hasattr(function, "__wrapped__"):
         call = type(function).__call__
         return returns(call) if inspect.isfunction(call) else ANY
-    annotation = getattr(function, "__annotations__", {}).get("return", Parameter.empty)
+    annotation = annotations_of(function).get("return", Parameter.empty)
     annotation = read(annotation, names_of_function(function))
     if getattr(get_origin(annotation), "__name__", None) in _AWAITABLES:
         annotation = get_args(annotation)[-1]
@@ -54,6 +54,11 @@ def _find(function: Any) -> Codec:
         raise InvalidValue(f"{_name(function)} returns what cannot be stored. {error}") from None
     _keep(function, codec)
     return codec
+
+
+def forget_functions() -> None:
+    """Forget the codecs of functions, since a type has got another one."""
+    _kept.clear()
 
 
 def _keep(function: Any, codec: Codec) -> None:
@@ -149,7 +154,7 @@ def parameters(function: Callable[..., Any], *, skip_first: bool = False) -> Par
     Raises:
         InvalidValue: A parameter cannot be stored. The message says what to do.
     """
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     found = list(signature.parameters.values())[skip_first:]
     names = names_of_function(function)
     codecs = {}

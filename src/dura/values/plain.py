@@ -6,6 +6,8 @@ from math import isfinite
 from types import NoneType
 from typing import Any, Final
 
+from dura.natives import native, natives
+from dura.values.advice import for_undeclared
 from dura.values.codecs import Codec, WrongTypeError
 
 AS_IS: Final[frozenset[type]] = frozenset({str, int, bool, NoneType})
@@ -15,14 +17,17 @@ TEXT: Final[frozenset[type]] = frozenset({str})
 _WANTED: Final = "a JSON value (dict with str keys, list, str, finite number, bool, None)"
 
 
-def plain_codec(advice: str) -> Codec:
-    """Return the codec for values of any JSON type. `advice` says how to declare another type."""
+def plain_codec(advice: str | None) -> Codec:
+    """Return the codec for values of any JSON type. `advice` says how to declare another type; None if that is not possible."""
 
     def convert(value: Any) -> Any:
         try:
             _check(value)
         except WrongTypeError as problem:
-            problem.advice = advice
+            if type(native(problem.value)) in JSON - {type(problem.value)}:
+                return convert(natives(value))
+            if advice is not None:
+                problem.advice = advice if problem.path[0] else for_undeclared(problem.value, advice)
             raise
         return value
 

@@ -14,8 +14,10 @@ from typing import Any, Final, TypeVar
 from uuid import UUID
 
 from dura.errors import raised_by_dura, shown
+from dura.natives import native
 from dura.values.codecs import Codec, Schema, WrongTypeError
 from dura.values.plain import AS_IS
+from dura.values.times import read_datetime, read_time, write_datetime, write_time
 
 T = TypeVar("T")
 
@@ -24,6 +26,8 @@ def _own_json(wanted: str, schema_type: str, *types: type) -> Codec:
     def convert(value: Any) -> Any:
         if type(value) in accepted:
             return value
+        if type(made := native(value)) in accepted:
+            return made
         raise WrongTypeError(value, wanted)
 
     accepted = frozenset(types)
@@ -36,6 +40,8 @@ def _float() -> Codec:
     def convert(value: Any) -> Any:
         if (type(value) is float and isfinite(value)) or type(value) in (int, bool):
             return value
+        if type(made := native(value)) in kinds or (type(made) is float and isfinite(made)):
+            return made
         raise WrongTypeError(value, "a finite float")
 
     kinds = frozenset({int, bool})
@@ -59,9 +65,11 @@ def text_codec(
     name = wanted or cls.__name__
 
     def convert(value: Any) -> Any:
-        if type(value) is not cls:
-            raise WrongTypeError(value, name)
-        return write(value)
+        if type(value) is cls:
+            return write(value)
+        if type(made := native(value)) is cls:
+            return write(made)
+        raise WrongTypeError(value, name)
 
     def restore(stored: Any) -> T:
         if type(stored) in accepted:
@@ -74,32 +82,9 @@ def text_codec(
     return Codec(name, frozenset(accepted[:1]), convert, restore, lambda: schema)
 
 
-def _write_datetime(value: datetime) -> str:
-    """Write a time with its zone's name, as in RFC 9557, since adding a day needs more than the offset."""
-    name = getattr(value.tzinfo, "key", None)  # Only a ZoneInfo has it.
-    return f"{value.isoformat()}[{name}]" if name else value.isoformat()
-
-
-def read_datetime(text: str) -> datetime:
-    """Read an ISO 8601 time, which may end with the name of its zone: `[Europe/Berlin]`."""
-    text, _, name = text.partition("[")
-    value = datetime.fromisoformat(text)
-    if not name:
-        return value
-    from zoneinfo import ZoneInfo  # Takes long to load, and few times need it.
-
-    return value.astimezone(ZoneInfo(name.removesuffix("]")))
-
-
-def _write_time(value: time) -> str:
-    if value.tzinfo is not None and value.utcoffset() is None:
-        raise WrongTypeError(value, "a time without a zone, or with a fixed offset")
-    return value.isoformat()
-
-
 def _write_timedelta(value: timedelta) -> float:
     seconds = value.total_seconds()
-    if timedelta(seconds=seconds) != value:
+    if seconds >= timedelta.max.total_seconds() or timedelta(seconds=seconds) != value:
         raise WrongTypeError(value, "a timedelta of whole seconds if it is longer than 270 years")
     return seconds
 
@@ -125,8 +110,8 @@ SCALARS: Final[dict[Any, Codec]] = {
         _text("base64"),
     ),
     date: text_codec(date, date.isoformat, date.fromisoformat, _text("date")),
-    datetime: text_codec(datetime, _write_datetime, read_datetime, _text("date-time")),
-    time: text_codec(time, _write_time, time.fromisoformat, _text("time")),
+    datetime: text_codec(datetime, write_datetime, read_datetime, _text("date-time")),
+    time: text_codec(time, write_time, read_time, _text("time")),
     timedelta: text_codec(
         timedelta,
         _write_timedelta,
@@ -193,7 +178,7 @@ def literal_codec(values: tuple[Any, ...]) -> Codec:
     return Codec(
         f"Literal[{_listed(values)}]",
         frozenset(kind for kind, _ in back),
-        lambda value: look_up(stored_as, value),
+        lambda value: look_up(stored_as, native(value)),
         lambda stored: look_up(back, stored),
         lambda: {"enum": list(stored_as.values())},
         keeps=all(map(_is_plain, values)),

@@ -1,0 +1,214 @@
+"""The limits of a value's size and nesting.
+
+A value is measured before it is converted or encoded, because a small one can stand for a huge text: its parts may be shared. Each
+shared part is measured once. What is stored already is never measured.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Collection, Iterable, Sized
+from itertools import islice
+from json.encoder import encode_basestring
+from typing import Any, Final, TypeVar
+
+from dura.errors import InvalidValue, NotStorable
+from dura.locks import RLock
+
+T = TypeVar("T")
+
+LONGEST: Final = 200_000_000
+"""Characters of a value as JSON. SQLite's limit for a row is 1 GB, and a character takes up to four bytes."""
+
+DEEPEST: Final = 1_000
+"""Levels of lists and objects."""
+
+MOST_DIGITS: Final = 4_300
+"""Digits of an int. By default, Python reads no more."""
+
+MOST_ITEMS: Final = 5_000_000
+"""Items that are taken from an iterator."""
+
+_LARGEST_INT: Final = 10**MOST_DIGITS - 1
+_SMALLEST_INT: Final = -_LARGEST_INT
+
+SHORT: Final = 10_000
+"""Characters of a text, and bits of an int, that are far from the limits."""
+
+_TEXT: Final = frozenset({str})
+
+_FEW: Final = 100
+
+_UNDERESTIMATE: Final = 8
+"""How many times longer than its estimate a text can be, because of escapes and the digits of floats."""
+
+_PIECE: Final = 1_000_000
+"""Characters that are escaped at once to count them."""
+
+_FRAMES: Final = 8 * DEEPEST
+"""Frames that the conversion of the deepest value may need."""
+
+_recursion_limit_lock: Final = RLock()
+
+Parts = Callable[[Any], Collection[Any] | int | None]
+"""Returns the values inside an object that is not a JSON value, or the length of the text that it is stored as; None if unknown."""
+
+
+class OutOfBoundsError(Exception):
+    """A value is past a limit. The text says which, and continues the value's name."""
+
+    def of(self, what: str) -> NotStorable:
+        """Return the error for the caller. `what` names the value."""
+        return NotStorable(f"{what} cannot be stored: {self}")
+
+
+def check_bounds(value: Any, parts: Parts | None = None) -> None:
+    """Check that a value is not certainly past a limit. Only `check_length` knows the length exactly.
+
+    Raises:
+        OutOfBoundsError: It is too large, has too many levels, contains itself, or has an int with too many digits.
+        RecursionError: The caller's stack is too short for its levels; see `with_deep_stack`.
+    """
+    if type(value) is float or (type(value) is dict and _is_small(value)):
+        return
+    items = value if type(value) is dict or type(value) is list else (value,)
+    level = 1 if items is value else 0
+    if _measure(items, level, {}, parts, exact=False)[0] > LONGEST // _UNDERESTIMATE:
+        _measure(items, level, {}, parts, exact=True)
+
+
+def check_length(characters: int) -> None:
+    """Check the length of JSON text."""
+    if characters > LONGEST:
+        raise OutOfBoundsError(
+            f"it is too large: as JSON it has more than {LONGEST:,} characters. Store the data elsewhere, and its address here."
+        )
+
+
+def _is_small(value: dict[Any, Any]) -> bool:
+    """Whether a dict has only a few short scalars, as most params and results do. This takes half as long as measuring it."""
+    if len(value) > _FEW:
+        return False
+    for key, item in value.items():
+        kind = type(item)
+        if kind is str:
+            if len(item) > SHORT:
+                return False
+        elif kind is int:
+            if item.bit_length() > SHORT:
+                return False
+        elif not (item is None or kind is bool or kind is float):
+            return False
+        if type(key) is not str or len(key) > SHORT:
+            return False
+    return True
+
+
+def _measure(
+    items: Collection[Any], level: int, known: dict[int, Any], parts: Parts | None, *, exact: bool
+) -> tuple[int, int]:
+    """Return at least how many characters the items of a container take, and how many levels are below it."""
+    if level > DEEPEST:
+        raise _too_deep()
+    size = below = 0
+    if isinstance(items, dict):
+        if not exact and _TEXT.issuperset(map(type, items)):
+            size, items = 4 * len(items) + sum(map(len, items)), items.values()
+        else:
+            items = [*items, *items.values()]
+    elif len(items) > _PIECE:
+        check_length(3 * len(items) - 2)
+    before: Any = known
+    length = 0
+    for item in items:
+        if item is not before:
+            before, kind = item, type(item)
+            if kind is str:
+                length = 2 + (_escaped_length(item) if exact else len(item))
+            elif kind is int:
+                if not _SMALLEST_INT <= item <= _LARGEST_INT:
+                    raise OutOfBoundsError(
+                        f"it has an int of more than {MOST_DIGITS:,} digits. Store that as bytes."
+                    )
+                length = item.bit_length() * 3 // 10 or 1
+            elif kind is float:
+                length = len(repr(item)) if exact else 3
+            elif item is None or kind is bool:
+                length = 4
+            else:
+                length, levels = _measure_object(item, level, known, parts, exact=exact)
+                if levels > below:
+                    below = levels
+        size += length + 2
+        if size > LONGEST:
+            check_length(size - 2)
+    return size, below
+
+
+def _measure_object(
+    value: Any, level: int, known: dict[int, Any], parts: Parts | None, *, exact: bool
+) -> tuple[int, int]:
+    """Return the characters and the levels of an item of a container."""
+    key, is_json = id(value), isinstance(value, (dict, list, tuple))
+    if key in known:
+        found: tuple[int, int] | None = known[key]
+        if found is None:
+            if is_json:
+                raise OutOfBoundsError("it contains itself.")
+            return 1, 0  # Its class may know how to store that.
+        if level + found[1] > DEEPEST:
+            raise _too_deep()
+        return found
+    inside = value if is_json else len(value) if isinstance(value, str) else parts and parts(value)
+    if inside is None or isinstance(inside, int):
+        return inside or 1, 0
+    known[key] = None
+    size, below = _measure(inside, level + 1, known, parts, exact=exact)
+    found = known[key] = size, below + 1
+    return found
+
+
+def _escaped_length(text: str) -> int:
+    size = 0
+    for start in range(0, len(text), _PIECE):
+        size += len(encode_basestring(text[start : start + _PIECE])) - 2
+        check_length(size)
+    return size
+
+
+def _too_deep() -> OutOfBoundsError:
+    return OutOfBoundsError(f"it has too many levels, more than {DEEPEST:,}. Store its parts in a flat list.")
+
+
+def with_deep_stack(function: Callable[..., T], /, *args: Any) -> T:
+    """Call a function that recurses into a value. If Python's recursion limit stops it, call it again with room for `DEEPEST` levels.
+
+    So what can be stored and read does not depend on how deep the caller's stack is.
+    """
+    try:
+        return function(*args)
+    except RecursionError:
+        pass
+    with _recursion_limit_lock:
+        limit = sys.getrecursionlimit()
+        try:
+            sys.setrecursionlimit(limit + _FRAMES)
+            return function(*args)
+        finally:
+            sys.setrecursionlimit(limit)
+
+
+def as_list(items: Iterable[T], what: str) -> list[T]:
+    """Return the items as a list.
+
+    Raises:
+        InvalidValue: They come from an iterator or a range with more than `MOST_ITEMS`, which may never end.
+    """
+    if isinstance(items, Sized) and not isinstance(items, range):
+        return list(items)
+    found = list(islice(items, MOST_ITEMS + 1))
+    if len(found) > MOST_ITEMS:
+        raise InvalidValue(
+            f"{what} has more than {MOST_ITEMS:,} items, and may never end. Split them, or pass a list."
+        )
+    return found

@@ -1,0 +1,61 @@
+"""Scalars of numpy and pandas as Python's own values. Neither library is imported: a program that has such a value has loaded it."""
+
+from __future__ import annotations
+
+import sys
+from datetime import date, datetime, timedelta
+from typing import Any
+
+
+def native(value: Any) -> Any:
+    """Return Python's equal of a scalar of numpy or pandas. Other values, and those that would lose something, are returned as they are."""
+    kind = native_type(type(value))
+    if kind is None:
+        return value
+    if hasattr(value, "to_pydatetime"):
+        made = value.to_pydatetime(warn=False)
+    elif hasattr(value, "to_pytimedelta"):
+        made = value.to_pytimedelta()
+    elif kind in (datetime, timedelta):
+        return _native_time(value)
+    else:
+        made = kind(value)
+    return made if made == value else value
+
+
+def native_type(cls: type) -> type | None:
+    """Return Python's type for a scalar type of numpy or pandas; None for other types."""
+    if cls.__module__ == "builtins" or "numpy" not in sys.modules:
+        return None
+    for module, name, kind in (
+        ("numpy", "bool_", bool),
+        ("numpy", "timedelta64", timedelta),  # Before `integer`, which is its base class.
+        ("numpy", "integer", int),
+        ("numpy", "floating", float),
+        ("numpy", "str_", str),
+        ("numpy", "bytes_", bytes),
+        ("numpy", "datetime64", datetime),
+        ("pandas", "Timestamp", datetime),
+        ("pandas", "Timedelta", timedelta),
+    ):
+        if issubclass(cls, getattr(sys.modules.get(module), name, ())):
+            return kind
+    return None
+
+
+def _native_time(value: Any) -> Any:
+    made = value.item()
+    if type(made) is int and value.dtype.name.endswith("[ns]"):
+        rounded = value.astype(value.dtype.name.replace("[ns]", "[us]"))
+        made = rounded.item() if rounded == value else None
+    return made if isinstance(made, date | timedelta) else value
+
+
+def natives(value: Any) -> Any:
+    """Apply `native` to a value, and to the keys and items of the dicts, lists and tuples in it."""
+    kind = type(value)
+    if kind is dict:
+        return {native(key): natives(item) for key, item in value.items()}
+    if kind is list or kind is tuple:
+        return kind([natives(item) for item in value])
+    return native(value)

@@ -1,0 +1,60 @@
+"""Notes in a JSON value: what the plain JSON of a value does not say, such as the fields of a model that were set.
+
+A note is only added where it is needed, and changes nothing around it. So `without_notes` gives the JSON that releases without notes
+stored for the same value, and comparisons with stored values can recognise those.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+Note = dict[str, Any]
+
+_KEY: Final = "$dura"
+_VALUE: Final = "$value"
+_TAG: Final = re.compile(r"\[_dura-(\w+)=([^]]*)]")
+"""A note at the end of a time, spelled like the suffixes of RFC 9557."""
+
+
+def with_note(stored: Any, note: Note) -> Any:
+    """Add a note to a JSON value. One that is not an object is wrapped in one."""
+    if not note:
+        return stored
+    has_room = type(stored) is dict and _KEY not in stored and _VALUE not in stored
+    return {**stored, _KEY: note} if has_room else {_VALUE: stored, _KEY: note}
+
+
+def split_note(stored: Any) -> tuple[Any, Note]:
+    """Undo `with_note`."""
+    if type(stored) is not dict or type(stored.get(_KEY)) is not dict:
+        return stored, {}
+    rest = stored.copy()
+    note = rest.pop(_KEY)
+    return rest.get(_VALUE, rest), note
+
+
+def with_tags(text: str, tags: dict[str, str]) -> str:
+    """Add notes to the text of a time."""
+    return text + "".join(f"[_dura-{name}={value}]" for name, value in tags.items())
+
+
+def split_tags(text: str) -> tuple[str, dict[str, str]]:
+    """Undo `with_tags`."""
+    return (_TAG.sub("", text), dict(_TAG.findall(text))) if "[_dura-" in text else (text, {})
+
+
+def may_have_notes(text: str) -> bool:
+    """Whether `without_notes` may change the value of this JSON text."""
+    return _KEY in text or "[_dura-" in text
+
+
+def without_notes(stored: Any) -> Any:
+    """Return a copy of a JSON value without any of its notes."""
+    stored = split_note(stored)[0]
+    kind = type(stored)
+    if kind is dict:
+        return {split_tags(key)[0]: without_notes(item) for key, item in stored.items()}
+    if kind is list:
+        return [without_notes(item) for item in stored]
+    return split_tags(stored)[0] if kind is str else stored

@@ -1,0 +1,134 @@
+"""The types of pydantic."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Any, Final
+
+from dura.errors import shown
+from dura.natives import native
+from dura.notes import split_note, with_note
+from dura.values.codecs import Codec, Schema, WrongTypeError
+from dura.values.containers import DICT
+from dura.values.differences import Comparison, LostError, corrected
+from dura.values.plain import JSON
+
+_SPELLINGS: Final = (
+    {"by_alias": True},
+    {"by_alias": True, "exclude_unset": True},  # For defaults that are not valid: `name: str = None`.
+    {"by_alias": False},  # For aliases that the model writes and does not read.
+)
+"""How a value is written. The first one that comes back is stored."""
+
+
+def is_of_pydantic(annotation: Any) -> bool:
+    """Whether an annotation is a model, a dataclass or another type of pydantic. Only then is pydantic used."""
+    return "pydantic" in sys.modules and (
+        hasattr(annotation, "__get_pydantic_core_schema__") or "__pydantic_core_schema__" in vars(annotation)
+    )
+
+
+def pydantic_codec(cls: Any, wanted: str) -> Codec:
+    """Return the codec for a type of pydantic.
+
+    Its JSON may lack something, so each value is read back when it is stored. What is missing is added as a note, such as which fields
+    were set. Secrets, excluded fields and private attributes are never stored, so a value that needs them is refused.
+    """
+    from pydantic import BaseModel, RootModel, TypeAdapter
+
+    adapter = TypeAdapter(cls)
+
+    def convert(value: Any) -> Any:
+        problems = []
+        for spelling in _SPELLINGS:
+            try:
+                return written(value, spelling)
+            except WrongTypeError as problem:
+                problems.append(problem)
+        raise problems[0]
+
+    def written(value: Any, spelling: dict[str, Any]) -> Any:
+        try:
+            stored = adapter.serializer.to_python(
+                value, mode="json", round_trip=True, warnings=False, fallback=_known, **spelling
+            )
+        except Exception as error:
+            raise WrongTypeError(
+                value, f"{wanted} that pydantic can write as JSON ({shown(error)})"
+            ) from error
+        try:
+            back = validated(stored)
+        except WrongTypeError as problem:
+            if type(value) is cls:
+                raise WrongTypeError(value, f"{wanted} whose JSON passes its own validation") from problem
+            raise WrongTypeError(value, wanted) from None
+        if type(back) is not type(value):
+            raise _lost(value, wanted, "")
+        comparison = Comparison()
+        try:
+            note = comparison.note(value, back)
+            back = corrected(back, note)
+            is_same = not note or not comparison.note(value, back)
+        except LostError as lost:
+            raise _lost(value, wanted, "".join(reversed(lost.path))) from None
+        if (
+            not is_same
+            or (comparison.has_opaque_parts and back != value)
+            or (comparison.has_made_defaults and spelling is not _SPELLINGS[0])
+        ):
+            raise _lost(value, wanted, "")
+        return with_note(stored, note)
+
+    def validated(stored: Any) -> Any:
+        try:
+            return adapter.validate_json(json.dumps(stored, allow_nan=False))
+        except RecursionError:
+            raise
+        except Exception as error:
+            raise WrongTypeError(stored, f"{wanted} ({shown(error)})") from error
+
+    def restore(stored: Any) -> Any:
+        stored, note = split_note(stored)
+        return corrected(validated(stored), note)
+
+    is_dict = isinstance(cls, type) and issubclass(cls, BaseModel) and not issubclass(cls, RootModel)
+    return Codec(wanted, DICT if is_dict else JSON, convert, restore, lambda: _schema(adapter))
+
+
+def _known(value: Any) -> Any:
+    """Convert a value that pydantic does not know."""
+    if (made := native(value)) is value:
+        raise TypeError(f"it does not know {type(value).__name__}")
+    return made
+
+
+def _lost(value: Any, wanted: str, path: str) -> WrongTypeError:
+    problem = WrongTypeError(value, f"{wanted} that comes back equal from the JSON that pydantic makes")
+    if path:
+        problem.advice = (
+            f"{wanted}{path} would change. Secrets, excluded fields and private attributes are not stored, and other fields come "
+            "back as the type that they declare."
+        )
+    return problem
+
+
+def _schema(adapter: Any) -> Schema:
+    from pydantic.json_schema import GenerateJsonSchema
+
+    class Generator(GenerateJsonSchema):
+        def enum_schema(self, schema: Any) -> Schema:
+            """Add the names of the members."""
+            names = [member.name for member in schema["members"]]
+            return {**super().enum_schema(schema), "x-enum-varnames": names}
+
+        def decimal_schema(self, schema: Any) -> Schema:
+            """Say that text must be a number, which pydantic leaves out."""
+            parts = super().decimal_schema(schema).get("anyOf", [])
+            number: Schema = next((part for part in parts if part.get("type") == "number"), {})
+            places = schema.get("decimal_places")
+            step = {"multipleOf": float(f"1e-{places}")} if places is not None else {}
+            return {**step, **number, "type": ["string", "number"], "format": "decimal"}
+
+    schema: Schema = adapter.json_schema(schema_generator=Generator)
+    return schema

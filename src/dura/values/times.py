@@ -1,0 +1,76 @@
+"""Times as text: ISO 8601, followed by what that leaves out."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime, time, timezone
+from typing import Final, TypeVar
+
+from dura.notes import split_tags, with_tags
+from dura.values.codecs import WrongTypeError
+
+T = TypeVar("T", datetime, time)
+
+_NO_NAME: Final = re.compile(r"(UTC)?([-+][\d:.]+)?|.*].*")
+"""Names of zones that only repeat the offset, or that a tag cannot hold."""
+
+
+def write_datetime(value: datetime) -> str:
+    """Write a time with its zone's name, as in RFC 9557, since adding a day needs more than the offset."""
+    key = getattr(value.tzinfo, "key", None)  # Only a ZoneInfo has it.
+    if not key:
+        return _tagged(value)
+    text = f"{value.isoformat()}[{key}]"
+    offset_tells = not value.fold or value.replace(fold=0).utcoffset() != value.utcoffset()
+    return text if offset_tells else with_tags(text, {"fold": "1"})
+
+
+def read_datetime(text: str) -> datetime:
+    """Read an ISO 8601 time, which may end with the name of its zone: `[Europe/Berlin]`."""
+    text, tags = split_tags(text)
+    text, _, key = text.partition("[")
+    value = datetime.fromisoformat(text)
+    if key:
+        from zoneinfo import ZoneInfo  # Takes long to load, and few times need it.
+
+        value = _in_zone(value, value.replace(tzinfo=ZoneInfo(key.removesuffix("]"))))
+    return _with_tags_applied(value, tags)
+
+
+def write_time(value: time) -> str:
+    """Write a time of day."""
+    if value.tzinfo is not None and value.utcoffset() is None:
+        raise WrongTypeError(value, "a time without a zone, or with a fixed offset")
+    return _tagged(value)
+
+
+def read_time(text: str) -> time:
+    """Read a time of day."""
+    text, tags = split_tags(text)
+    return _with_tags_applied(time.fromisoformat(text), tags)
+
+
+def _in_zone(value: datetime, local: datetime) -> datetime:
+    """Keep the clock time if the zone has the offset for it. `astimezone` would move a time that the clocks skip."""
+    for reading in (local, local.replace(fold=1)):
+        if reading.utcoffset() == value.utcoffset():
+            return reading
+    return value.astimezone(local.tzinfo)
+
+
+def _tagged(value: datetime | time) -> str:
+    tags = {"fold": "1"} if value.fold else {}
+    if value.tzinfo is not None:
+        try:
+            name = value.tzname()
+        except NotImplementedError:
+            name = None
+        if name and not _NO_NAME.fullmatch(name):
+            tags["name"] = name
+    return with_tags(value.isoformat(), tags) if tags else value.isoformat()
+
+
+def _with_tags_applied(value: T, tags: dict[str, str]) -> T:
+    if "name" in tags and (offset := value.utcoffset()) is not None:
+        value = value.replace(tzinfo=timezone(offset, tags["name"]))
+    return value.replace(fold=1) if "fold" in tags else value
