@@ -13,7 +13,7 @@ from dura.app.handler import Handler
 from dura.app.retrying import decisive, function_failed
 from dura.app.run import Stop, TaskRun
 from dura.app.run_store import RunStore
-from dura.app.steps import NO_RESULT, Step
+from dura.app.steps import Step
 from dura.app.undoing import Undoing
 from dura.codec import encode
 from dura.current import CurrentClaim
@@ -101,7 +101,7 @@ async def _undo(replay: AsyncRun, function: Callable[[], Awaitable[Any]]) -> Non
     async def call_steps() -> None:
         for step, fn, args, kwargs in steps:
             try:
-                await AsyncContext(run, loop.calls).step(Step(step, returns=NO_RESULT), fn, *args, **kwargs)
+                await AsyncContext(run, loop.calls).step(Step(step, discard_result=True), fn, *args, **kwargs)
             except StepFailed as failure:
                 undoing.failures.append(failure)
 

@@ -116,10 +116,10 @@ class BaseContext:
             name = self._name(step)
             return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs)
         name, was = self._name(step.name), step.was and self._name(step.was)
-        if step.returns is NO_TYPE:
-            codec = returns(fn)
+        if step.discard_result:
+            codec = NO_RESULT
         else:
-            codec = NO_RESULT if step.returns is NO_RESULT else codec_of(step.returns)
+            codec = returns(fn) if step.returns is NO_TYPE else codec_of(step.returns)
         first_name = name if was is None else self._first_name(name, was)
         return StepCall(name, was, first_name, step, timeout_of(step.timeout), codec, fn, args, kwargs)
 

@@ -14,7 +14,7 @@ from dura.app.definition import Definition
 from dura.app.retrying import function_failed
 from dura.app.run import Stop, TaskRun, current_run
 from dura.app.run_store import RunStore
-from dura.app.steps import NO_RESULT, Step
+from dura.app.steps import Step
 from dura.app.timeouts import end_at_deadline
 from dura.app.undoing import Undoing
 from dura.checks import timeout_of
@@ -159,7 +159,7 @@ def _undo(run: TaskRun, context: Context, function: Callable[[], Any]) -> None:
     undoing = Undoing(run, raised)
     for step, fn, args, kwargs in undoing.steps():
         try:
-            context.step(Step(step, returns=NO_RESULT), fn, *args, **kwargs)
+            context.step(Step(step, discard_result=True), fn, *args, **kwargs)
         except StepFailed as failure:
             undoing.failures.append(failure)
     undoing.end()

@@ -12,8 +12,7 @@ from typing import Any, Final, NamedTuple
 from dura.checks import check_integer, check_name, seconds_of
 from dura.durations import Duration
 from dura.errors import InvalidValue, shown
-from dura.values import Codec
-from dura.values.codecs import WrongTypeError
+from dura.values import Codec, codec_of
 
 ATTEMPTS: Final = 5
 """The default number of attempts of a step, and of the code between steps."""
@@ -33,12 +32,15 @@ NO_TYPE: Final[Any] = object()
 """Stands for a type that is not given, since None is a type too."""
 
 
-def _ignore(value: Any) -> None:
-    if iscoroutine(value):  # It has done nothing yet.
-        raise WrongTypeError(value, "a result")
+class _Discarding(Codec):
+    __slots__ = ()
+
+    def dump(self, value: Any, where: str = "", what: str = "result") -> None:
+        if iscoroutine(value):  # It has done nothing yet, and is refused.
+            codec_of(None).dump(value, where, what)
 
 
-NO_RESULT: Final = Codec("None", frozenset({NoneType}), _ignore, lambda _: None)
+NO_RESULT: Final[Codec] = _Discarding("None", frozenset({NoneType}), lambda _: None, lambda _: None)
 """In place of a type: whatever the function returns is ignored."""
 
 
@@ -52,6 +54,7 @@ class Step:
         timeout: The longest that one attempt may take, in seconds or as a timedelta.
         returns: The type of the result, if the function does not declare it.
         was: The step's former name, so that tasks which have finished it under that name do not repeat it.
+        discard_result: Store only that the step has finished, and return None, whatever the function returns.
     """
 
     name: str
@@ -59,6 +62,7 @@ class Step:
     timeout: Duration | None = None
     returns: Any = NO_TYPE
     was: str | None = None
+    discard_result: bool = False
 
     def __post_init__(self) -> None:
         check_name(self.name, "a step's name")
@@ -67,6 +71,10 @@ class Step:
             raise InvalidValue(f"timeout must be > 0 seconds, not {shown(self.timeout)}")
         if self.was is not None:
             check_name(self.was, "was")
+        if not isinstance(self.discard_result, bool):
+            raise InvalidValue(f"discard_result must be True or False, not {shown(self.discard_result)}")
+        if self.discard_result and self.returns is not NO_TYPE:
+            raise InvalidValue(f"step {self.name!r} discards its result, so leave out returns=")
 
 
 @dataclass(slots=True)
