@@ -69,8 +69,9 @@ def test_an_ordinary_spelling_gives_its_value(text: str, value: object) -> None:
         ("1\n2\n", "2", "put several values into a list"),
         (" ", " ", "empty"),
         ("[" * 1_000_000, "", "nested too deeply"),
+        ("[" * 1_001 + "]" * 1_001, "", "more than 1,000"),
     ],
-    ids=range(21),
+    ids=range(22),
 )
 def test_a_refusal_names_the_cause_and_its_place(text: str, part: str, words: str) -> None:
     with pytest.raises(InvalidJson) as refusal:

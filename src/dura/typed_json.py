@@ -13,6 +13,7 @@ import sys
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
+from dura.bounds import DEEPEST, OutOfBoundsError, check_bounds, with_deep_stack
 from dura.text_files import decode_text
 
 _STRING: Final = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
@@ -69,13 +70,18 @@ def read_json(text: str) -> Any:
     if text.startswith("\ufeff"):
         text = f" {text[1:]}"  # Keeps the positions.
     try:
-        return _Reader(text).read()
+        value = with_deep_stack(lambda: _Reader(text).read())
+        if text.count("[") + text.count("{") > DEEPEST:
+            with_deep_stack(check_bounds, value)
     except json.JSONDecodeError as error:
         raise _malformed(error) from error
+    except OutOfBoundsError as error:
+        raise InvalidJson(str(error).removesuffix("."), slice(0, 0)) from None
     except RecursionError:
-        raise InvalidJson("it is nested too deeply", slice(0, 0)) from None
+        raise InvalidJson(f"it is nested too deeply: more than {DEEPEST:,} levels", slice(0, 0)) from None
     except MemoryError:
         raise InvalidJson("it is too large for the memory", slice(0, 0)) from None
+    return value
 
 
 def decode_json_file(content: bytes) -> str:

@@ -15,6 +15,7 @@ import dura.cli
 import dura_tui.cli
 from conftest import Address, started
 from dura import DurableEngine, WorkflowSuspended
+from dura.bounds import DEEPEST
 from dura.display import printable
 from dura.redaction import MARK
 from odd_values import odd_text, odd_value
@@ -86,10 +87,18 @@ def test_every_stored_value_is_printed_as_json_of_the_same_value(
 
 def test_piped_state_can_be_stored_again_unchanged(engine: DurableEngine, path: Address) -> None:
     chance = Random(1)
-    deep = json.loads("[" * 150 + '"\xad"' + "]" * 150)
-    for value in (deep, "\xad" * 100_000, *(odd_value(chance) for _ in range(15))):
+    for value in ("\xad" * 100_000, *(odd_value(chance) for _ in range(15))):
         engine.set_state(namespace="a", key="b", value=value)
         with redirect_stdout(io.StringIO()) as pipe:
             assert dura.cli.main(["state", str(path), "a", "b"]) == 0
         assert dura.cli.main(["set-state", str(path), "a", "c", f"--value={pipe.getvalue()}"]) == 0
         assert json.dumps(engine.get_state(namespace="a", key="c")) == json.dumps(value)
+
+
+def test_the_deepest_value_is_read_and_printed(engine: DurableEngine, path: Address) -> None:
+    deepest = "[" * DEEPEST + '"\\u00ad"' + "]" * DEEPEST
+    assert dura.cli.main(["set-state", str(path), "a", "b", "--value", deepest]) == 0
+    for form in ((), ("--json",)):
+        with redirect_stdout(io.StringIO()) as pipe:
+            assert dura.cli.main(["state", str(path), "a", "b", *form]) == 0
+        assert deepest in "".join(pipe.getvalue().split())

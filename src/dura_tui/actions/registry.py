@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from dura.bounds import with_deep_stack
 from dura.clock import to_text
 from dura.errors import ActionRefused, InvalidValue
 from dura.lists.documents import escaped
@@ -446,4 +447,4 @@ def _typed(form: dict[str, Any], value: Any) -> str:
 
 
 def _json(value: Any) -> str:
-    return escaped(json.dumps(value, ensure_ascii=False))
+    return escaped(with_deep_stack(lambda: json.dumps(value, ensure_ascii=False)))

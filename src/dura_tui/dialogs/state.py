@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from textual.widget import Widget
 
+from dura.bounds import with_deep_stack
 from dura.jsontext import laid_out
 from dura.lists.cells import EMPTY, Cell, cell
 from dura.lists.printing import lines
@@ -141,7 +142,11 @@ class EditDialog(DeleteDialog):
         """Describe what others have changed in the meantime, and show the value that will be stored."""
         self._label.update(lines([self._state()]))
         written = self._begun is not None and self._present != self._begun
-        becomes = [value_line(request.value, _SHOWN) for request in self.requests()] if written else []
+        becomes = (
+            [with_deep_stack(value_line, request.value, _SHOWN) for request in self.requests()]
+            if written
+            else []
+        )
         self._becomes.update(lines([(("becomes ", "bright_black"), (line, "green")) for line in becomes]))
         self._becomes.display = bool(becomes)
 
