@@ -24,7 +24,7 @@ from dura_tui.arguments import make_parser
 from released.dumps import restore
 from released.world import World
 
-_SCRIPT = """
+_SCRIPT_11DD368 = """
     dura status STORE --limit 100 --json
     dura tasks STORE --limit 200 --json
     dura task STORE @failed --json
@@ -97,7 +97,51 @@ _SCRIPT = """
     dura upgrade STORE --compact --json
     dura copy STORE OTHER
 """
-"""Run in this order on the store of 11dd368. `@case` is the id of a task, and OTHER a file that does not exist."""
+
+_SCRIPT_F67FF24 = """
+    dura status STORE --limit 100 --json
+    dura tasks STORE --json
+    dura task STORE @failed --json
+    dura task STORE @completed --json
+    dura task STORE @waiting --json
+    dura leases STORE --json
+    dura sleeping STORE --json
+    dura events STORE --json
+    dura state STORE --json
+    dura state STORE shop --json
+    dura state STORE shop stock --json
+    dura-tui STORE --watch @completed
+    dura-tui STORE --watch @failed
+    dura-tui STORE --watch @cancelled
+    dura set-state STORE shop open --value true --json
+    dura-tui STORE --json
+    dura-tui STORE --json --view overview
+    dura-tui STORE --json --view tasks
+    dura-tui STORE --json --view failures
+    dura-tui STORE --json --view leases
+    dura-tui STORE --json --view sleeping
+    dura-tui STORE --json --view events
+    dura-tui STORE --json --view workers
+    dura-tui STORE --json --view queues
+    dura-tui STORE --json --view state
+    dura-tui STORE --json --view audit
+    dura-tui STORE --json --view approvals
+    dura emit STORE proceed --payload 1 --json
+    dura emit STORE proceed --json
+    dura extend STORE @running --by 1h --json
+    dura requeue STORE @failed --json
+    dura cancel STORE @asleep --json
+    dura wake STORE @delayed --json
+    dura delete-state STORE shop open --json
+    dura audit STORE --json
+    dura cleanup STORE --dry-run --json
+    dura cleanup STORE --json
+    dura check STORE --json
+    dura upgrade STORE --compact --json
+"""
+
+_SCRIPTS = {"11dd368": _SCRIPT_11DD368, "f67ff24": _SCRIPT_F67FF24}
+"""Each is run in order on the store of its release. `@case` is the id of a task, and OTHER a file that does not exist."""
 
 
 def flags() -> dict[str, list[str]]:
@@ -108,10 +152,10 @@ def flags() -> dict[str, list[str]]:
     }
 
 
-def outputs(folder: Path) -> dict[str, list[str]]:
-    """The exit code of each line of the script, and the fields that it prints with their types."""
-    store, world, found = folder / "store.db", World.load("store-11dd368"), {}
-    restore("store-11dd368", store)
+def outputs(folder: Path, release: str) -> dict[str, list[str]]:
+    """The exit code of each line of a release's script, and the fields that it prints with their types."""
+    store, world, found = folder / "store.db", World.load(f"store-{release}"), {}
+    restore(f"store-{release}", store)
     world.seconds += 1
     DurableEngine(store, clock=world.now).close()
     meanings = {f"@{case}": task_id for case, task_id in world.ids.items()}
@@ -127,7 +171,7 @@ def outputs(folder: Path) -> dict[str, list[str]]:
         patch.multiple("dura.clock", datetime=Stopped, time=stopped),
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
     ):
-        for line in map(str.strip, _SCRIPT.strip().splitlines()):
+        for line in map(str.strip, _SCRIPTS[release].strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

@@ -8,7 +8,6 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
-from dura.address import is_server
 from released.world import FIXTURES
 
 SCHEMA = "released"
@@ -18,7 +17,7 @@ SCHEMA = "released"
 def restore(store: str, address: Path | str) -> None:
     """Put a recorded store at an address."""
     script = (FIXTURES / f"{store}.sql").read_text("utf-8")
-    if is_server(str(address)):
+    if "://" in str(address):  # dura 2.0.0, which runs this too, has no `is_server`.
         import psycopg
 
         url, _, schema = str(address).partition("&schema=")

@@ -29,6 +29,7 @@ def public_names(tree: Path) -> list[str]:
     # `@app.task` and `app.using` return the last two.
     names = {"dura.filters:parse", "dura.filters:to_line", "dura.testing:dura_sandbox"}
     names |= {"dura.app.task:Task", "dura.app.transactions:Writer"}
+    names = {name for name in names if describe(name) is not None}
     for module, imported in re.findall(r"from (dura\S*) import (\w+(?:, \w+)*)", text):
         exported = getattr(import_module(module), "__all__", [])
         names |= {f"{module}:{name}" for name in (*imported.split(", "), *exported)}

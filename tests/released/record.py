@@ -36,7 +36,7 @@ def main() -> None:
         if arguments.what == "stores":
             _record_stores(Path(folder), arguments.commit)
         else:
-            _write_json(f"surface-{arguments.commit}", _run(Path(folder), "surface"))
+            _write_json(f"surface-{arguments.commit}", _run(Path(folder), "surface", arguments.commit))
 
 
 def _record_stores(release: Path, commit: str) -> None:

@@ -25,7 +25,7 @@ if __name__ == "__main__":
     surface = {
         "names": {name: python_api.describe(name) for name in python_api.public_names(Path.cwd())},
         "flags": command_lines.flags(),
-        "outputs": _without_repeats(command_lines.outputs(Path.cwd())),
+        "outputs": _without_repeats(command_lines.outputs(Path.cwd(), sys.argv[1])),
         "settings": command_lines.settings(),
     }
     json.dump(surface, sys.stdout)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from dura.records import ClaimedTask, maker
 from dura_tui import config
 from released import command_lines, python_api
 from released.dumps import restore
@@ -17,9 +18,22 @@ if TYPE_CHECKING:
     from postgres.server import LocalServer
 
 
+COLLISIONS = {
+    "f67ff24": {
+        "dura tasks STORE --json": (".truncated:bool",),
+        "dura-tui STORE --json": (".events[].payload:str", ".approvals[].params:str", ".tasks."),
+    }
+}
+"""The beginnings of fields to which 11dd368 gave another type. Its type stands."""
+
+
 @pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
 def released(request: pytest.FixtureRequest) -> Any:
-    return json.loads(request.param.read_text("utf-8"))
+    commit = request.param.stem.removeprefix("surface-")
+    surface = json.loads(request.param.read_text("utf-8")) | {"commit": commit}
+    for line, fields in COLLISIONS.get(commit, {}).items():
+        surface["outputs"][line] = [each for each in surface["outputs"][line] if not each.startswith(fields)]
+    return surface
 
 
 def assert_kept(before: dict[str, list[str]], now: Any) -> None:
@@ -31,12 +45,17 @@ def test_names_and_parameters_are_kept(released: Any) -> None:
     assert_kept(released["names"], python_api.describe)
 
 
+def test_a_record_is_made_of_the_fields_that_it_had_in_f67ff24() -> None:
+    made = maker(ClaimedTask)("run", "task", 1, "job", [2], 3, "mail", 4, 5)
+    assert (made.run_id, made.params, made.queue, made.deferrals) == ("run", [2], "mail", 5)
+
+
 def test_commands_and_flags_are_kept(released: Any) -> None:
     assert_kept(released["flags"], command_lines.flags().get)
 
 
 def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path) -> None:
-    assert_kept(released["outputs"], command_lines.outputs(tmp_path).get)
+    assert_kept(released["outputs"], command_lines.outputs(tmp_path, released["commit"]).get)
 
 
 def test_json_fields_of_a_copy_are_kept(tmp_path: Path, server: LocalServer | None) -> None:
