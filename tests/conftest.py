@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
 
 from counts import Count, Counts, counter
 from dura import ClaimedTask, DurableEngine
@@ -52,6 +53,9 @@ def pytest_configure(config: pytest.Config) -> None:
         suppress_health_check=[hypothesis.HealthCheck.too_slow],
     )
     hypothesis.settings.load_profile("steady")
+    if "DURA_TEST_SOAK" not in os.environ:
+        # It would parse all modules that this process happens to have loaded, and draw their constants too.
+        pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda _: False)
     if (file := config.getoption("--counts")) and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Counts(Path(file)))
 
@@ -118,9 +122,10 @@ def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
     if not request.config.getoption("--postgres"):
         yield None
         return
+    from postgres.kept_sessions import kept_sessions
     from postgres.server import LocalServer
 
-    with LocalServer(fsync="off", autovacuum="off") as started:
+    with LocalServer(fsync="off", autovacuum="off") as started, kept_sessions.shared():
         yield started
 
 

@@ -1,13 +1,16 @@
-"""A `Sandbox` whose stores are on the server, if the tests run with one."""
+"""A `Sandbox` whose stores are ready made: files, or on the server if the tests run with one."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
-from dura import Dura
+from dura import Dura, DurableEngine
 from dura.testing import Sandbox
 
 if TYPE_CHECKING:
@@ -25,8 +28,26 @@ class _ServerSandbox(Sandbox):
         return address
 
 
+class _FileSandbox(Sandbox):
+    def _new_address(self, app: Dura) -> str:
+        address = super()._new_address(app)
+        Path(address).write_bytes(_empty_store())
+        return address
+
+
+@cache
+def _empty_store() -> bytes:
+    """Copying a store is quicker than making one."""
+    with TemporaryDirectory() as folder:
+        DurableEngine(path := Path(folder, "store.db")).close()
+        return path.read_bytes()
+
+
 @contextmanager
 def sandbox_on(server: LocalServer | None, now: datetime | None = None) -> Iterator[Sandbox]:
-    with ExitStack() as stores, Sandbox() if server is None else _ServerSandbox(server, stores) as sandbox:
+    with (
+        ExitStack() as stores,
+        _FileSandbox() if server is None else _ServerSandbox(server, stores) as sandbox,
+    ):
         sandbox.now = now or sandbox.now
         yield sandbox
