@@ -141,8 +141,8 @@ async def test_extend_adds_to_what_is_left_without_a_question(
         await pilot.press("x")
         await says(pilot, "Extend the lease", "resize_image")
         await type_over(pilot, "-3")
-        await says(pilot, "✗ a number of seconds above 0")
-        await type_over(pilot, "120")
+        await says(pilot, "✗ seconds, or a duration such as 1h 30m")
+        await type_over(pilot, "2min")
         await pilot.press("enter")
         await says(pilot, "✓ extended the lease of resize_image", "3m 00s")
     assert before == "2026-01-01T00:01:00.000000+00:00"
@@ -333,6 +333,7 @@ async def test_the_palette_runs_the_same_actions(
 
 
 @pytest.mark.parametrize("name", ACTIONS)
+@pytest.mark.sqlite
 async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
     name: str, path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:

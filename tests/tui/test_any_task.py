@@ -50,6 +50,8 @@ from dura_tui.views.all_views import KINDS
 from dura_tui.widgets.live_table import LiveTable, Row
 from tui.harness import go_to, monitor, running, table, text, until
 
+pytestmark = pytest.mark.sqlite
+
 FEW: Final[Any] = {
     "deadline": None,
     "database": None,

@@ -17,6 +17,8 @@ from dura_tui.theme import OURS, after
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running, says
 
+pytestmark = pytest.mark.sqlite
+
 # What is left of a colour in linear light, for eyes that lack one of the three kinds of cones (Machado and others, 2009).
 EYES = {
     "usual": ((1, 0, 0), (0, 1, 0), (0, 0, 1)),

@@ -13,6 +13,8 @@ from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from tui.harness import go_to, monitor, running, says, text, until
 
+pytestmark = pytest.mark.sqlite
+
 EVIL = "ok\x1b]0;title\x07\x9b31m\u202e\ttab\nend"
 HELD = "\x1b\x07\x9b\u202e\t"
 

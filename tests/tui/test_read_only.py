@@ -17,6 +17,8 @@ from dura_tui.keys import KEYS, VIEW_KEYS
 from scheduling import scheduled
 from tui.harness import Screen, Shop, fill, go_to, monitor, running, says, table, text, until, view
 
+pytestmark = pytest.mark.sqlite
+
 
 @pytest.fixture
 def shop(engine: DurableEngine) -> Shop:

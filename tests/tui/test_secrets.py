@@ -18,6 +18,8 @@ from dura_tui.keys import VIEW_KEYS
 from secret_store import SECRET, fill
 from tui.harness import Screen, go_to, monitor, running, says, table, text, until, view
 
+pytestmark = pytest.mark.sqlite
+
 WIDE = (200, 50)
 
 

@@ -12,6 +12,8 @@ from dura_tui.app import DuraApp
 from dura_tui.views import panes
 from tui.harness import Screen, fill, go_to, monitor, running, says, table, text, until, view
 
+pytestmark = pytest.mark.sqlite
+
 WIDE = (160, 40)
 
 

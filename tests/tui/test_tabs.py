@@ -17,6 +17,8 @@ from dura_tui.views.tabs import ALWAYS_USED, tabs, used
 from dura_tui.widgets.bars import tab_line
 from tui.harness import ask, header, monitor, running, says
 
+pytestmark = pytest.mark.sqlite
+
 COUNTS = {"leases": "12", "sleeping": "3", "tasks": "12.3k", "failures": "46", "approvals": "999+"}
 
 

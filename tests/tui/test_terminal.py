@@ -17,7 +17,7 @@ from dura import DurableEngine
 from dura_tui.terminal.hangup import HUNG_UP
 from tui.far_end import Terminal
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.crash, pytest.mark.sqlite]
 
 
 @pytest.fixture

@@ -108,6 +108,8 @@ class Finder(PathFinder):
 
 sys.meta_path.insert(0, Finder)
 from dura_tui.cli import main
+
+pytestmark = pytest.mark.sqlite
 sys.exit(main([path]))
 """
 """The monitor with a Textual that calls something otherwise."""

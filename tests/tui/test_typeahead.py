@@ -21,6 +21,8 @@ from tui.far_end import Terminal
 from tui.harness import fill, monitor, running, says, until, view
 from tui.settling import LONGEST
 
+pytestmark = pytest.mark.sqlite
+
 
 def test_a_filter_typed_at_once_is_a_filter_and_no_keys(path: Address) -> None:
     engine = DurableEngine(path)
