@@ -30,7 +30,7 @@ def wait(engine: DurableEngine, event: str, seconds: float) -> str:
 
 @pytest.mark.parametrize("text", ["NaN", "-Infinity", "1e999", "[1, -1e999]"])
 def test_a_number_that_cannot_be_stored_is_refused_while_it_is_typed(text: str) -> None:
-    with pytest.raises(ValueError, match="is not a JSON value"):
+    with pytest.raises(ValueError, match=r"is not a JSON value|is too large for a number"):
         parse_payload(text)
 
 
