@@ -1,7 +1,7 @@
 """Stored values: JSON text.
 
-A value is returned as JSON has it: a tuple becomes a list, a number as a key becomes text, and a scalar of numpy becomes Python's. The engine also returns the decoded
-text when it has just computed a value, so that the first run and later ones see the same.
+A value is returned as JSON has it: a tuple becomes a list, a number as a key becomes text, and a scalar of numpy becomes Python's. The
+engine also returns the decoded text when it has just computed a value, so that the first run and later ones see the same.
 """
 
 from __future__ import annotations
