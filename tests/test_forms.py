@@ -190,6 +190,7 @@ NOT_TYPED: list[tuple[Any, str, str]] = [
     (list[int], "1, 2", "must be a list (whole number), not '1, 2'"),
     (Refund, "5", "must be an object with amount (number), note (text, optional), color (one of: red, green, optional), not '5'"),
     (Refund, '{"amount": "x"}', "amount must be a number, not 'x'"),
+    (Refund, '{"amount": 1, "amount": 2}', "the key 'amount' has a second value"),
     (Any, "hello", "must be any JSON value, not 'hello'"),
 ]  # fmt: skip
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import pairwise, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
-from dura.address import without_password
+from dura.address import read_address, without_password
 from dura.shell import quoted
 
 if TYPE_CHECKING:
@@ -43,6 +43,14 @@ class Parser(argparse.ArgumentParser):
             super()._print_message(message, file)
 
 
+def address(value: str) -> str:
+    """The type of an argument that names a store: the path of its file, or the URL of its server."""
+    try:
+        return read_address(value, lambda warning: print(f"warning: {warning}", file=sys.stderr))  # noqa: T201
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"it {error}") from error
+
+
 def without_value(words: Sequence[str]) -> str | None:
     """Return an option with the value `--`, such as `--name=--`. argparse would take it for the end of the options."""
     options = takewhile(lambda word: word != "--", words)
@@ -62,8 +70,8 @@ def advised(message: str, words: Sequence[str]) -> str:
 def without_passwords(message: str, words: Sequence[str]) -> str:
     """Return a message that may quote words of the command line, without the passwords of those that are addresses."""
     for word in words:
-        address = word.partition("=")[2] if re.match(r"--?[\w-]+=", word) else word
-        if (shown := without_password(address)) != address:
-            for written in (repr(address)[1:-1], quoted(address), address):
+        given = word.partition("=")[2] if re.match(r"--?[\w-]+=", word) else word
+        if (shown := without_password(given)) != given:
+            for written in (repr(given)[1:-1], quoted(given), given):
                 message = message.replace(written, shown)
     return message

@@ -193,6 +193,9 @@ class RetryAfter(Exception):
         ValueError: It is none of these. Like any other exception, that costs an attempt.
     """
 
+    until: datetime | None = None
+    """When the next attempt may begin, if that was given."""
+
     def __init__(self, seconds: Duration | datetime, reason: str = "") -> None:
         from dura.moments import parse_pause  # Few programs need it.
 
@@ -200,8 +203,7 @@ class RetryAfter(Exception):
             pause = parse_pause(seconds)
         except raised_by_dura(ValueError) as error:
             raise ValueError(f"RetryAfter cannot tell how long to wait: {error}") from None
-        self.until: datetime | None = pause if isinstance(pause, datetime) else None
-        """When the next attempt may begin, if that was given."""
+        self.until = pause if isinstance(pause, datetime) else None
         self.seconds: float = (
             (pause - system_clock()).total_seconds() if isinstance(pause, datetime) else pause
         )
@@ -209,8 +211,8 @@ class RetryAfter(Exception):
         super().__init__(reason or f"try again {when}")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A step may raise it in a process of its own."""
-        return RetryAfter, (self.until or self.seconds, str(self))
+        """A step may raise it in a process of its own. By default, pickle would pass the message as `seconds`."""
+        return Exception.__new__, (type(self), *self.args), vars(self)
 
 
 class StepFailed(EngineError):

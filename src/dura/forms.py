@@ -30,6 +30,7 @@ from typing import Any, Final
 from dura.errors import InvalidValue, raised_by_dura, shown
 from dura.formats import STORED, TYPED
 from dura.numbers import AmbiguousError, parse_integer, parse_number
+from dura.typed_json import InvalidJson, read_json
 
 Form = Mapping[str, Any]
 
@@ -118,7 +119,9 @@ def read_answer(form: Form, text: str) -> Any:
         except _ProblemError as problem:
             wrong = max(wrong, problem, key=lambda each: each.depth)
         except raised_by_dura(ValueError, ArithmeticError, RecursionError) as error:
-            if isinstance(error, AmbiguousError) and read is _read_spelling:
+            if isinstance(error, InvalidJson) and text.lstrip().startswith(("{", "[")) and not wrong.depth:
+                wrong = _ProblemError(f"the answer cannot be read as JSON: {error}", 0)
+            elif isinstance(error, AmbiguousError) and read is _read_spelling:
                 raise InvalidValue(str(error)) from None
     raise InvalidValue(str(wrong))
 
@@ -342,7 +345,7 @@ def _read(form: Form, text: str) -> Any:
         case "string":
             return text
         case _:
-            return json.loads(bare)
+            return read_json(bare)
 
 
 def _read_spelling(form: Form, text: str) -> Any:

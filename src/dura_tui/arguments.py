@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
-from dura.command_line import Parser, advised, without_passwords, without_value
+from dura.command_line import Parser, address, advised, without_passwords, without_value
 from dura.durations import parse_duration
 from dura_tui import config
 from dura_tui.alerts import parse_alert
@@ -28,7 +28,11 @@ def make_parser() -> argparse.ArgumentParser:
         epilog="Press ? in the monitor for its keys.",
     )
     parser.add_argument(
-        "paths", nargs="*", metavar="path", help="the store's file or postgresql:// address, or several"
+        "paths",
+        nargs="*",
+        metavar="path",
+        type=address,
+        help="the store's file or postgresql:// address, or several",
     )
     parser.add_argument("--read-only", action="store_true", help="refuse every action")
     parser.add_argument("--reveal", action="store_true", help="also show what may be secret")

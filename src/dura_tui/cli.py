@@ -21,7 +21,6 @@ from typing import Final, TextIO
 from dura.command_line import without_passwords
 from dura.errors import InvalidFilter, InvalidValue, StoreError
 from dura.filters import marked
-from dura.jsontext import to_json
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.redaction import MARK, Redaction
@@ -91,8 +90,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _say(text: str) -> None:
-    for line in text.splitlines():
-        print(f"dura-tui: {printable(line)}", file=sys.stderr)
+    first, *rest = text.split("\n")
+    for line in (f"dura-tui: {first}", *(f"          {line}" for line in rest)):
+        print(printable(line), file=sys.stderr)
 
 
 def _drop_output() -> None:
@@ -158,6 +158,7 @@ def _print_config() -> int:
 
 def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
     """Print each of the stores. One that cannot be read does not keep the others from being printed."""
+    from dura.lists.documents import written
     from dura_tui import once
 
     if isinstance(sys.stdout, TextIOWrapper):
@@ -178,7 +179,7 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
             code = 1
             continue
         if options.json:
-            print(to_json(once.as_document(snapshot, view), sys.stdout.encoding))
+            print(written(once.as_document(snapshot, view), sys.stdout.encoding))
         else:
             if printed:
                 print()

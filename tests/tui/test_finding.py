@@ -507,7 +507,7 @@ async def test_a_damaged_file_is_reported_and_left_alone(
         await type_filter(pilot, "state:failed")
         await pilot.press("f")
         await until(pilot, lambda: "Repair it, or move it away" in unbroken(pilot))
-        assert "is damaged: Expecting value: line 1" in unbroken(pilot)
+        assert "is damaged: Expecting value at line 1" in unbroken(pilot)
         await pilot.press("x", "enter", "escape")
     assert kept.read_text() == '{"version": 1, "filters": ['
 
@@ -609,7 +609,7 @@ def test_a_printed_list_takes_the_bookmark_of_the_tasks(
 def test_a_command_is_quoted_for_the_shell() -> None:
     start = Bookmark("tasks", "-state:failed name:import_*", "-age")
     assert bookmark_command("/a b.db", start) == (
-        "dura-tui '/a b.db' --view tasks '--filter=-state:failed name:import_*' --sort=-age"
+        "dura-tui '/a b.db' --view tasks --filter='-state:failed name:import_*' --sort=-age"
     )
 
 

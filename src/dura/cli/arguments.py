@@ -8,6 +8,7 @@ from typing import Any
 
 from dura.actor import present_actor
 from dura.cli import values
+from dura.command_line import address
 from dura.durations import parse_duration
 from dura.records import TASK_SORTS
 from dura.reserved import RESERVED
@@ -289,7 +290,7 @@ def copy(parser: argparse.ArgumentParser) -> None:
         "target",
         "TARGET",
         "where the store goes: a postgresql:// address, or a new file",
-        values.address,
+        address,
         nargs="?",
     )
     help_text = "call off an unfinished copy, so that PATH accepts work again"

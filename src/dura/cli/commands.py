@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from dura.cli import act, answer, arguments, copy, maintain, show, values, work
+from dura.cli import act, answer, arguments, copy, maintain, show, work
 from dura.cli.exits import MEANINGS, CommandFailed, Exit
-from dura.command_line import Parser, advised, without_value
+from dura.command_line import Parser, address, advised, without_value
 
 _WIDTH: Final = 79
 
@@ -65,7 +65,7 @@ class Command:
             parser.add_argument(
                 "path",
                 metavar="PATH",
-                type=values.address,
+                type=address,
                 help="the store's file, or its postgresql:// address",
             )
         self.arguments(parser)

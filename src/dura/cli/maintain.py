@@ -17,7 +17,7 @@ from dura.errors import StoreError
 from dura.lists.documents import document
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.shell import quoted
+from dura.shell import quoted_path
 from dura.states import TERMINAL
 from dura.store.invariants import COUNTERS
 
@@ -63,7 +63,7 @@ def _count_removable(args: Namespace, age: str) -> Exit:
         states = f"{found.completed:,} completed, {found.failed:,} failed, {found.cancelled:,} cancelled"
         tasks, events = plural(found.tasks, "task"), plural(found.events, "event")
         say(f"would remove {least}{tasks} that ended {age} ({states}), and {events}")
-        command = f"dura cleanup {quoted(args.path)} --before {to_text(before)}"
+        command = f"dura cleanup {quoted_path(args.path)} --before {to_text(before)}"
         note(f"nothing was removed; `{command}` removes what was counted")
     return Exit.DONE
 
@@ -112,7 +112,7 @@ def check(args: Namespace) -> Exit:
         for text in notes:
             say(f"note: {text}")
     if broken == {COUNTERS}:
-        note(f"only the counters are wrong: `dura check {quoted(args.path)} --repair` recounts them")
+        note(f"only the counters are wrong: `dura check {quoted_path(args.path)} --repair` recounts them")
     elif broken:
         keep = "save it with pg_dump" if is_server(args.path) else "copy the file"
         note(f"before you do anything else, stop the programs that use the store, and {keep}")

@@ -6,8 +6,6 @@ import argparse
 from datetime import UTC, datetime
 from typing import Final
 
-from dura.address import read_address
-from dura.cli.output import note
 from dura.clock import system_clock
 from dura.durations import parse_duration
 from dura.errors import InvalidFilter
@@ -51,14 +49,6 @@ def _count_from(least: int, value: str) -> int:
     except ValueError:
         pass
     raise argparse.ArgumentTypeError(f"{value!r} is not a whole number from {least} to {_LARGEST_COUNT}")
-
-
-def address(value: str) -> str:
-    """A store: the path of its file, or the URL of its server."""
-    try:
-        return read_address(value, lambda warning: note(f"warning: {warning}"))
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(f"it {error}") from error
 
 
 def age(value: str, *, bare_seconds: bool = False) -> float:
