@@ -23,7 +23,7 @@ from dura.lists.journal import latest_log, log_lines, progress_line
 from dura.lists.questions import QUESTIONS
 from dura.lists.queues import COUNTS
 from dura.lists.runs import LEASES, SLEEPING
-from dura.lists.schedules import SCHEDULES
+from dura.lists.schedules import SCHEDULES, facts
 from dura.lists.state import KEYS, NAMESPACES
 from dura.lists.summary import summary
 from dura.lists.table import Table
@@ -219,8 +219,18 @@ def questions(args: Namespace) -> Exit:
 
 
 def schedules(args: Namespace) -> Exit:
-    """List schedules."""
-    return _print_list(args, _read(args, Want(schedules=True)), SCHEDULES)
+    """List schedules. A terminal is too narrow for their words and next times, so these follow the list there."""
+    snapshot = _read(args, Want(schedules=True))
+    code = _print_list(args, snapshot, SCHEDULES)
+    if snapshot.schedules and not args.json:
+        from dura.lists.printing import Page
+
+        page = Page()
+        for row in () if page.piped else snapshot.schedules:
+            page.line()
+            page.line((printable(row.name), "bold"))
+            page.block(facts(row))
+    return code
 
 
 def state(args: Namespace) -> Exit:
