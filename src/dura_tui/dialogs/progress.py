@@ -70,7 +70,7 @@ class ProgressDialog(Dialog[bool]):
         self._report.display = bool(tally.reasons)
         self._report.show_lines([line for reason in tally.reasons for line in _lines(reason)])
         if tally.ended:
-            scroll = "j k scroll · " if tally.reasons else ""
+            scroll = "↓ ↑ scroll · " if tally.reasons else ""
             self._foot.update(f"{'stopped' if tally.stopped else 'ended'} · {scroll}esc closes")
         else:
             stopping = self._stop.is_set()

@@ -62,7 +62,7 @@ class ReadingDialog(Dialog[None]):
             then = "n N moves" if count else "/ searches again"
             text = f"{found} {fmt.clip(fmt.printable(self._part), 30)} · {then} · esc closes"
         else:
-            text = f"esc closes · j k ^d ^u scroll · / search{' · y copies it' if self._source else ''}"
+            text = f"esc closes · ↓ ↑ PgDn PgUp scroll · / search{' · y copies it' if self._source else ''}"
             if MARK in self._source:
                 text += f"\n{MARK} stands for what may be secret; start with --reveal to see it"
         self._foot.update(Text(text))
