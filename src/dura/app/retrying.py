@@ -20,6 +20,8 @@ logger = logger_of("dura.app")
 _BETWEEN_STEPS: Final = ""
 """Stands for a step's name in `step_attempts`."""
 
+_LEAST_PAUSE: Final = 1.0
+
 _FINAL: Final = (GiveUp, StepFailed, TaskFailed, InvalidValue)
 """Exceptions that end a task without another attempt. `InvalidValue` means that the function calls dura with wrong arguments."""
 
@@ -48,8 +50,9 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
     named, made = (task.name, step.name, task.task_id), before.failures + 1
     attempts = ATTEMPTS if step.options is None else step.options.attempts
     if isinstance(error, RetryAfter) and not run.misused:
-        logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, error.seconds, error)
-        return Retry(_pause(run, step.first_name, error))
+        seconds = _seconds(run, error)
+        logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, seconds, error)
+        return Retry(_pause(run, step.first_name, error, seconds))
     if isinstance(error, GiveUp | NotStorable) or run.misused or made >= attempts:
         message = describe(error)["message"]
         logger.warning("%s: step %r of task %s failed for good: %s", *named, message, exc_info=trace(error))
@@ -86,8 +89,9 @@ def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
         # An answer, an event or the result of another task.
         run.leave_to_others(error)
     elif isinstance(error, RetryAfter):
-        logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, error.seconds, error)
-        run.pause(_pause(run, _BETWEEN_STEPS, error))
+        seconds = _seconds(run, error)
+        logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, seconds, error)
+        run.pause(_pause(run, _BETWEEN_STEPS, error, seconds))
     elif (made := 1 + run.store.failed_attempts()) >= attempts:
         run.fail_for_good(error)
     else:
@@ -107,9 +111,16 @@ def decisive(error: BaseException) -> BaseException:
     return error
 
 
-def _pause(run: TaskRun, name: str, asked: RetryAfter) -> str:
+def _seconds(run: TaskRun, asked: RetryAfter) -> float:
+    """How long to wait. A server whose clock is behind names times that have passed, and must not be asked without a pause."""
+    if asked.until is None:
+        return asked.seconds
+    return max((asked.until - run.engine.now()).total_seconds(), _LEAST_PAUSE)
+
+
+def _pause(run: TaskRun, name: str, asked: RetryAfter, seconds: float) -> str:
     before = run.memory.history.attempts.get(name, Attempts())
-    return _postpone(run, name, before._replace(pauses=before.pauses + 1), asked.seconds, in_one_line(asked))
+    return _postpone(run, name, before._replace(pauses=before.pauses + 1), seconds, in_one_line(asked))
 
 
 def _postpone(run: TaskRun, name: str, counted: Attempts, delay: float, reason: str | None) -> str:
