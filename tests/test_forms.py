@@ -129,7 +129,10 @@ def test_form_of_a_dataclass_has_its_defaults_and_descriptions() -> None:
             "amount": {"type": ["string", "number"], "format": "decimal"},
             "note": {"type": "string", "default": "", "description": "The customer reads this."},
             "color": {
-                "anyOf": [{"title": "Color", "enum": ["red", "green"]}, {"type": "null"}],
+                "anyOf": [
+                    {"title": "Color", "enum": ["red", "green"], "x-enum-varnames": ["RED", "GREEN"]},
+                    {"type": "null"},
+                ],
                 "default": None,
             },
         },

@@ -14,6 +14,7 @@ from inspect import iscoroutinefunction
 from typing import Final, TypeVar
 
 from dura.address import is_server, read_address, without_password
+from dura.bounds import as_list
 from dura.clock import Clock, add_seconds, system_clock, to_text
 from dura.durations import Duration, in_seconds
 from dura.errors import InvalidValue, StoreNotFound, raised_by_dura, shown
@@ -213,7 +214,7 @@ def check_iterable(value: Iterable[T], what: str) -> Iterable[T]:
 
 def check_names(value: Iterable[str], what: str) -> tuple[str, ...]:
     """Check a list of names, which may be empty."""
-    return tuple(check_name(each, what) for each in check_iterable(value, what))
+    return tuple(check_name(each, what) for each in as_list(check_iterable(value, what), what))
 
 
 def check_one_or_more_names(value: str | Iterable[str] | None, what: str) -> tuple[str, ...] | None:

@@ -6,6 +6,7 @@ on its text.
 
 from __future__ import annotations
 
+import reprlib
 import sys
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
 E = TypeVar("E", bound=BaseException)
 
 _OWN_PACKAGES: Final = sys.stdlib_module_names | {"dura"}
+
+_BRIEF: Final = reprlib.Repr()
+_BRIEF.maxlevel, _BRIEF.maxstring, _BRIEF.maxother = 5, 80, 80
 
 UNREADABLE: Final = (
     ArithmeticError, AssertionError, AttributeError, LookupError, RecursionError, TypeError, ValueError,
@@ -49,7 +53,8 @@ def raised_by_dura(*classes: type[E]) -> tuple[type[E], ...]:
 def shown(value: object) -> str:
     """A wrong value for a message, of limited length."""
     try:
-        return f"{value!r:.80}"
+        # The whole repr of a container can be huge, since its parts may be shared.
+        return (_BRIEF.repr(value) if type(value) in (list, tuple, dict) else repr(value))[:80]
     except Exception:  # noqa: BLE001 - a user's __repr__ may raise anything, and so does that of a very large int
         return f"a value of type {type(value).__name__}"
 

@@ -29,7 +29,7 @@ from dura.errors import InvalidValue, shown
 from dura.log import logger_of
 from dura.records import OpenQuestion
 from dura.store.claim import DEFAULT_LEASE_SECONDS
-from dura.values import as_json
+from dura.values import as_payload
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
@@ -414,7 +414,7 @@ class Dura:
             event: Its name.
             payload: Any JSON value or dataclass.
         """
-        self.engine.emit_event(event_name=event, payload=as_json(payload))
+        self.engine.emit_event(event_name=event, payload=as_payload(payload))
 
     def answer(
         self,
@@ -446,7 +446,7 @@ class Dura:
             else (question.step, question.event_name)
         )
         self.engine.answer_question(
-            task_id=task_id, answer=as_json(answer), step=step, actor=by, seen_event=seen
+            task_id=task_id, answer=as_payload(answer), step=step, actor=by, seen_event=seen
         )
 
 

@@ -17,6 +17,7 @@ from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
+from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
@@ -151,7 +152,7 @@ class AsyncContext(BaseContext):
         codec = codec_of(kind)
         name = self._name(check_unreserved_name(event, "an event's name"))
         stored = await self._wait(name, "event", event, timeout_of(timeout))
-        return self._payload(name, stored, default, codec.load)
+        return self._payload(name, stored, default, codec.load_payload)
 
     @overload
     async def ask(
@@ -278,7 +279,7 @@ class AsyncContext(BaseContext):
         run, calls, step = self._run, self._calls, self._name(name)
         try:
             calls.refuse_in_step(step, "step")
-            run.begin(step, arguments=(items := list(items)))
+            run.begin(step, arguments=(items := as_list(items, "items")))
         except Stop:
             await calls.never()
         if step not in run.memory.history.outcomes and not run.may_run(step):

@@ -16,6 +16,7 @@ from dura.app.skipping import SKIPPED, Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
 from dura.app.timeouts import limited
+from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
@@ -184,7 +185,7 @@ class Context(BaseContext):
         name = self._name(check_unreserved_name(event, "an event's name"))
         self._run.begin(name, "event")
         stored = self._run.wait(name, event, timeout_of(timeout))
-        return self._payload(name, stored, default, codec.load)
+        return self._payload(name, stored, default, codec.load_payload)
 
     @overload
     def ask(
@@ -347,7 +348,7 @@ class Context(BaseContext):
     def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
         """`map`, which returns failures beside the results instead of raising one."""
         run, step = self._run, self._name(name)
-        run.begin(step, arguments=(items := list(items)))
+        run.begin(step, arguments=(items := as_list(items, "items")))
         if (stored := run.recorded(step)) is SKIPPED:
             return run.placeholder(step)  # type: ignore[no-any-return]
         group = Children(run, step, task, items, stored)

@@ -49,4 +49,4 @@ def new_question(step: str, question: str, kind: Any, details: Any, to: str | No
 
 def read_answer(value: Any, kind: Any) -> Any:
     """The answer in an event's payload, as the type that was asked for."""
-    return codec_of(kind).load(value["answer"])
+    return codec_of(kind).load_payload(value["answer"])

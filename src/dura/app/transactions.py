@@ -25,7 +25,7 @@ from dura.store.outcomes import Stored
 from dura.store.spawn import spawn
 from dura.store.transaction import Transaction as StoreTransaction
 from dura.store.transitions import require_held
-from dura.values import as_json
+from dura.values import as_payload
 
 F = ParamSpec("F")
 P = ParamSpec("P")
@@ -59,7 +59,7 @@ class Writer:
     def emit(self, event: str, payload: Any = None) -> None:
         """`app.emit(...)` in this transaction."""
         check_unreserved_name(event, "an event's name")
-        text = encode(as_json(payload), f"the payload of event {event!r}")
+        text = encode(as_payload(payload), f"the payload of event {event!r}")
 
         def operation(tx: StoreTransaction) -> None:
             emission = events.emit(tx, event, text, None)

@@ -9,6 +9,7 @@ from functools import partial
 from threading import Thread
 from typing import Any
 
+from dura.bounds import as_list
 from dura.checks import (
     check_integer,
     check_name,
@@ -115,7 +116,7 @@ class TaskCalls(OpenedStore):
         """
         if isinstance(tasks, Mapping) or not isinstance(tasks, Iterable):
             raise InvalidValue(f"tasks must be a list of mappings, not {type(tasks).__name__}")
-        several_tasks = list(tasks)
+        several_tasks = as_list(tasks, "tasks")
         ids = new_ids(2 * len(several_tasks))
         new = []
         for number, arguments in enumerate(several_tasks):

@@ -8,6 +8,7 @@ from typing import Any, Final
 from dura.codec import decode, encode
 from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
 from dura.forms import fit_answer
+from dura.notes import without_notes
 from dura.records import OpenQuestion
 from dura.reserved import ANSWER
 from dura.states import OutcomeKind, State
@@ -95,7 +96,9 @@ def answer(
             f"cannot answer task {task_id}: the question expired at {asked.expires_at}",
             present="expired",
         )
-    value = fit_answer(asked.form, value)
+    plain = without_notes(value)
+    if (fitted := fit_answer(asked.form, plain)) is not plain:
+        value = fitted
     payload = {"answer": value, "by": by.actor, "at": tx.now, "question": asked.question}
     emit(tx, asked.event_name, encode(payload, "the answer"), by.actor)
     after = json.dumps(value, ensure_ascii=False)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
+from dura.bounds import with_deep_stack
 from dura.clock import FOREVER
 from dura.records import Question
 from dura.reserved import ANSWER
@@ -64,7 +66,7 @@ def question_in(wait: Row) -> Question | None:
         step_name=str(wait["step_name"]),
         event_name=str(wait["event_name"]),
         text=str(asked.get("question")),
-        details=shortened(json.dumps(asked.get("details"), ensure_ascii=False)),
+        details=shortened(with_deep_stack(partial(json.dumps, ensure_ascii=False), asked.get("details"))),
         form=json.dumps(asked.get("form") or {}, ensure_ascii=False),
         to=None if to is None else str(to),
         asked_at=moment_of(wait["asked_at"]),

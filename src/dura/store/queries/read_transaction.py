@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, TypeGuard, TypeVar, get_type_hints
 
+from dura.bounds import with_deep_stack
 from dura.clock import moment_or_never, to_text
 from dura.records import Progress, StoreServer
 from dura.store.connection import Row, Values
@@ -212,7 +213,7 @@ def json_of(text: str | None) -> Any:
     if text is None:
         return None
     try:
-        return json.loads(text)
+        return with_deep_stack(json.loads, text)
     except (ValueError, RecursionError, TypeError):
         return text
 
