@@ -47,6 +47,8 @@ class TaskMoves(SideBySide):
 
     @move(1, wanted=st.lists(SPAWNS, max_size=3), borrowed=st.booleans(), commits=st.booleans())
     def spawn_in_a_transaction(self, wanted: list[dict[str, Any]], borrowed: bool, commits: bool) -> None:
+        if self.inside:
+            return  # A thread has one transaction at a time.
         database, new = self.engine.database, [new_task(new_ids(2), **each) for each in wanted]
 
         def ending(result: Any) -> Any:
