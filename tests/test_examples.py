@@ -122,7 +122,7 @@ def test_two_machines_share_the_work_and_one_takes_over(path: Address) -> None:
 
 
 def test_sleep_and_schedule_lets_turns_pass_while_the_only_worker_is_free(path: Address) -> None:
-    lines = story("sleep_and_schedule", path)
+    lines = story("sleep_and_schedule", path, warning=r"(schedule '\w+': .*\n){2}")
     assert [line for line in lines if line.startswith("remind")] == [
         "remind ada: first mail",
         "remind ada: second mail",
