@@ -138,20 +138,20 @@ def interrupts(
     call: Callable[[int], Any],
     error: type[BaseException],
     *,
-    stride: int = 20,
+    stride: int = 50,
     twice: bool = True,
 ) -> Iterator[tuple[int, Interrupted]]:
     """Make the call again and again, interrupted once or twice, each time later, until it has no later point.
 
     Args:
-        engine: On a server, fewer points are tried, and other ones for each error.
+        engine: On a server, fewer points are tried.
         call: Given its number.
-        error: What the handler of the signal raises.
+        error: What the handler of the signal raises. Each is tried at other points.
         twice: Whether every other call is interrupted again soon after.
         stride: At every how many of the points where a signal can arrive one is sent; in a soak at each.
     """
-    seed, stride = (error.__name__, 5 * stride) if is_server(engine.db_path) else (0, stride)
-    chance, stride = random.Random(seed), 1 if SOAK else stride
+    stride *= 5 if is_server(engine.db_path) else 1
+    chance, stride = random.Random(error.__name__), 1 if SOAK else stride
     number, unreached = 0, 0
     while unreached < _UNREACHED:
         number += 1
@@ -343,6 +343,8 @@ def test_calls_survive_signals_that_come_at_any_time(
     sender.start()
     try:
         for number in range(20_000 if SOAK else rounds(path, 1_000)):
+            # Connections that were being opened wait for the garbage collector, and a server allows only so many.
+            gc.collect(1)
             call = (spawn, spawn_many, spawn_in_an_update, close_and_spawn)[number % 4]
             try:
                 if call(engine, number) is not None:

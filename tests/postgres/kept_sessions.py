@@ -23,6 +23,9 @@ from postgres.server import has_empty_store
 
 _RESET: Final = b"UNLISTEN *; RESET ALL; SELECT pg_advisory_unlock_all()"
 
+_MOST: Final = 8
+"""Idle sessions for each set of options. Other tests need the server's remaining ones."""
+
 _CLOSED: Final = pq.PGconn.connect_start(b"=")
 _CLOSED.finish()
 
@@ -75,6 +78,7 @@ class KeptSessions:
         driver, session = connection.driver, connection.driver.pgconn
         if (
             isinstance(driver, _Driver)
+            and len(driver.idle) < _MOST
             and os.getpid() == self._process
             and session.transaction_status == pq.TransactionStatus.IDLE
             and session.exec_(_RESET).status == pq.ExecStatus.TUPLES_OK
