@@ -1,0 +1,14 @@
+"""Prints the lowest version of each dependency that pyproject.toml allows, as requirements for pip."""
+
+from __future__ import annotations
+
+import sys
+import tomllib
+from itertools import chain
+from pathlib import Path
+
+project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
+for requirement in chain(project["dependencies"], *project["optional-dependencies"].values()):
+    if ">=" not in requirement:
+        sys.exit(f"pyproject.toml: {requirement} needs a lower bound, with >=")
+    sys.stdout.write(f"{requirement.replace('>=', '==')}\n")
