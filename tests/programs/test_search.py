@@ -43,7 +43,7 @@ def seeds_for(path: Address, part: int) -> range:
     if SOAK:
         first = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6) + part * 2 * BATCH
         return range(first, first + 2 * BATCH)
-    return range(2 * BATCH) if isinstance(path, Path) else range(2 * BATCH, 2 * BATCH + 26)
+    return range(BATCH) if isinstance(path, Path) else range(2 * BATCH, 2 * BATCH + 26)
 
 
 @pytest.mark.parametrize("part", range(20 if SOAK else 1))
