@@ -108,8 +108,6 @@ class Finder(PathFinder):
 
 sys.meta_path.insert(0, Finder)
 from dura_tui.cli import main
-
-pytestmark = pytest.mark.sqlite
 sys.exit(main([path]))
 """
 """The monitor with a Textual that calls something otherwise."""
@@ -124,6 +122,7 @@ sys.exit(main([path]))
         ("textual._compositor", "self.chops"),
     ],
 )
+@pytest.mark.sqlite
 def test_the_monitor_works_with_a_textual_that_has_renamed(path: Address, module: str, name: str) -> None:
     engine = DurableEngine(path)
     engine.spawn_task(name="charge_order", params=None)
