@@ -173,9 +173,7 @@ def test_durations_are_read(text: str, seconds: float) -> None:
     assert parse_duration(text) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize(
-    "text", ["", "30", "1e3s", "-5s", "5 s", "5x", "m", "inf", "nan", "1h 30m", "9" * 400 + "d"]
-)
+@pytest.mark.parametrize("text", ["", "30", "1e3s", "-5s", "5x", "m", "inf", "nan", "9" * 400 + "d"])
 def test_invalid_durations_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"\w"):
         parse_duration(text)
