@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Field
 
 from dura import InvalidValue
-from dura.forms import check_answer, describe, form_of, read_answer
+from dura.forms import check_answer, describe, form_of, read_answer, shown_answer
 from dura.values import codec_of
 
 
@@ -116,6 +116,22 @@ def test_choices_that_are_numbers_are_shown_by_their_names() -> None:
     assert describe(form_of(Decision)) == "one of: APPROVE, REJECT"
 
 
+@pytest.mark.parametrize(
+    ("kind", "typed", "shown"),
+    [
+        (float, "1.500", "1.5"),
+        (timedelta, "90", "1m30s"),
+        (Decision | None, "1", "APPROVE"),
+        (bool, "y", "yes"),
+        (time, "14.30", "14:30:00"),
+    ],
+)
+def test_an_answer_is_shown_as_it_was_read_and_reads_back(kind: Any, typed: str, shown: str) -> None:
+    form = form_of(kind)
+    assert shown_answer(form, read_answer(form, typed)) == shown
+    assert read_answer(form, shown) == read_answer(form, typed)
+
+
 def test_question_without_a_kind_is_answered_with_yes_or_no() -> None:
     assert form_of() == {"type": "boolean"}
 
@@ -159,7 +175,7 @@ TYPED: list[tuple[Any, str, Any]] = [
     (datetime, "2026-12-25 11:36:06 UTC", "2026-12-25T11:36:06+00:00"), (date, "31.1.2026", "2026-01-31"), (timedelta, "15m", 900.0),
     (float, "1,234.50", 1234.5), (float, "12,50", 12.5), (Decimal, "12,50", "12.50"), (int, "1,234", 1234),
     (Decision, "approve", 1), (Decision, "Decision.REJECT", 2), (Decision, "2", 2), (Decision | None, "REJECT", 2),
-    (int | str, "2.0", "2.0"), (float | str, "1,234", "1,234"), (time | float, "14.30", 14.3),
+    (list[float], '["72,5"]', [72.5]), (int | str, "2.0", "2.0"), (float | str, "1,234", "1,234"), (time | float, "14.30", 14.3),
     (Visit, '{"at": "14.30", "takes": "1h 30m", "decision": "reject"}', {"at": "14:30:00", "takes": "PT5400.000000S", "decision": 2}),
 ]  # fmt: skip
 
@@ -194,6 +210,8 @@ NOT_TYPED: list[tuple[Any, str, str]] = [
     (Refund, "5", "must be an object with amount (number), note (text, optional), color (one of: red, green, optional), not '5'"),
     (Refund, '{"amount": "x"}', "amount must be a number, not 'x'"),
     (Refund, '{"amount": 1, "amount": 2}', "the key 'amount' has a second value"),
+    (Visit, '{"at": "9:30", "fees": 3}', "fees is not one of the fields"),
+    (datetime, "2026-03-29 2:30 Europe/Berlin", "does not exist: the clocks skip it"),
     (Any, "hello", "must be any JSON value, not 'hello'"),
 ]  # fmt: skip
 

@@ -27,7 +27,7 @@ READ = [
     *((parse_duration, text, seconds) for text, seconds in {
         "1h 30m": 5400, "1H30M": 5400, "30M10S": 1810, "5min": 300, "30 days": 30 * DAY, "3mo": 90 * DAY, "1y": 365 * DAY,
         "1y6M": 545 * DAY, "1 hour and 30 minutes": 5400, "1,5h": 5400, ".5h": 1800, "2 Weeks, 1 day": 15 * DAY, "PT15M": 900,
-        "P3M": 90 * DAY, "1:30:00": 5400, "0": 0, "0.1s 200ms": 0.3,
+        "P3M": 90 * DAY, "1h30": 5400, "1:30:00": 5400, "0": 0, "0.1s 200ms": 0.3,
     }.items()),
     *((parse_number, text, Decimal(value)) for text, value in {
         "1,234.50": "1234.50", "1.234,50": "1234.50", "12,50": "12.50", "0,125": "0.125", "1234,567": "1234.567", "1.234": "1.234",
@@ -36,7 +36,8 @@ READ = [
     }.items()),
     *((parse_integer, text, 1234) for text in ("1,234", "1 234", "1234.0", " 01234 ")),
     *((parse_time_of_day, text, time(14, 30)) for text in ("14.30", "14,30", "14h30", "1430", "2:30 pm", "2.30 P.M.", "T14:30")),
-    (parse_time_of_day, "9:30", time(9, 30)), (parse_time_of_day, "12am", time(0)), (parse_time_of_day, "12 pm", time(12)),
+    (parse_time_of_day, "9:30", time(9, 30)), (parse_time_of_day, "9h", time(9)),
+    (parse_time_of_day, "12am", time(0)), (parse_time_of_day, "12 pm", time(12)),
     (parse_time_of_day, "14.30.15", time(14, 30, 15)), (parse_time_of_day, "14:30 UTC", time(14, 30, tzinfo=UTC)),
     *((parse_date, text, date(2026, 1, 31)) for text in (
         "2026-1-31", "2026/01/31", "20260131", "2026-W05-6", "31.1.2026", "31/01/2026", "1/31/2026", "31 Jan 2026", "January 31st, 2026",
@@ -85,7 +86,7 @@ def test_an_ambiguous_spelling_is_refused_with_readings_that_can_be_typed(read, 
 @pytest.mark.parametrize(
     ("read", "text"),
     [
-        *((parse_duration, text) for text in ("", "5", "1h30", "-1d", "P", "PT", "5 fortnights", "1e3d", "9" * 2000 + "s")),
+        *((parse_duration, text) for text in ("", "5", "1h3", "-1d", "P", "PT", "5 fortnights", "1e3d", "9" * 2000 + "s")),
         *((parse_number, text) for text in ("", "nan", "inf", "1,2,3", "1,234,5", "12,", "1.234.5", "5 apples")),
         *((parse_integer, text) for text in ("1.5", "12,50", "1e999999999")),
         *((parse_time_of_day, text) for text in ("25:00", "14:30.5", "13 pm", "930 pm", "14:30 Europe/Berlin", "14:30 +25:00")),

@@ -59,6 +59,8 @@ def without_value(words: Sequence[str]) -> str | None:
 
 def advised(message: str, words: Sequence[str]) -> str:
     """Return argparse's message; if it took the value of an option for another option, with advice how to write it."""
+    if re.match(r"unrecognized arguments: -[^-]", message):
+        return f"{message}; if that is a name or a value, write -- before it, and all options before that"
     found = _NO_VALUE.fullmatch(message)
     option = found[1] if found else ""
     for word, value in pairwise(words):

@@ -101,10 +101,10 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
 
 
 def _in_units(text: str) -> str:
-    """Write the forms of ISO 8601 and of a clock with units."""
+    """Write the forms of ISO 8601, those of a clock, and `1h30` with units."""
     if iso := re.fullmatch(r"P((?:[\d.,]+[YMWD])*)(?:T((?:[\d.,]+[HMS])+))?", text.upper()):
         return iso[1].replace("M", "mo") + (iso[2] or "").replace("M", "min")
-    return re.sub(_CLOCK, r"\1h\2m\3s", text)
+    return re.sub(_CLOCK, r"\1h\2m\3s", re.sub(r"(?i)^(\d+h[0-5]\d)$", r"\1m", text))
 
 
 def _parts(text: str, in_units: str) -> list[tuple[str, str]]:
@@ -150,3 +150,14 @@ def duration(seconds: float) -> str:
     if not days:
         return f"{hours}h {over_hours:02d}m" if over_hours else f"{hours}h"
     return f"{days}d {over_days}h" if over_days and days < 100 else f"{days}d"
+
+
+def exact_duration(seconds: float) -> str:
+    """Return a duration that `parse_duration` reads as exactly this number."""
+    if seconds != int(seconds):
+        return f"{Decimal(repr(seconds)):f}s"
+    rest, parts = int(seconds), ""
+    for unit, length in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
+        count, rest = divmod(rest, length)
+        parts += f"{count}{unit}" if count else ""
+    return parts or "0"

@@ -12,12 +12,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from decimal import Decimal
 from difflib import get_close_matches
 from enum import Enum
 from typing import Final, NamedTuple, NoReturn, TypeVar
 
-from dura.durations import parse_duration
+from dura.durations import exact_duration, parse_duration
 from dura.errors import InvalidFilter
 from dura.numbers import parse_integer
 from dura.records import Condition
@@ -292,6 +291,7 @@ class _Parser:
 
 
 def _state(text: str) -> str:
+    text = "cancelled" if text.lower() == "canceled" else text
     matching = [state.value for state in State if state.value.startswith(text.lower())]
     if len(matching) == 1:
         return matching[0]
@@ -329,19 +329,8 @@ def _to_term(condition: Condition) -> str:
     start = f"{'-' if condition.negated else ''}{condition.field}{condition.relation}"
     match FIELDS[condition.field].kind:
         case Kind.AGE:
-            return start + _duration(condition.amount)
+            return start + exact_duration(condition.amount)
         case Kind.COUNT:
             return f"{start}{int(condition.amount)}"
         case _:
             return start + ",".join(map(quoted, condition.values))
-
-
-def _duration(seconds: float) -> str:
-    """Return a duration that `parse_duration` reads as exactly this number."""
-    if seconds != int(seconds):
-        return f"{Decimal(repr(seconds)):f}s"
-    rest, parts = int(seconds), ""
-    for unit, length in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
-        count, rest = divmod(rest, length)
-        parts += f"{count}{unit}" if count else ""
-    return parts or "0"

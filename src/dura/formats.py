@@ -14,6 +14,8 @@ from dura.numbers import parse_number
 
 T = TypeVar("T")
 
+_ZONE: Final = r"([-+]\d\d:[\d:]+)\[[\w/+-]+]$"
+
 
 def _agreed(iso: Callable[[str], T], parse: Callable[[str], T]) -> Callable[[str], T]:
     """Read ISO 8601 only where Python reads what people mean. It takes `14.30` for 14:00:00.3."""
@@ -58,7 +60,8 @@ def _seconds(text: str) -> float:
 
 STORED: Final[dict[str, Callable[[str], object]]] = {
     "date": date.fromisoformat,
-    "date-time": _agreed(datetime.fromisoformat, parse_moment),
+    # The name of a zone may follow in brackets.
+    "date-time": lambda text: _agreed(datetime.fromisoformat, parse_moment)(re.sub(_ZONE, r"\1", text)),
     "time": _agreed(time.fromisoformat, parse_time_of_day),
     "decimal": _read_decimal,
     "duration": _read_duration,

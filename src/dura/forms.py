@@ -27,9 +27,10 @@ from itertools import product
 from math import isfinite
 from typing import Any, Final
 
+from dura.durations import exact_duration, in_seconds
 from dura.errors import InvalidValue, raised_by_dura, shown
 from dura.formats import STORED, TYPED
-from dura.numbers import AmbiguousError, parse_integer, parse_number
+from dura.numbers import ReadingError, parse_integer, parse_number
 from dura.typed_json import InvalidJson, read_json
 
 Form = Mapping[str, Any]
@@ -111,6 +112,7 @@ def read_answer(form: Form, text: str) -> Any:
     Raises:
         InvalidValue: It does not fit the form. The message says what is wanted.
     """
+    form = json.loads(json.dumps(form), object_hook=_closed)
     wrong = _wrong(form, text, "", {})
     # Exact spellings come first, so that `2.0` stays text where an integer or text is wanted.
     for read, simple in product((_read, _read_spelling), sorted(_alternatives(form, {}), key=_rank)):
@@ -121,7 +123,7 @@ def read_answer(form: Form, text: str) -> Any:
         except raised_by_dura(ValueError, ArithmeticError, RecursionError) as error:
             if isinstance(error, InvalidJson) and text.lstrip().startswith(("{", "[")) and not wrong.depth:
                 wrong = _ProblemError(f"the answer cannot be read as JSON: {error}", 0)
-            elif isinstance(error, AmbiguousError) and read is _read_spelling:
+            elif isinstance(error, ReadingError) and read is _read_spelling:
                 raise InvalidValue(str(error)) from None
     raise InvalidValue(str(wrong))
 
@@ -146,12 +148,16 @@ def shown_choices(form: Form) -> dict[str, Any]:
     return {_shown_choice(choice): choice for choice in choices}
 
 
-def is_same_question(asked: str, wanted: str) -> bool:
-    """Return whether a stored question (JSON) is the one that is wanted. An earlier dura stored no names of choices."""
-    if asked == wanted or _NAMES not in wanted:
-        return asked == wanted
-    nameless = json.loads(wanted, object_hook=lambda each: {key: each[key] for key in each if key != _NAMES})
-    return json.dumps(nameless) == json.dumps(json.loads(asked))
+def shown_answer(form: Form, value: Any) -> str:
+    """Write an answer as people would type it, so that they can check how theirs was read."""
+    for simple in _alternatives(form, {}):
+        for name, choice in shown_choices(simple).items():
+            if type(choice) is type(value) and choice == value:
+                return name
+        if simple.get("format") in ("seconds", "duration") and value is not None:
+            with suppress(ValueError):
+                return exact_duration(in_seconds(value))
+    return ("yes" if value else "no") if isinstance(value, bool) else _shown_choice(value)
 
 
 def describe(form: Form) -> str:
@@ -262,8 +268,17 @@ def _check_fields(form: Form, value: Mapping[str, Any], place: str, definitions:
 # --- reading ---------------------------------------------------------------------------------------------------------
 
 
+def _closed(form: dict[str, Any]) -> dict[str, Any]:
+    """Refuse unknown fields. pydantic would drop them, and with them the value behind a misspelled name."""
+    return (
+        {"additionalProperties": False} | form
+        if form.get("type") == "object" and "properties" in form
+        else form
+    )
+
+
 def _fitted(form: Form | bool, value: Any, place: str, definitions: Form) -> Any:
-    """Check a JSON value. Where it does not fit, read its texts as the times, durations and names that the form wants."""
+    """Check a JSON value. Where it does not fit, read its texts as the numbers, times, durations and names that the form wants."""
     form, definitions = _resolved(form, definitions)
     try:
         _check(form, value, place, definitions)
@@ -278,7 +293,7 @@ def _fitted(form: Form | bool, value: Any, place: str, definitions: Form) -> Any
         except _ProblemError as problem:
             if problem.depth > _depth(place):  # It is what remains wrong with the parts.
                 wrong = problem
-        except AmbiguousError as error:
+        except ReadingError as error:
             raise _ProblemError(f"{place and f'{place}: '}{error}", _depth(place)) from None
         except raised_by_dura(ValueError, ArithmeticError):
             continue
@@ -288,7 +303,9 @@ def _fitted(form: Form | bool, value: Any, place: str, definitions: Form) -> Any
 
 
 def _respelled(form: Form, value: Any, place: str, definitions: Form) -> Any:
-    if type(value) is str and (_NAMES in form or form.get("format") in TYPED):
+    if type(value) is str and (
+        _NAMES in form or form.get("format") in TYPED or form.get("type") in ("integer", "number")
+    ):
         return _read_spelling(form, value)
     if type(value) is list:
         return [

@@ -11,7 +11,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final
 
 from dura.durations import in_seconds, parse_duration
-from dura.numbers import AmbiguousError
+from dura.numbers import AmbiguousError, ReadingError
 
 _MONTHS: Final = (
     "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
@@ -63,7 +63,7 @@ def parse_time_of_day(text: str) -> time:
     """Read a time of day: `9:30`, `14.30`, `2:30 pm`, `14:30:15+02:00`."""
     found = _time(_bare(text))
     if found.tzinfo is not None and found.utcoffset() is None:
-        raise ValueError(f"{text!r} has no date, so its zone must be an offset, for example +01:00")
+        raise ReadingError(f"{text!r} has no date, so its zone must be an offset, for example +01:00")
     return found
 
 
@@ -159,9 +159,9 @@ def _date(found: re.Match[str]) -> date:
         else:
             day = date(*(numbers if found["ymd"] else reversed(numbers)))
     except ValueError:
-        raise ValueError(f"{text!r} is not a day of the calendar") from None
+        raise ReadingError(f"{text!r} is not a day of the calendar") from None
     if found["weekday"] and found["weekday"].lower() != _WEEKDAYS[day.weekday()]:
-        raise ValueError(f"{text!r} names the wrong day of the week: {day} is a {day:%A}")
+        raise ReadingError(f"{text!r} names the wrong day of the week: {day} is a {day:%A}")
     return day
 
 
@@ -173,7 +173,7 @@ def _month(words: str) -> int:
 
 def _time(text: str) -> time:
     """Read a time of day. Its zone may be one with summer time."""
-    found = re.fullmatch(_TIME, text)
+    found = re.fullmatch(_TIME, re.sub(r"(?i)^(\d\d?)\s?h$", r"\1", text))
     wrong = ValueError(f"{text!r} is not a time of day: write for example 09:30 or 14:30:15")
     if found is None:
         if fraction := re.fullmatch(r"(\d\d?)[.,]([1-5])", text):
@@ -210,7 +210,7 @@ def _combine(day: date, text: str) -> datetime:
     if first is None or second is None or first == second:
         return moment
     if first < second:
-        raise ValueError(f"{day} {text} does not exist: the clocks skip it")
+        raise ReadingError(f"{day} {text} does not exist: the clocks skip it")
     readings = " or ".join(moment.replace(fold=fold).isoformat(" ") for fold in (0, 1))
     raise AmbiguousError(f"{day} {text} can mean {readings}: write the one that you mean")
 
@@ -229,7 +229,7 @@ def _zone(text: str) -> tzinfo:
 
         with suppress(LookupError, ValueError, OSError):
             return ZoneInfo(name)
-    advice = "write UTC, an offset such as +01:00, or a name such as Europe/Berlin"
+    advice = "write UTC, an offset such as +01:00, or after a date a name such as Europe/Berlin"
     if re.fullmatch(r"[A-Z]{2,3}T", name):
         raise AmbiguousError(
             f"abbreviations like {name} stand for different zones in different countries: {advice}"

@@ -18,7 +18,11 @@ _GROUPED: Final = r"""(?x)
 """
 
 
-class AmbiguousError(ValueError):
+class ReadingError(ValueError):
+    """A text has the form of a value, but does not stand for exactly one. The message says why."""
+
+
+class AmbiguousError(ReadingError):
     """A text has several readings, which the message names."""
 
 

@@ -120,7 +120,7 @@ def test_of_several_questions_one_has_to_be_named(dura: Command, sandbox: Sandbo
     assert dura("answer", store(), asked.task_id).out.count("--step") == 2
     done = dura("answer", store(), asked.task_id, "yes")
     assert done.code == 2
-    assert all(word in done.err for word in ("--step", "'tea'", "'milk'"))
+    assert "give --step, one of tea, milk" in done.err
     assert dura("answer", store(), asked.task_id, "yes", "--step", "milk").code == 0
     [left] = dura("questions", store(), "--json").json["questions"]
     assert left["step_name"] == "tea"

@@ -38,7 +38,7 @@ def answer(args: Namespace) -> Exit:
         questions = engine.open_questions(task_id)
         meant = [each for each in questions if step in (None, each.step) and seen in (None, each.event_name)]
         if len(meant) > 1:
-            steps = ", ".join(repr(each.step) for each in meant)
+            steps = ", ".join(quoted(each.step) for each in meant)
             raise CommandFailed(
                 f"task {task_id} asks several questions: give --step, one of {steps}", Exit.USAGE
             )

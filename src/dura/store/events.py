@@ -37,6 +37,7 @@ from dura.reserved import (
     wait_target,
 )
 from dura.states import OutcomeKind, SleepCause
+from dura.store.asked import is_same_question
 from dura.store.connection import Connection
 from dura.store.lookup import failed_children, has_live_children, task_end
 from dura.store.outcomes import FIRED, REMOVED, TIMED_OUT, Stored, forget, peek, write
@@ -218,8 +219,6 @@ def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | N
     if event_name == POLL_EVENT:
         return _next_poll(tx, wanted)
     if registered is not None and wanted.question is not None and registered[2] is not None:
-        from dura.forms import is_same_question  # Only loaded if there are questions.
-
         if is_same_question(registered[2], wanted.question):
             event_name = registered[0]
         else:

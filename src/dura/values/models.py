@@ -61,7 +61,10 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
             back = validated(stored)
         except WrongTypeError as problem:
             if type(value) is cls:
-                raise WrongTypeError(value, f"{wanted} whose JSON passes its own validation") from problem
+                why = _why(problem.__cause__)
+                raise WrongTypeError(
+                    value, f"{wanted} whose JSON passes its own validation ({why})"
+                ) from problem
             raise WrongTypeError(value, wanted) from None
         if type(back) is not type(value):
             raise _lost(value, wanted, "")
@@ -86,7 +89,7 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
         except RecursionError:
             raise
         except Exception as error:
-            raise WrongTypeError(stored, f"{wanted} ({shown(error)})") from error
+            raise WrongTypeError(stored, f"{wanted} ({_why(error)})") from error
 
     def restore(stored: Any) -> Any:
         stored, note = split_note(stored)
@@ -94,6 +97,16 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
 
     is_dict = isinstance(cls, type) and issubclass(cls, BaseModel) and not issubclass(cls, RootModel)
     return Codec(wanted, DICT if is_dict else JSON, convert, restore, lambda: _schema(adapter))
+
+
+def _why(error: BaseException | None) -> str:
+    """The first reason of a failed validation, with its field and without its value."""
+    from pydantic import ValidationError
+
+    if not isinstance(error, ValidationError):
+        return shown(error)
+    first = error.errors()[0]
+    return f"{'.'.join(map(str, first['loc']))}: {first['msg']:.200}".removeprefix(": ")
 
 
 def _known(value: Any) -> Any:

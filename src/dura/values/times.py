@@ -1,4 +1,7 @@
-"""Times as text: ISO 8601, followed by what that leaves out."""
+"""Times as text: ISO 8601, followed by what that leaves out.
+
+Text without seconds was not written here, but typed by somebody. Python would read `14.30` as 14:00:00.3.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import re
 from datetime import datetime, time, timezone
 from typing import Final, TypeVar
 
+from dura.moments import parse_moment, parse_time_of_day
 from dura.notes import split_tags, with_tags
 from dura.values.codecs import WrongTypeError
 
@@ -29,7 +33,7 @@ def read_datetime(text: str) -> datetime:
     """Read an ISO 8601 time, which may end with the name of its zone: `[Europe/Berlin]`."""
     text, tags = split_tags(text)
     text, _, key = text.partition("[")
-    value = datetime.fromisoformat(text)
+    value = datetime.fromisoformat(text) if text[13:17:3] == "::" else parse_moment(text)
     if key:
         from zoneinfo import ZoneInfo  # Takes long to load, and few times need it.
 
@@ -47,7 +51,8 @@ def write_time(value: time) -> str:
 def read_time(text: str) -> time:
     """Read a time of day."""
     text, tags = split_tags(text)
-    return _with_tags_applied(time.fromisoformat(text), tags)
+    value = time.fromisoformat(text) if text[2:6:3] == "::" else parse_time_of_day(text)
+    return _with_tags_applied(value, tags)
 
 
 def _in_zone(value: datetime, local: datetime) -> datetime:

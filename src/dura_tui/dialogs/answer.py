@@ -16,7 +16,7 @@ from textual.widgets import OptionList
 from textual.widgets.option_list import Option
 
 from dura.errors import InvalidValue
-from dura.forms import check_answer, describe, fit_answer, read_answer, shown_choices
+from dura.forms import check_answer, describe, fit_answer, read_answer, shown_answer, shown_choices
 from dura.lists.cells import EMPTY, FAINT, Cell, cell
 from dura.lists.printing import lines, to_text
 from dura.lists.questions import heading
@@ -57,7 +57,9 @@ class AnswerDialog(ActionDialog):
             shown = lines([cell(line) for line in json_lines(told, _JSON_WIDTH)])
             parts.append(VerticalScroll(Paragraph(shown), id="details"))
         if isinstance(self._answer, _Line | _Json):
-            parts.append(Paragraph(fmt.printable(f"Answer: {describe(form)}"), classes="label", markup=False))
+            self._wanted = fmt.printable(f"Answer: {describe(form)}")
+            self._label = Paragraph(self._wanted, classes="label", markup=False)
+            parts.append(self._label)
         return *parts, self._answer, self.error
 
     def first_field(self) -> Widget:
@@ -69,6 +71,8 @@ class AnswerDialog(ActionDialog):
 
     def draw_fields(self) -> None:
         self._asked.update(to_text(heading(self._question, self.now)))
+        if isinstance(self._answer, _Line):
+            self._label.update("; ".join(filter(None, (self._wanted, self._answer.reading()))))
         if isinstance(self._answer, _Choices):
             # While a button has the focus, the list hardly shows which answer is chosen.
             self._yes.label = Content(f"Answer {fmt.clip(self._answer.chosen, _BUTTON_CELLS)}".strip())
@@ -169,6 +173,14 @@ class _Line(Entry):
             said = str(error).replace("the answer", self._what, 1)
             return None, cell(f"✗ {fmt.printable(said)}", "red")
 
+    def reading(self) -> str:
+        """How the line was read, if that is not what it says."""
+        value, fault = self.read()
+        shown = self.value if fault else shown_answer(self._form, value)
+        return (
+            "" if shown.strip().lower() == self.value.strip().lower() else f"read as {fmt.printable(shown)}"
+        )
+
     def first(self) -> Widget:
         return self
 
@@ -246,9 +258,7 @@ class _Row(Horizontal):
         self._needed = needed
         self._wanted = fmt.printable(describe(form))
         if "default" in form:
-            default = form["default"]
-            shown = {True: "yes", False: "no"}.get(default, default) if isinstance(default, bool) else default
-            self.line.placeholder = fmt.printable(shown if isinstance(shown, str) else json.dumps(shown))
+            self.line.placeholder = fmt.printable(shown_answer(form, form["default"]))
         self._hint = Paragraph(classes="hint")
 
     def compose(self) -> ComposeResult:
@@ -264,6 +274,10 @@ class _Row(Horizontal):
             self._hint.update(to_text(cell(self._wanted + ("" if self._needed else ", optional"), FAINT)))
         else:
             self._hint.update(
-                to_text(cell(f"✗ {self._wanted}", "red") if fault else cell(f"✓ {self._wanted}", FAINT))
+                to_text(
+                    cell(f"✗ {self._wanted}", "red")
+                    if fault
+                    else cell(f"✓ {self.line.reading() or self._wanted}", FAINT)
+                )
             )
         return value, fault

@@ -1,0 +1,36 @@
+"""A question as `waits.question` has it: when two are the same, and how one is asked again."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from zlib import crc32
+
+from dura.codec import decode, encode
+
+
+def is_same_question(asked: str, wanted: str) -> bool:
+    """Whether a stored question is the one that is wanted. It may have been asked again, or by a dura that stored no names of choices."""
+    if asked == wanted:
+        return True
+    stored = decode(asked)
+    if isinstance(stored, dict) and "first_asked" in stored:
+        stored["question"] = stored.pop("first_asked")
+    nameless = json.loads(wanted, object_hook=_without_names)
+    return json.dumps(stored) in (json.dumps(decode(wanted)), json.dumps(nameless))
+
+
+def asked_again(question: str, why: str) -> str:
+    """The question with a note for people about the answer that its task has refused."""
+    asked = decode(question)
+    text = f"{asked['question']} (The last answer was refused: {why})"
+    return encode(asked | {"question": text, "first_asked": asked["question"]}, "the question")
+
+
+def checksum(form: Any) -> str:
+    """Stands for a form in the answer to it, so that a later run knows whether it has the code that asked."""
+    return f"{crc32(json.dumps(form).encode()):08x}"
+
+
+def _without_names(form: dict[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in form.items() if key != "x-enum-varnames"}
