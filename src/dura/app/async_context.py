@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.async_calls import Calls
 from dura.app.base_context import BaseContext, new_params, spawning
 from dura.app.children import Children, Outcomes
-from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
+from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
 from dura.app.sleeping import end_of_sleep
@@ -152,7 +152,7 @@ class AsyncContext(BaseContext):
         codec = codec_of(kind)
         name = self._name(check_unreserved_name(event, "an event's name"))
         stored = await self._wait(name, "event", event, timeout_of(timeout))
-        return self._payload(name, stored, default, codec.load_payload)
+        return self._payload(name, stored, default, partial(read_payload, codec))
 
     @overload
     async def ask(
@@ -214,10 +214,9 @@ class AsyncContext(BaseContext):
         Raises:
             EventTimeout: Nobody has answered in time, and there is no default.
         """
-        full = self._name(name)
-        event, asked = new_question(full, question, kind, details, to)
-        stored = await self._wait(full, "question", event, timeout_of(timeout), question=asked)
-        return self._payload(full, stored, default, lambda value: read_answer(value, kind))
+        asked = Question(name, question, kind, details, to, default)
+        asking = self._asking(asked, timeout)
+        return self._answer(asked, asking, await self._calls.wait("question", asking))
 
     async def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
         """Ask several questions at once, and wait for all answers. See `Context.ask_all`.
@@ -225,14 +224,9 @@ class AsyncContext(BaseContext):
         Raises:
             EventTimeout: One was not answered in time, and has no default.
         """
-        seconds = timeout_of(timeout)
-        waits = [
-            self._wait(
-                step, "question", event, seconds, question=asked, together=self._name(questions[0].name)
-            )
-            for step, event, asked in self._new_questions(questions)
-        ]
-        return self._answers(questions, await asyncio.gather(*waits))
+        waits = [self._asking(each, timeout, self._name(questions[0].name)) for each in questions]
+        outcomes = await asyncio.gather(*[self._calls.wait("question", asking) for asking in waits])
+        return list(map(self._answer, questions, waits, outcomes))
 
     async def poll(
         self,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
@@ -19,6 +19,7 @@ from dura.checks import check_name, check_step_name, seconds_of, timeout_of
 from dura.codec import decode, encode
 from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
+from dura.store.events import Wait
 from dura.store.outcomes import TIMED_OUT, Stored
 from dura.values import codec_of, returns
 from dura.workers.journal import report
@@ -156,19 +157,16 @@ class BaseContext:
             raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
         return default
 
-    def _new_questions(self, questions: Sequence[Question]) -> list[tuple[str, str, str]]:
-        """The steps that ask questions, the events of their answers, and what is stored."""
-        steps = [self._name(each.name) for each in questions]
-        return [
-            (step, *new_question(step, each.question, each.kind, each.details, each.to))
-            for step, each in zip(steps, questions, strict=True)
-        ]
+    def _asking(self, asked: Question, timeout: Duration | None, together: str = "") -> Wait:
+        """The wait for the answer to a question."""
+        step = self._name(asked.name)
+        event, stored = new_question(step, asked.question, asked.kind, asked.details, asked.to)
+        return self._run.wanted(step, event, timeout_of(timeout), question=stored, together=together)
 
-    def _answers(self, questions: Sequence[Question], outcomes: Sequence[Stored]) -> list[Any]:
-        return [
-            self._payload(self._name(each.name), stored, each.default, partial(read_answer, kind=each.kind))
-            for each, stored in zip(questions, outcomes, strict=True)
-        ]
+    def _answer(self, asked: Question, asking: Wait, stored: Stored) -> Any:
+        return self._payload(
+            asking.step, stored, asked.default, partial(read_answer, self._run, asking, asked.kind)
+        )
 
 
 def new_params(run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str | None, str | None]:

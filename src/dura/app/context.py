@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
 from dura.app.attempt import Attempt
 from dura.app.base_context import BaseContext, new_params, spawning
 from dura.app.children import Children, Outcomes
-from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
+from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.retrying import Retry, pending_retry, step_failed
 from dura.app.run import Stop
 from dura.app.skipping import SKIPPED, Placeholder
@@ -185,7 +186,7 @@ class Context(BaseContext):
         name = self._name(check_unreserved_name(event, "an event's name"))
         self._run.begin(name, "event")
         stored = self._run.wait(name, event, timeout_of(timeout))
-        return self._payload(name, stored, default, codec.load_payload)
+        return self._payload(name, stored, default, partial(read_payload, codec))
 
     @overload
     def ask(
@@ -262,11 +263,10 @@ class Context(BaseContext):
         Raises:
             EventTimeout: Nobody has answered in time, and there is no default.
         """
-        full = self._name(name)
-        event, asked = new_question(full, question, kind, details, to)
-        self._run.begin(full, "question", arguments=asked)
-        stored = self._run.wait(full, event, timeout_of(timeout), question=asked)
-        return self._payload(full, stored, default, lambda value: read_answer(value, kind))
+        asked = Question(name, question, kind, details, to, default)
+        asking = self._asking(asked, timeout)
+        self._run.begin(asking.step, "question", arguments=asking.question)
+        return self._answer(asked, asking, self._run.wait_for_all([asking])[0])
 
     def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
         """Ask several questions at once, so that nobody waits for somebody else, and wait for all answers.
@@ -281,11 +281,10 @@ class Context(BaseContext):
         Raises:
             EventTimeout: One was not answered in time, and has no default.
         """
-        run, seconds, waits = self._run, timeout_of(timeout), []
-        for name, event, asked in self._new_questions(questions):
-            run.begin(name, "question", arguments=asked)
-            waits.append(run.wanted(name, event, seconds, question=asked, together="questions"))
-        return self._answers(questions, run.wait_for_all(waits))
+        waits = [self._asking(each, timeout, "questions") for each in questions]
+        for asking in waits:
+            self._run.begin(asking.step, "question", arguments=asking.question)
+        return list(map(self._answer, questions, waits, self._run.wait_for_all(waits)))
 
     def poll(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import dropwhile
 from typing import Final
 
 from dura.app.steps import Undo
@@ -68,6 +69,11 @@ class Memory:
     def has_reached_all(self) -> bool:
         """Whether the function has called the last finished step, and registered all that it owes."""
         return self._last() in self.asked and not self.unregistered()
+
+    def has_gone_past(self, name: str) -> bool:
+        """Whether an earlier run has stored this answer, and then an outcome of another kind."""
+        later = dropwhile(name.__ne__, self.history.outcomes)
+        return any(self.history.outcomes[step].kind != OutcomeKind.ANSWER for step in later)
 
     def was_open(self, name: str) -> bool:
         """Whether an earlier run has made this call and not finished it."""

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from dura.app.run import TaskRun
 from dura.checks import check_name, check_optional_name
 from dura.codec import encode
-from dura.forms import form_of
+from dura.errors import Unfit
+from dura.forms import fit_answer, form_of
 from dura.ids import new_id
 from dura.reserved import ANSWER
-from dura.values import as_json, codec_of
+from dura.store.asked import asked_again, checksum
+from dura.store.events import Wait
+from dura.values import Codec, as_json, codec_of
 
 NO_DEFAULT: Final[Any] = object()
 
@@ -47,6 +52,32 @@ def new_question(step: str, question: str, kind: Any, details: Any, to: str | No
     return f"{ANSWER}{new_id()}", encode(document, f"the details of question {step!r}")
 
 
-def read_answer(value: Any, kind: Any) -> Any:
-    """The answer in an event's payload, as the type that was asked for."""
-    return codec_of(kind).load_payload(value["answer"])
+def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
+    """The answer in an event's payload, as the type that was asked for.
+
+    A form cannot say all that a type demands, such as the validators of a model. If the type refuses the answer, the question is asked
+    again. That is not so if the code has changed its form, or has gone on with this answer before.
+    """
+    try:
+        return codec_of(kind).load_payload(payload["answer"])
+    except Unfit as error:
+        if (
+            run.replaying
+            or payload.get("form") != checksum(form_of(kind))
+            or run.memory.has_gone_past(asking.step)
+        ):
+            raise
+        assert asking.question is not None
+        why = str(error).replace("the stored result", "it", 1)
+        run.holding(run.store.ask_again, replace(asking, question=asked_again(asking.question, why)))
+        raise run.pause() from error
+
+
+def read_payload(codec: Codec, payload: Any) -> Any:
+    """The payload of an event. People may have typed it, so it may be spelled as an answer may."""
+    try:
+        return codec.load_payload(payload)
+    except Unfit:
+        with suppress(Exception):  # Not every type has a form.
+            return codec.load_payload(fit_answer(codec.schema(), payload))
+        raise

@@ -103,6 +103,17 @@ class RunStore:
         """Delete an outcome."""
         self.engine.database.write(lambda tx: outcomes.forget(tx, self._held(tx), step))
 
+    def ask_again(self, asking: events.Wait) -> None:
+        """Delete an answer, and ask its question again."""
+
+        def operation(tx: Transaction) -> None:
+            events.lock_awaited(tx, [asking])
+            outcomes.forget(tx, self._held(tx), asking.step)
+            events.look(tx, [asking], parks=False)
+
+        self.claim.notes.forget_steps()
+        self.engine.database.write(operation)
+
     def postpone(
         self, step: str, counted: attempts.Attempts, delay: float, reason: str | None
     ) -> attempts.Attempts:

@@ -12,6 +12,7 @@ from dura.notes import without_notes
 from dura.records import OpenQuestion
 from dura.reserved import ANSWER
 from dura.states import OutcomeKind, State
+from dura.store.asked import checksum
 from dura.store.audit import Actor, record
 from dura.store.connection import Connection
 from dura.store.events import emit
@@ -99,7 +100,13 @@ def answer(
     plain = without_notes(value)
     if (fitted := fit_answer(asked.form, plain)) is not plain:
         value = fitted
-    payload = {"answer": value, "by": by.actor, "at": tx.now, "question": asked.question}
+    payload = {
+        "answer": value,
+        "by": by.actor,
+        "at": tx.now,
+        "question": asked.question,
+        "form": checksum(asked.form),
+    }
     emit(tx, asked.event_name, encode(payload, "the answer"), by.actor)
     after = json.dumps(value, ensure_ascii=False)
     record(tx, by, "answer", task_id, run_id=run_id, before=asked.question, after=after)
