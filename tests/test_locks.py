@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from pathlib import Path
 
 import pytest
 
+import dura
 from dura.locks import Lock, RLock
 from interrupting import Interrupted
 
@@ -45,3 +48,9 @@ def test_a_reentrant_lock_is_held_until_its_outermost_block_ends() -> None:
             assert not is_free(lock)
         assert not is_free(lock)
     assert is_free(lock)
+
+
+def test_no_other_module_uses_the_locks_of_threading() -> None:
+    uses = re.compile(r"threading\.R?Lock\b|from threading import .*Lock")
+    found = [file.name for file in Path(dura.__file__).parent.rglob("*.py") if uses.search(file.read_text())]
+    assert found == ["locks.py"]

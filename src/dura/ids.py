@@ -9,17 +9,18 @@ from __future__ import annotations
 import os
 import random
 import re
-import threading
 import time
 from datetime import UTC, datetime, timedelta
 from typing import Final
+
+from dura.locks import Lock
 
 _VERSION_7: Final = 0x7 << 76 | 0x2 << 62
 
 _OF_VERSION_7: Final = re.compile(r"[0-9a-f]{12}7[0-9a-f]{19}")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
-_lock = threading.Lock()
+_lock = Lock()
 _last = 0
 _random = random.Random()
 """Seeded once per process: asking the system each time takes as long as inserting a row."""
@@ -56,7 +57,7 @@ def made_at(made: str) -> datetime | None:
 def _begin_anew() -> None:
     """In a forked child: a thread that does not exist here may hold the lock, and the parent has the same random numbers."""
     global _lock
-    _lock = threading.Lock()
+    _lock = Lock()
     _random.seed()
 
 

@@ -26,6 +26,7 @@ from dura.checks import check_integer, check_name, check_optional_name, seconds_
 from dura.durations import Duration
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import OpenQuestion
 from dura.store.claim import DEFAULT_LEASE_SECONDS
@@ -97,7 +98,7 @@ class Dura:
         self.name = check_optional_name(name, "name") or _import_name(self.module)
         self.schedules: dict[str, schedules.Definition] = {}
         """By their names."""
-        self._lock = threading.Lock()
+        self._lock = Lock()
         self._engine: DurableEngine | None = None
         self._endings: WaitsForTasks | None = None
 

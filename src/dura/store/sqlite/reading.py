@@ -17,13 +17,13 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from dura.errors import StoreBusy, StoreError, raised_by_dura
+from dura.locks import RLock
 from dura.store.queries.read_transaction import ReadStatus
 from dura.store.sqlite import forks
 from dura.store.sqlite.faults import translating_errors
@@ -51,7 +51,7 @@ class Reader:
     def __init__(self, path: str, *, busy_timeout: float = BUSY_TIMEOUT) -> None:
         self.path = path
         self._busy_timeout = busy_timeout
-        self._lock = threading.RLock()
+        self._lock = RLock()
         self._connection: sqlite3.Connection | None = None
         self._reading = ""
         """How the connection reads: `live`, `still` or `copy`."""
@@ -223,7 +223,7 @@ class Reader:
 
     def after_fork_in_child(self) -> None:
         """Start without a connection. One that is still open is the parent's."""
-        self._lock = threading.RLock()
+        self._lock = RLock()
         self._connection = self._files = self._version = None
 
 
