@@ -122,14 +122,15 @@ def upgrade_1_3_0(tx: Transaction) -> tuple[str, ...]:
     Returns:
         The report: a line that names the upgrade, then one line per repair.
     """
-    for statement in _NEW_COLUMNS:
-        tx.execute(statement)
+    # First, since newer versions of SQLite add no column to a table that holds a value of the wrong type.
     done = [
         (
             "gave damaged values in {n} row(s) their type back",
             _correct_types(tx),
         )
     ]
+    for statement in _NEW_COLUMNS:
+        tx.execute(statement)
     done += [(line, tx.changes(statement)) for line, statement in _REPAIRS]
     for statement in _DERIVED:
         tx.execute(statement)
