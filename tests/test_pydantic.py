@@ -252,6 +252,11 @@ def test_function_sees_what_a_direct_call_would_see(value: Any) -> None:
     assert seen(there_and_back(type(value), value)) == seen(value)
 
 
+def test_enums_of_the_same_name_in_two_modules_are_told_apart() -> None:
+    for kind in [Enum("Status", {"OPEN": "open"}, type=str, module=module) for module in ("orders", "bills")]:
+        assert there_and_back(Anything, Anything(it=kind.OPEN)).it is kind.OPEN
+
+
 def test_json_has_a_note_only_where_one_is_needed_and_is_pydantic_s_without_it() -> None:
     complete = Patch(name="Ada", eMail=None)
     assert codec_of(Patch).dump(complete) == {"name": "Ada", "eMail": None}

@@ -6,7 +6,7 @@
     in       notes for the parts: by field, by position, or by a key that is text
     keys     notes for the keys of a dict, by position; `order` has the positions in their original order
     type     the type of a number or a container, with `exponent`, `maxlen` or `factory`
-    enum     the class of an enum's `member`
+    enum     the class of an enum's `member`, and its `module`
     time     a time with its zone and fold
 """
 
@@ -98,7 +98,7 @@ class Comparison:
     def _of_other_type(self, value: Any, back: Any) -> Note:
         kind = type(value)
         if isinstance(value, Enum) and value == back:
-            return {"enum": kind.__qualname__, "member": value.name}
+            return {"enum": kind.__qualname__, "module": kind.__module__, "member": value.name}
         if kind in _NUMBERS and type(back) in _NUMBERS and value == back:
             return _type_of(value)
         if isinstance(value, dict) and isinstance(back, dict):
@@ -301,12 +301,12 @@ def _is_same_moment(one: Any, other: Any) -> bool:
 
 
 def _member(note: Note, value: Any) -> Any:
-    """Find an enum's member among the classes that are loaded. Not by its module, whose name depends on how the program was started."""
-    for cls in _subclasses(Enum):
-        if cls.__qualname__ == note["enum"]:
-            with suppress(ValueError, TypeError):
-                if (member := cls(value)).name == note["member"]:
-                    return member
+    """Find an enum's member among the classes that are loaded. Its module may have another name, such as `__main__`."""
+    named = [cls for cls in _subclasses(Enum) if cls.__qualname__ == note["enum"]]
+    for cls in sorted(named, key=lambda cls: cls.__module__ != note["module"]):
+        with suppress(ValueError, TypeError):
+            if (member := cls(value)).name == note["member"]:
+                return member
     return value
 
 
