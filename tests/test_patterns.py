@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ast
+import io
 import re
+import tokenize
 from pathlib import Path
 
 import pytest
@@ -15,8 +17,9 @@ POSSESSIVE_OR_ATOMIC = re.compile(r"[*+?}]\+|\(\?>")
 
 
 def patterns(source: str) -> list[str]:
-    """Every string in the arguments of a call of a function of `re`."""
-    return [
+    """Every raw string, and every string in the arguments of a call of a function of `re`."""
+    tokens = tokenize.generate_tokens(io.StringIO(source).readline)
+    return [each.string for each in tokens if each.type == tokenize.STRING and each.string[0] == "r"] + [
         part.value
         for call in ast.walk(ast.parse(source))
         if isinstance(call, ast.Call)
@@ -41,6 +44,7 @@ def test_no_regular_expression_has_a_possessive_quantifier_or_an_atomic_group(fo
     found = [
         (str(file.relative_to(ROOT)), pattern)
         for file in (ROOT / folder).rglob("*.py")
+        if file != Path(__file__)
         for pattern in patterns(file.read_text("utf-8"))
         if wrong_before_3_11_5(pattern)
     ]

@@ -23,7 +23,7 @@ _MISTYPED: Final = r"""(?ix)
 """
 
 _KEYWORD: Final = r"\s*(host|hostaddr|port|dbname|user|password|passfile|service|sslmode|application_name|connect_timeout)\s*="
-_SETTING: Final = r"(?s)\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?:[^\s'\\]|\\.)(?:[^\s\\]|\\.)*+))"
+_SETTING: Final = r"(?s)\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?:[^\s'\\]|\\.)(?:[^\s\\]|\\.)*))"
 """One setting of libpq's `key=value` form."""
 
 _LINE_END: Final = "\r\n"

@@ -109,7 +109,7 @@ def _in_units(text: str) -> str:
 
 def _parts(text: str, in_units: str) -> list[tuple[str, str]]:
     """The numbers with their units."""
-    parts = re.findall(_PART, in_units) if re.fullmatch(rf"(?>{_PART})+", in_units) else []
+    parts = [] if re.sub(_PART, "", in_units) else re.findall(_PART, in_units)
     if not parts or any(unit.lower() not in _UNITS for _, unit in parts):
         raise ValueError(f"{text!r} is not a duration: write for example 90s, 15m, 12h, 30d or 1h30m")
     return parts

@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn
 from dura.bounds import DEEPEST, OutOfBoundsError, check_bounds, with_deep_stack
 from dura.text_files import decode_text
 
-_STRING: Final = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_STRING: Final = r'"[^"\\]*(?:\\.[^"\\]*)*"'
 _WORD: Final = re.compile(r"[\w.+-]*")
 _TOKEN: Final = re.compile(rf"{_STRING}|[\w.+-]+", re.DOTALL)
 _STRUCTURE: Final = re.compile(rf"(?P<string>{_STRING})(?P<colon>\s*:)?|[{{}}]", re.DOTALL)
