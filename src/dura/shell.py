@@ -35,8 +35,8 @@ def quoted(word: str) -> str:
 
 
 def quoted_path(path: str) -> str:
-    """Return a store's path or address as a word that no program takes for an option."""
-    return quoted(f"./{path}" if path.startswith("-") else path)
+    """Return a store's path or address as a word that no program takes for an option, or for a home folder."""
+    return quoted(f"./{path}" if path.startswith(("-", "~")) else path)
 
 
 def can_be_passed(word: str) -> bool:

@@ -234,7 +234,7 @@ from dura import Cron, Dura
 
 app = Dura("app.db")
 app.schedule("report", Cron("0 9 * * * *"), app.task(lambda: None, name="report"))
-for configure in (lambda: None, logging.basicConfig, lambda: logging.getLogger("dura.schedules").setLevel("WARNING")):
+for configure in (lambda: None, logging.basicConfig, lambda: logging.getLogger("dura.scheduler").setLevel("WARNING")):
     configure()
     with app.workers(1):
         pass
@@ -248,5 +248,5 @@ def test_a_program_shows_its_schedules_at_the_start_unless_it_switches_that_off(
     said = "schedule 'report': '0 9 * * * *', whose first field is the second, is due every hour at minute 9 (UTC)"
     assert [line.partition(";")[0] for line in done.stderr.splitlines()] == [
         said,
-        f"INFO:dura.schedules:{said}",
+        f"INFO:dura.scheduler:{said}",
     ]

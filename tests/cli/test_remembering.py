@@ -88,7 +88,7 @@ def test_a_key_is_deleted_once(dura: Command, shop: Shop) -> None:
     [
         (["poller", "cursor"], "--value"),
         (["poller", "cursor", "--value", "yes"], "is not JSON"),
-        (["poller", "cursor", "--value", "1", "--seen-at", "soon"], "not a time as ISO text"),
+        (["poller", "cursor", "--value", "1", "--seen-at", "soon"], "is not a time"),
         (["dura.audit", "x", "--value", "1"], "reserved"),
     ],
 )

@@ -25,7 +25,7 @@ from dura.workers.takeover import PATIENCE
 from dura.zones import zone_of
 
 logger = logger_of("dura.app")
-_start_logger = logger_of("dura.schedules")
+_start_logger = logger_of("dura.scheduler")
 
 _LONGEST_WAIT: Final = 1.0
 """Seconds until it notices that the clock was set, or that a schedule was resumed or changed."""
