@@ -20,7 +20,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import repeat
 from operator import itemgetter
@@ -357,6 +357,8 @@ class ClaimNotes:
     """Replaced by a new object whenever the result of a step is stored for the claim."""
     cache: StepCache | None = None
     claimed_task: ref[ClaimedTask] | None = None
+    stored: dict[str, Any] = field(default_factory=dict)
+    """The steps whose outcomes were stored for the claim, as keys."""
 
     def knows_unused(self, step: str, version: int) -> bool:
         """Whether the cache shows that the claim is live and the step unused."""

@@ -21,7 +21,7 @@ for their places, and `damaged_runs` fails runs that cannot be read.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -125,6 +125,8 @@ class Settlement(NamedTuple):
     """Whether the handler has nothing left to undo, so that the task can end."""
     interrupted: bool = False
     """Whether the handler only has to resume later, after `delay`. Like a crash, that is no failure: the run keeps its attempt."""
+    steps: Collection[str] = ()
+    """The steps that the claim has stored, where a failover can lose commits (see `failover`)."""
 
     @classmethod
     def of(cls, task: ClaimedTask, **how: Any) -> Settlement:

@@ -37,7 +37,7 @@ from dura.store.checkpoints import keep_all
 from dura.store.damage import TABLES
 from dura.store.frameworks import driver_connection
 from dura.store.interrupts import start_clean_up
-from dura.store.postgres import checking, hot_path, schema, sessions
+from dura.store.postgres import application, checking, hot_path, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
 from dura.store.postgres.counters import ADD_AT_COMMIT
@@ -316,8 +316,7 @@ class ServerDatabase(Backend):
             finally:
                 self._calling_thread.transaction = None
             try:
-                # By the driver, whose errors about the application's constraints are raised as they are.
-                connection.driver.commit()
+                application.commit(connection)
             except psycopg.Error as error:
                 if connection.driver.closed:
                     raise commit_unknown(self.path, str(error)) from None

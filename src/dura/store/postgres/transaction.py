@@ -14,14 +14,14 @@ transaction delays only the tasks that it has touched.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
 from dura.reserved import CHILDREN_ENDED
 from dura.store.connection import Values
+from dura.store.postgres import application
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Rows, ServerConnection
 from dura.store.postgres.counters import ADD_TO_COUNTER
-from dura.store.postgres.dialect import with_percent_signs
 from dura.store.postgres.faults import Conflict, check_indexable
 from dura.store.transaction import DueCheckTimer, Transaction
 
@@ -149,14 +149,7 @@ class ServerTransaction(Transaction):
         self.counters.clear()
 
     def execute_for_application(self, sql: str, values: Values) -> list[Any]:
-        """Its placeholders may be those of `sqlite3` or of psycopg."""
-        text, names = with_percent_signs(sql)
-        if values and "%s" in text.replace("%%", ""):
-            sql, values = text, [values[name] for name in names] if isinstance(values, Mapping) else values
-        with self.server.driver.cursor() as cursor:
-            # In binary, the server takes only one statement, so none can hide a COMMIT.
-            cursor.execute(sql, values or None, binary=not values)
-            return cursor.fetchall() if cursor.description else []
+        return application.execute(self.server, sql, values)
 
     def _lock(self, sql: str, keys: Sequence[object]) -> None:
         if not self._locked.issuperset(keys):
