@@ -84,14 +84,15 @@ class Rows:
 
 
 class ServerConnection:
-    """One thread uses it at a time. `path` names the store in errors."""
+    """One thread uses it at a time. `path` names the store in errors. A `borrowed` one is the application's, and is never closed."""
 
     text_factory = str
     """Without effect: the server's text is always UTF-8."""
 
-    def __init__(self, driver: psycopg.Connection[Any], path: str) -> None:
+    def __init__(self, driver: psycopg.Connection[Any], path: str, *, borrowed: bool = False) -> None:
         self.driver = driver
         self.path = path
+        self.borrowed = borrowed
         self.answer_seconds = ANSWER_SECONDS
         """How long to wait for an answer before the connection counts as broken."""
         self.stopped: Callable[[], bool] = bool
