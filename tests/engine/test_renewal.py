@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import re
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -179,7 +180,7 @@ def test_quick_steps_do_not_look_after_the_lease(engine: DurableEngine, clock: M
     trace(engine, statements.append)
     process_task(engine, handlers={"quick": handler}, task=task)
     trace(engine, None)
-    renewals = [statement for statement in statements if "SET claim_expires_at = '" in statement]
+    renewals = [statement for statement in statements if re.search("SET claim_expires_at = ['$]", statement)]
     assert len(renewals) == 1
     assert sum("claim_expires_at" in statement for statement in statements) == 3  # a look, this, and the end
 

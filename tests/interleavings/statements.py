@@ -55,15 +55,18 @@ def yield_at_statements(patch: pytest.MonkeyPatch, scheduler: Scheduler, observe
     """Let the scheduler switch threads between statements. `observer` is a connection that takes no part."""
     exchange, receive = ServerConnection._exchange, ServerConnection._receive
 
-    def one_by_one(self: ServerConnection, text: bytes, *, commits: bool) -> list[Any]:
+    def one_by_one(self: ServerConnection, request: Any, *, commits: bool) -> list[Any]:
         if self is observer or not scheduler.plays():
-            return exchange(self, text, commits=commits)
-        results, left, unsent = [], text.split(b"\n;"), []
+            return exchange(self, request, commits=commits)
+        is_script = isinstance(request, bytes)
+        left: list[Any] = [(request,)] if is_script else list(request)
+        results, unsent = [], []
         while left:
-            unsent.append(statement := left.pop(0).strip())
+            unsent.append(left.pop(0))
+            statement = unsent[-1][0].strip()
             if not left or not statement.startswith(_PREPARING):
                 scheduler.give_way(b" ".join(statement.partition(b"(")[0].split()[:3]).decode())
-                results += exchange(self, b"\n;".join(unsent), commits=commits and not left)
+                results += exchange(self, request if is_script else unsent, commits=commits and not left)
                 unsent.clear()
                 # Statements that this one has let through end before the next one begins.
                 scheduler.ready()

@@ -19,6 +19,7 @@ import psycopg
 
 from dura import DurableEngine
 from dura.store.damage import TABLES
+from dura.store.postgres.binding import Bound
 from dura.store.postgres.connection import Rows, ServerConnection
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
@@ -224,11 +225,11 @@ def warm_connection(address: str) -> Iterator[Any]:
 def trace_connection(connection: Any, note: Callable[[str], object] | None) -> None:
     """Tell `note` of each statement before it is sent, like `set_trace_callback`."""
 
-    def exchange(text: bytes, **options: Any) -> Any:
+    def exchange(request: list[Bound] | bytes, **options: Any) -> Any:
         if note is not None:
-            for statement in text.decode().split("\n;"):
-                note(statement)
-        return ServerConnection._exchange(connection, text, **options)
+            for text in [request] if isinstance(request, bytes) else [text for text, _, _ in request]:
+                note(text.decode())
+        return ServerConnection._exchange(connection, request, **options)
 
     connection.send()
     connection._exchange = exchange

@@ -26,7 +26,7 @@ def test_a_pool_stops_while_the_server_hangs(
     hangs, over = threading.Event(), threading.Event()
 
     def hang(message: bytes) -> None:
-        if b"ORDER BY claim_expires_at LIMIT (500)" in message:  # The look for dead pools.
+        if b"ORDER BY claim_expires_at LIMIT $" in message:  # The look for dead pools.
             hangs.set()
             over.wait(90)
 

@@ -1,7 +1,8 @@
 """A connection to the server, as shared operations expect it (see `store/connection.py`).
 
 Statements are collected, and sent together when somebody looks at a result, or with the commit. So an operation that changes 500 rows
-one by one needs one exchange with the server, not 500. Values are quoted by libpq and put into the text, which works through any pooler.
+one by one needs one exchange with the server, not 500. They go through libpq's pipeline as unnamed statements with bound values,
+which works through any pooler. One sync ends each exchange, so outside `BEGIN` its statements are one transaction.
 """
 
 from __future__ import annotations
@@ -17,9 +18,10 @@ from psycopg import pq
 from psycopg.adapt import AdaptersMap, Loader, Transformer
 from psycopg.pq.abc import PGresult
 
-from dura.errors import NotStorable
 from dura.store.connection import Values
+from dura.store.postgres.binding import Bound, bind
 from dura.store.postgres.dialect import translate
+from dura.store.postgres.draining import cancel_and_drain
 from dura.store.postgres.faults import Unreachable, commit_unknown, server_error, unreachable
 
 ANSWER_SECONDS: Final = 30.0
@@ -30,6 +32,8 @@ LONG_ANSWER_SECONDS: Final = 6 * 3600.0
 
 _STOPPED_SECONDS: Final = 2.0
 """How long a server may stay silent when the caller wants to stop. One attempt waits less than that for a lock."""
+
+_FAILED, _SYNCED, _LOST = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC, pq.ConnStatus.BAD
 
 
 class _AsInteger(Loader):
@@ -100,9 +104,8 @@ class ServerConnection:
         self.keeps_session = False
         """Whether it is known to lead to the server itself, not to a pooler."""
         self._libpq = driver.pgconn
-        self._quote = pq.Escaping(self._libpq).escape_literal
         self._transformer = Transformer(_ADAPTERS)
-        self._unsent: list[tuple[bytes, Rows]] = []
+        self._unsent: list[tuple[Bound, Rows]] = []
 
     @property
     def in_transaction(self) -> bool:
@@ -122,11 +125,11 @@ class ServerConnection:
         (text, names), rows = translate(sql), Rows(self)
         for values in each:
             ordered = [values[name] for name in names] if isinstance(values, dict) else values
-            self._unsent.append((text % tuple(map(self._literal, ordered)), rows))
+            self._unsent.append((bind(text, ordered), rows))
         return rows
 
     def execute_script(self, sql: str) -> None:
-        """Execute several statements now, without translating them."""
+        """Execute several statements now, without translating them. They must contain no values."""
         self.send()
         self._exchange(sql.encode(), commits=False)
 
@@ -150,7 +153,7 @@ class ServerConnection:
         """Execute the statements that were collected."""
         unsent, self._unsent = self._unsent, []
         if unsent:
-            results = self._exchange(b"\n;".join([text for text, _ in unsent]), commits=commits)
+            results = self._exchange([statement for statement, _ in unsent], commits=commits)
             for (_, rows), result in zip(unsent, results, strict=True):
                 rows.results.append(result)
 
@@ -166,68 +169,93 @@ class ServerConnection:
         return bool(ready.poll(min(max(seconds, 0), LONG_ANSWER_SECONDS) * 1000))
 
     def close(self) -> None:
-        """Close it. The server rolls back an open transaction."""
-        self.driver.close()
+        """Close it, unless it is borrowed. The server rolls back an open transaction."""
+        if not self.borrowed:
+            self.driver.close()
 
-    def _literal(self, value: Any) -> bytes:
-        if isinstance(value, str):
-            if "\0" in value:
-                raise NotStorable("PostgreSQL cannot store a name or key with a NUL character. Leave it out.")
-            try:
-                return self._quote(value.encode())
-            except psycopg.OperationalError as error:
-                raise unreachable(self.path, str(error)) from None
-        if value is None:
-            return b"NULL"
-        if isinstance(value, bool):
-            return b"TRUE" if value else b"FALSE"
-        if isinstance(value, int):
-            return b"(%d)" % value
-        if isinstance(value, float):
-            return b"('%r'::float8)" % float(value)
-        return b"ARRAY[%s]" % b",".join(map(self._literal, value)) if value else b"'{}'"
-
-    def _exchange(self, text: bytes, *, commits: bool) -> list[PGresult]:
+    def _exchange(self, request: list[Bound] | bytes, *, commits: bool) -> list[PGresult]:
+        """Execute statements, or a script. After an error, the server skips the rest."""
         broken = commit_unknown if commits else unreachable
         try:
-            results = self._results(text)
+            results = self._results(request)
         except BaseException as error:
-            self.close()
+            self._abandon()
             if isinstance(error, psycopg.OperationalError):
                 raise broken(self.path, str(error)) from None
             raise
         for result in results:
-            if result.status == pq.ExecStatus.FATAL_ERROR:
-                # Not the details, which quote values.
-                code, message, severity = (
-                    (result.error_field(pq.DiagnosticField[field]) or b"").decode(errors="replace")
-                    for field in ("SQLSTATE", "MESSAGE_PRIMARY", "SEVERITY_NONLOCALIZED")
-                )
-                if severity != "ERROR" or code.startswith("08"):
-                    self.close()
-                    raise broken(self.path, message or "the server has closed the connection")
+            if result.status == _FAILED:
+                code, message = _field(result, "SQLSTATE"), _field(result, "MESSAGE_PRIMARY")
+                if _ends_session(result):
+                    self._abandon()
+                    # A session that was ended for being idle has not read the COMMIT.
+                    raise (unreachable if code == "25P03" else broken)(
+                        self.path, message or "the server has closed the connection"
+                    )
                 refusal = server_error(self.path, code, message)
                 if isinstance(refusal, Unreachable):
                     self.close()
                 raise refusal
         return results
 
-    def _results(self, text: bytes) -> list[PGresult]:
-        """Ask libpq itself, because psycopg's cursors would wait for ever for a server that hangs."""
+    def _results(self, request: list[Bound] | bytes) -> list[PGresult]:
+        """Ask libpq itself: psycopg's cursors would wait for ever for a server that hangs, and its pipeline is several times slower."""
         libpq, deadline = self._libpq, monotonic() + self.answer_seconds
         results: list[PGresult] = []
-        libpq.send_query(text)
-        while libpq.flush():
-            self._receive(deadline, select.POLLIN | select.POLLOUT)
+        try:
+            self._write(request)
+            # Reading too, since the server stops reading while nobody takes its results.
+            while libpq.flush():
+                self._receive(deadline, select.POLLIN | select.POLLOUT)
+        except psycopg.OperationalError:
+            # The server may have said why it has closed the connection.
+            if not libpq.is_busy() and (last := libpq.get_result()) and _field(last, "SQLSTATE"):
+                return [last]
+            raise
         while True:
             while libpq.is_busy():
                 self._receive(deadline, select.POLLIN)
             if (result := libpq.get_result()) is None:
+                if isinstance(request, bytes):
+                    return results
+                if libpq.status == _LOST:
+                    raise psycopg.OperationalError("the server has closed the connection")
+            elif (status := result.status) == _SYNCED:
+                libpq.exit_pipeline_mode()
                 return results
-            results.append(result)
+            elif status == _FAILED and _ends_session(result):
+                return [result]
+            else:
+                results.append(result)
+
+    def _write(self, request: list[Bound] | bytes) -> None:
+        libpq = self._libpq
+        if isinstance(request, bytes):
+            libpq.send_query(request)
+        else:
+            libpq.enter_pipeline_mode()
+            for statement in request:
+                libpq.send_query_params(*statement)
+            libpq.pipeline_sync()
 
     def _receive(self, deadline: float, events: int) -> None:
         while not self.wait(min(deadline - monotonic(), _STOPPED_SECONDS), events):
             if (late := monotonic() - deadline) >= 0 or self.stopped():
                 raise psycopg.OperationalError(f"no answer within {self.answer_seconds + late:.0f} s")
         self._libpq.consume_input()
+
+    def _abandon(self) -> None:
+        """Give up an exchange that is under way."""
+        if self.borrowed:
+            cancel_and_drain(self.driver, self.wait)
+        else:
+            self.close()
+
+
+def _field(error: PGresult, name: str) -> str:
+    """Never ask for the details, which quote values."""
+    return (error.error_field(pq.DiagnosticField[name]) or b"").decode(errors="replace")
+
+
+def _ends_session(error: PGresult) -> bool:
+    return _field(error, "SEVERITY_NONLOCALIZED") != "ERROR" or _field(error, "SQLSTATE").startswith("08")

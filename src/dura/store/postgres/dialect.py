@@ -46,13 +46,21 @@ _PLACEHOLDER: Final = re.compile(r"\?|(?<![:\w]):([A-Za-z_]\w*)")
 
 @lru_cache(1024)
 def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
-    """A shared statement for PostgreSQL, with `%s` for each value; and the names of the values, if they have names."""
+    """A shared statement for PostgreSQL, with `$1`, `$2` and so on for the values; and the names of the values, if they have names."""
     # The backslash is the default. With `standard_conforming_strings = off`, it would escape the quote.
     parts = _QUOTED.split(STATEMENTS.get(sql, sql).replace(r" ESCAPE '\'", ""))
     for pattern, replacement in _SPELLINGS:
         parts[::2] = [pattern.sub(replacement, part) for part in parts[::2]]
-    text, names = with_percent_signs("".join(parts))
-    return text.encode(), names
+    names: list[str] = []
+
+    def number(placeholder: re.Match[str]) -> str:
+        names.append(placeholder[1])
+        # Nothing else would tell the server the type of this one.
+        untyped = placeholder.string.startswith((" IS NULL", " IS NOT NULL"), placeholder.end())
+        return f"${len(names)}{'::text' if untyped else ''}"
+
+    parts[::2] = [_PLACEHOLDER.sub(number, part) for part in parts[::2]]
+    return "".join(parts).encode(), tuple(filter(None, names))
 
 
 def with_percent_signs(sql: str) -> tuple[str, tuple[str, ...]]:

@@ -195,7 +195,7 @@ class ServerReadTransaction(ReadTransaction):
         """The next rows, and whether the time was over before there were enough."""
         milliseconds = int(max(self._deadline - monotonic(), _LEAST_SECONDS) * 1000)
         self._server.execute("SAVEPOINT fetching")
-        self._server.execute("SET LOCAL statement_timeout = ?", (str(milliseconds),))
+        self._server.execute("SELECT set_config('statement_timeout', ?, true)", (str(milliseconds),))
         try:
             text, cut_short = self._server.execute(
                 "SELECT * FROM fetch_rows(?, ?)", (cursor, most)

@@ -1,0 +1,61 @@
+"""Values as the parameters of a statement. They travel beside its text, which the server shows to others and logs with each error."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from dura.errors import InvalidValue, NotStorable
+
+Bound = tuple[bytes, list[bytes | None], list[int]]
+"""A statement's text, its parameters as text, and their types."""
+
+_MOST_PARAMETERS: Final = 65_535
+"""The protocol counts them in 16 bits."""
+
+_INFERRED, _BOOLEAN, _BIGINT, _INTEGER, _FLOAT, _NUMERIC = 0, 16, 20, 23, 701, 1700
+
+
+def bind(text: bytes, values: Iterable[Any]) -> Bound:
+    """Each value gets the type that it would have as a literal. That of a string, a NULL or a list follows from its place.
+
+    Raises:
+        NotStorable: A string has a NUL character, at which libpq would cut it off.
+        InvalidValue: There are too many values.
+    """
+    parameters: list[bytes | None] = []
+    types: list[int] = []
+    for value in values:
+        kind = _INFERRED
+        if value is None:
+            parameter = None
+        elif isinstance(value, str):
+            parameter = _encoded(value)
+        elif isinstance(value, bool):
+            parameter, kind = b"t" if value else b"f", _BOOLEAN
+        elif isinstance(value, int):
+            parameter, bits = b"%d" % value, (~value if value < 0 else value).bit_length()
+            kind = _INTEGER if bits < 32 else _BIGINT if bits < 64 else _NUMERIC
+        elif isinstance(value, float):
+            parameter, kind = b"%r" % float(value), _FLOAT
+        else:
+            parameter = _encoded("{" + ",".join(map(_element, value)) + "}")
+        parameters.append(parameter)
+        types.append(kind)
+    if len(types) > _MOST_PARAMETERS:
+        raise InvalidValue(
+            f"PostgreSQL takes at most {_MOST_PARAMETERS:,} values in a statement, and this call needs {len(types):,}. Divide it."
+        )
+    return text, parameters, types
+
+
+def _encoded(text: str) -> bytes:
+    if "\0" in text:
+        raise NotStorable("PostgreSQL cannot store a name or key with a NUL character. Leave it out.")
+    return text.encode()
+
+
+def _element(value: str | int | None) -> str:
+    if isinstance(value, str):
+        return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return "NULL" if value is None else str(value)

@@ -1,0 +1,61 @@
+"""Giving the application's connection back after an exchange was interrupted, or got no answer."""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Final
+
+import psycopg
+from psycopg import pq
+
+DRAIN_SECONDS: Final = 3.0
+"""How long the server has to end the statements that it was sent."""
+
+_CANCEL_SECONDS: Final = 0.1
+"""How long it may be silent before a cancel request. The server ignores one that arrives between two statements, so it is repeated."""
+
+
+def cancel_and_drain(driver: psycopg.Connection[Any], wait: Callable[[float, int], bool]) -> None:
+    """End what is under way, and drop its results. The caller then rolls back to its savepoint.
+
+    If the server does not answer, the connection is lost, as if the network had failed. Otherwise the application could commit half
+    an operation, or take its results for those of its own next statement.
+    """
+    drained = False
+    try:
+        with suppress(psycopg.Error):
+            drained = _drain(driver, wait)
+    finally:
+        if not drained:
+            _disconnect(driver.pgconn)
+
+
+def _drain(driver: psycopg.Connection[Any], wait: Callable[[float, int], bool]) -> bool:
+    libpq, deadline = driver.pgconn, monotonic() + DRAIN_SECONDS
+    if libpq.pipeline_status:
+        libpq.pipeline_sync()  # The interrupt may have come before the first one.
+    while libpq.status == pq.ConnStatus.OK and (left := deadline - monotonic()) > 0:
+        unsent = libpq.flush()
+        if unsent or libpq.is_busy():
+            if wait(_CANCEL_SECONDS, select.POLLIN | (select.POLLOUT if unsent else 0)):
+                libpq.consume_input()
+            elif psycopg.capabilities.has_cancel_safe():  # Before libpq 17, cancelling has no time limit.
+                with suppress(psycopg.OperationalError):
+                    driver.cancel_safe(timeout=left)
+        elif libpq.get_result() is None:
+            with suppress(psycopg.OperationalError):  # More results follow.
+                libpq.exit_pipeline_mode()
+                return True
+    return False
+
+
+def _disconnect(libpq: pq.abc.PGconn) -> None:
+    with suppress(psycopg.Error, OSError):
+        with socket.socket(fileno=socket.dup(libpq.socket)) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
+        while True:
+            libpq.consume_input()  # Raises after the last byte, and libpq knows from then on.
