@@ -191,6 +191,9 @@ class _AtOnce(ServerConnection):
     def executemany(self, sql: str, each: Any) -> Rows:
         if sql.startswith("PRAGMA ignore_check_constraints"):
             return Rows(self)  # A server does not check the format of times and JSON anyway.
+        if sql.startswith("PRAGMA table_info("):
+            each = [(sql.removeprefix("PRAGMA table_info(").removesuffix(")"),)]
+            sql = "SELECT attnum, attname FROM pg_attribute WHERE attrelid = ?::regclass AND attnum > 0 AND NOT attisdropped ORDER BY 1"
         if sql == "BEGIN IMMEDIATE":
             rows = super().executemany("BEGIN", each)
             lock_store(self)

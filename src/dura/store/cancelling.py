@@ -13,6 +13,7 @@ from dura.errors import ActionRefused, TaskNotFound
 from dura.reserved import StateNamespace
 from dura.states import TERMINAL, State
 from dura.store.audit import Actor, record
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 from dura.store.transitions import cancel as cancel_run
 from dura.store.transitions import undo_first
@@ -186,10 +187,10 @@ def _may_undo(tx: Transaction, task: Task) -> bool:
 def cancel_duplicates(tx: Transaction, name: str) -> tuple[str | None, int]:
     """Cancel all live tasks of the name but the oldest. Returns its id and how many were cancelled."""
     live = tx.locked_rows(
-        """
+        with_fragments("""
         SELECT task_id FROM tasks INDEXED BY tasks_live
-        WHERE task_name = ? AND terminal_at IS NULL ORDER BY enqueue_at, rowid
-        """,
+        WHERE task_name = ? AND @in_tasks_live ORDER BY enqueue_at, rowid
+        """),
         (name,),
         task=0,
     )

@@ -36,6 +36,7 @@ from dura.retry import MOST_CRASHES
 from dura.states import State
 from dura.store.connection import Connection
 from dura.store.due import UNFINISHED, check_due_times, make_due
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 from dura.store.transitions import (
     NO_LONGER_HELD,
@@ -219,16 +220,18 @@ def seconds_until_due(connection: Connection, now: str) -> float | None:
 
 def _select_pending(last_column: str, which: str, order: str) -> str:
     """The statement that reads pending runs: the first fields of `Claim`, and a last column."""
-    return f"""
+    return with_fragments(
+        f"""
         SELECT r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, max(r.claim_token, ?) + ?,
                r.queue, r.reclaims, r.deferrals,
-               NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id)
-               AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id)
-               AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id),
+               NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
+               AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
+               AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
                COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, {last_column}
         FROM runs r INDEXED BY runs_pending LEFT JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
         """  # noqa: S608 - of constants, below
+    )
 
 
 _OF_FIRST_QUEUE: Final = _select_pending(

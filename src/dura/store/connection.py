@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Protocol
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Protocol, runtime_checkable
 
 Values = Sequence[Any] | Mapping[str, Any]
 """For the `?` or `:name` in a statement."""
@@ -43,6 +44,16 @@ class Connection(Protocol):
 
     def executemany(self, sql: str, each: Iterable[Values], /) -> Cursor:
         """Execute a statement once for each set of values."""
+
+
+@runtime_checkable
+class _TimeLimited(Protocol):
+    def without_timeouts(self) -> AbstractContextManager[None]: ...
+
+
+def without_timeouts(connection: Connection) -> AbstractContextManager[None]:
+    """For work on the whole store, in an open transaction: inside the block, a server's timeouts are lifted. A file has none."""
+    return connection.without_timeouts() if isinstance(connection, _TimeLimited) else nullcontext()
 
 
 class Row(Protocol):

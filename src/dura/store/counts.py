@@ -6,6 +6,8 @@ that release may still write there.
 
 Failed attempts, and the tasks that are failed now, are counted by error and task name, in the table `failure_counts`: for all time, and
 for each five minutes. An upgraded file has no such counters.
+
+A server divides both kinds into shards, which the views `task_counts` and `failure_counts` add up (see its first migration).
 """
 
 from __future__ import annotations
@@ -17,13 +19,15 @@ from typing import Final
 from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.reserved import StateNamespace
-from dura.store.connection import Connection
+from dura.store.connection import Connection, without_timeouts
 from dura.store.damage import text_of
+from dura.store.statement import Statement
 from dura.store.transaction import Transaction
 
-COUNTERS: Final = f"""
-    SELECT hex(key), CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.COUNTS}'
-"""  # noqa: S608 - constants
+COUNTERS: Final = Statement(
+    sqlite=f"SELECT hex(key), CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.COUNTS}'",  # noqa: S608 - constants
+    postgres="SELECT encode(convert_to(key, 'UTF8'), 'hex'), tasks FROM task_counts",
+)
 """Keys, for `parse_key`, and counts."""
 
 _RECOUNT: Final = """
@@ -31,14 +35,46 @@ _RECOUNT: Final = """
     FROM tasks GROUP BY key
 """
 
-# A server keeps its counters elsewhere, and replaces these statements.
-STORED: Final = f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.COUNTS}' AND value != '0'"  # noqa: S608 - constants
-FORGET_TASKS: Final = f"DELETE FROM state WHERE namespace = '{StateNamespace.COUNTS}'"  # noqa: S608 - constants
-FORGET_FAILURES: Final = "DELETE FROM failure_counts"
-COUNT_TASKS: Final = f"INSERT INTO state (namespace, key, value, updated_at) SELECT '{StateNamespace.COUNTS}', key, value, :now FROM ({_RECOUNT})"  # noqa: S608 - a constant
-REMOVE_ZERO_TASKS: Final = f"DELETE FROM state WHERE rowid IN (SELECT rowid FROM state WHERE namespace = '{StateNamespace.COUNTS}' AND value = '0' LIMIT ?)"  # noqa: S608 - constants
-REMOVE_ZERO_FAILURES: Final = (
-    "DELETE FROM failure_counts WHERE rowid IN (SELECT rowid FROM failure_counts WHERE attempts = 0 LIMIT ?)"
+STORED: Final = Statement(
+    sqlite=f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.COUNTS}' AND value != '0'",  # noqa: S608 - constants
+    postgres="SELECT key, tasks::text FROM task_counts WHERE tasks != 0",
+)
+FORGET_TASKS: Final = Statement(
+    sqlite=f"DELETE FROM state WHERE namespace = '{StateNamespace.COUNTS}'",  # noqa: S608 - constants
+    postgres="DELETE FROM task_count_shards",
+)
+_FORGET_FAILURES: Final = Statement(
+    sqlite="DELETE FROM failure_counts", postgres="DELETE FROM failure_count_shards"
+)
+_COUNT_TASKS: Final = Statement(
+    sqlite=f"INSERT INTO state (namespace, key, value, updated_at) SELECT '{StateNamespace.COUNTS}', key, value, :now FROM ({_RECOUNT})",  # noqa: S608 - a constant
+    postgres="INSERT INTO task_count_shards SELECT queue, task_name, state, count(*) FROM tasks GROUP BY 1, 2, 3",
+)
+_TRIGGER: Final = Statement(
+    sqlite="SELECT sql FROM sqlite_master WHERE type = 'trigger' AND name = 'tasks_recounted'",
+    postgres="SELECT WHERE false",
+)
+
+
+def _removing_zeros(table: str, key: str, is_zero: str) -> str:
+    """Shards that add up to nothing can go, whatever happens to the other shards of their counter."""
+    return f"""
+        WITH locked AS (
+            SELECT ctid AS address, * FROM {table} WHERE ({key}) IN (SELECT {key} FROM {table} GROUP BY {key} HAVING {is_zero} LIMIT ?)
+            FOR UPDATE SKIP LOCKED)
+        DELETE FROM {table} WHERE ctid = ANY (ARRAY(SELECT unnest(array_agg(address)) FROM locked GROUP BY {key} HAVING {is_zero}))
+    """  # noqa: S608 - constants
+
+
+_REMOVE_ZERO_TASKS: Final = Statement(
+    sqlite=f"DELETE FROM state WHERE rowid IN (SELECT rowid FROM state WHERE namespace = '{StateNamespace.COUNTS}' AND value = '0' LIMIT ?)",  # noqa: S608 - constants
+    postgres=_removing_zeros("task_count_shards", "queue, task_name, state", "sum(tasks) = 0"),
+)
+_REMOVE_ZERO_FAILURES: Final = Statement(
+    sqlite="DELETE FROM failure_counts WHERE rowid IN (SELECT rowid FROM failure_counts WHERE attempts = 0 LIMIT ?)",
+    postgres=_removing_zeros(
+        "failure_count_shards", "period, error, task_name", "sum(tasks) = 0 AND sum(attempts) = 0"
+    ),
 )
 
 
@@ -67,22 +103,26 @@ def parse_key(hexadecimal: str) -> tuple[str, str, str] | None:
 
 def has_triggers(connection: Connection) -> bool:
     """Whether the file was upgraded from 1.3.0, so that triggers count its tasks, and nobody its failures."""
-    found = connection.execute(
-        "SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'tasks_recounted'"
-    )
-    return found.fetchone() is not None
+    return counting_trigger(connection) is not None
+
+
+def counting_trigger(connection: Connection) -> str | None:
+    """The statement that has created the trigger `tasks_recounted` of such a file."""
+    found = connection.execute(_TRIGGER).fetchone()
+    return found and str(found[0])
 
 
 def rebuild(tx: Transaction) -> None:
     """Count all tasks and failures again. The cost grows with the store."""
-    tx.lock_store()
-    tx.counters.clear()
-    tx.execute(FORGET_TASKS)
-    tx.execute(COUNT_TASKS, {"now": tx.now})
-    tx.execute(FORGET_FAILURES)
-    if not has_triggers(tx.connection):
-        for rows in _RECOUNT_FAILURES:
-            tx.execute(adding(rows), {"sign": 1})
+    with without_timeouts(tx.connection):
+        tx.lock_store()
+        tx.counters.clear()
+        tx.execute(FORGET_TASKS)
+        tx.execute(_COUNT_TASKS, {"now": tx.now})
+        tx.execute(_FORGET_FAILURES)
+        if not has_triggers(tx.connection):
+            for rows in _RECOUNT_FAILURES:
+                tx.execute(_adding(rows), {"sign": 1})
 
 
 def wrong(connection: Connection) -> list[str]:
@@ -95,7 +135,7 @@ def wrong(connection: Connection) -> list[str]:
 
 def remove_zeros(tx: Transaction, most: int) -> int:
     """Remove up to `most` counters of each kind that count nothing any more. Returns how many."""
-    return tx.changes(REMOVE_ZERO_TASKS, (most,)) + tx.changes(REMOVE_ZERO_FAILURES, (most,))
+    return tx.changes(_REMOVE_ZERO_TASKS, (most,)) + tx.changes(_REMOVE_ZERO_FAILURES, (most,))
 
 
 # --- failures ---------------------------------------------------------------------------------------------------------
@@ -132,8 +172,21 @@ _ALL: Final = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.state 
 
 
 @cache
-def adding(rows: str, table: str = "failure_counts", key: str = "period, error, task_name") -> str:
-    """The statement that adds rows to the counters, each to the one with its key."""
+def _adding(rows: str) -> Statement:
+    """The statement that adds rows to the counters. A server adds them up first, because it cannot change a row twice in a statement."""
+    summed = f"""
+        SELECT period, error, name, sum(tasks), sum(attempts), min(first_at), max(last_at),
+               (array_agg(run ORDER BY last_at DESC, run DESC))[1],
+               CASE WHEN count(message) = count(*) AND min(message) = max(message) THEN min(message) END
+        FROM ({rows}) failures (period, error, name, tasks, attempts, first_at, last_at, run, message) GROUP BY 1, 2, 3
+    """  # noqa: S608 - constants
+    return Statement(
+        sqlite=_upsert(rows, "failure_counts", "period, error, task_name"),
+        postgres=_upsert(summed, "failure_count_shards", "period, error, task_name, shard"),
+    )
+
+
+def _upsert(rows: str, table: str, key: str) -> str:
     return f"""
         INSERT INTO {table} AS c (period, error, task_name, tasks, attempts, first_at, last_at, last_run, message) {rows}
         ON CONFLICT ({key}) DO UPDATE SET
@@ -156,8 +209,6 @@ _RECOUNT_FAILURES: Final = (
     _each(PERIOD, _ALL),
     "SELECT '', error, task_name, tasks, attempts, first_at, last_at, last_run, message FROM failure_counts WHERE TRUE",
 )
-FAILURE_ROWS: Final = (*_CHANGES[_ONE], *_CHANGES[_OF_TASKS], *_RECOUNT_FAILURES)
-"""All queries whose rows are added to the counters."""
 
 
 def count_failure(tx: Transaction, run_id: str) -> None:
@@ -178,7 +229,7 @@ def uncount_failures_of(tx: Transaction, tasks: str) -> None:
 def _count_failures(tx: Transaction, runs: str, of: str, sign: int) -> None:
     if not tx.counted_by_triggers:
         for change in _CHANGES[runs]:
-            tx.execute(adding(change), {"of": of, "sign": sign})
+            tx.execute(_adding(change), {"of": of, "sign": sign})
 
 
 def _wrong_failures(connection: Connection) -> list[str]:

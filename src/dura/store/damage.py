@@ -17,6 +17,7 @@ from dura.errors import UNREADABLE, DamagedValue, raised_by_dura
 from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
 from dura.store.connection import Connection
+from dura.store.statement import Statement
 
 Stream = Callable[[str], Iterable[Any]]
 """Yields the rows of a query without holding them all in memory."""
@@ -35,6 +36,14 @@ _KEYS: Final = frozenset({
 """Columns that identify a row to people."""
 
 _TYPES: Final[dict[type, str]] = {str: "text", bytes: "a BLOB", int: "a whole number", float: "a number"}
+
+_COLUMNS: Final = Statement(
+    sqlite="""SELECT name, type = 'INTEGER', "notnull" OR pk FROM pragma_table_info(?) ORDER BY cid""",
+    postgres="""
+        SELECT attname, atttypid = 'bigint'::regtype, attnotnull FROM pg_attribute
+        WHERE attrelid = ?::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum
+    """,
+)
 
 
 # --- text that is not UTF-8 -------------------------------------------------------------------------------------------
@@ -119,8 +128,8 @@ def _is_strategy(value: Any) -> bool:
 def columns_of(connection: Connection, table: str) -> list[Column]:
     """Return a table's columns in their order."""
     return [
-        Column(table, name, int if kind == "INTEGER" else str, bool(required or key))
-        for _, name, kind, required, _, key in connection.execute(f"PRAGMA table_info({table})")
+        Column(table, name, int if is_integer else str, bool(required))
+        for name, is_integer, required in connection.execute(_COLUMNS, (table,))
     ]
 
 

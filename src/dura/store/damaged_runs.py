@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from dura.reserved import CHILDREN_ENDED, ENDED, LIMIT_STEP, StateNamespace
 from dura.states import State
 from dura.store.connection import Connection
-from dura.store.counts import rebuild
+from dura.store.counts import counting_trigger, rebuild
 from dura.store.damage import Column, any_text, columns_of
 from dura.store.transaction import Transaction
 
@@ -87,14 +87,12 @@ def fail_damaged_runs(tx: Transaction, found: Sequence[DamagedRun]) -> list[Dama
     """Fail these runs with their tasks. Returns those that were still live."""
     tx.lock_store()
     # The trigger that counts the tasks of an upgraded file fails where a BLOB stands instead of text.
-    triggers = (
-        tx.execute("SELECT sql FROM sqlite_master WHERE name = 'tasks_recounted'").fetchall() if found else []
-    )
-    if triggers:
+    trigger = counting_trigger(tx.connection) if found else None
+    if trigger:
         tx.execute("DROP TRIGGER tasks_recounted")
     failed = [run for run in found if _fail(tx, run)]
     failed += _pass_on_places(tx)
-    for (trigger,) in triggers:
+    if trigger:
         tx.execute(trigger)
     if failed:
         tx.invalidates_claims = True

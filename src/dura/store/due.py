@@ -17,6 +17,7 @@ from dura.states import State
 from dura.store.cancelling import continue_cancelling
 from dura.store.connection import Connection
 from dura.store.events import finish_wake
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 from dura.store.transitions import fail
 from dura.store.waking import LIMITED, RUN_COLUMNS, Run, make_pending
@@ -81,11 +82,13 @@ def check_due_times(connection: Connection) -> None:
 def reclaim_expired(tx: Transaction) -> int:
     """Take back runs whose leases have expired, the earliest first, or fail them. Returns how many."""
     expired = tx.locked_rows(
-        f"""
+        with_fragments(
+            f"""
         SELECT {RUN_COLUMNS}, r.reclaims, r.claimed_by, t.max_reclaims
-        FROM runs r INDEXED BY runs_running LEFT JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'running' AND r.claim_expires_at <= ? ORDER BY r.claim_expires_at, r.rowid LIMIT ?
-        """,  # noqa: S608 - constants
+        FROM runs r INDEXED BY runs_running @join_to_lock tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'running' AND r.claim_expires_at <= ? ORDER BY r.claim_expires_at, r.rowid LIMIT ? @skip_locked
+        """  # noqa: S608 - constants
+        ),
         (tx.now, _BATCH),
         task=1,
         skip=True,
@@ -112,11 +115,13 @@ def count_reclaim(tx: Transaction, run: Run) -> None:
 def promote_due(tx: Transaction) -> int:
     """Make sleeping runs pending that are due, the earliest first. Returns how many."""
     due = tx.locked_rows(
-        f"""
+        with_fragments(
+            f"""
         SELECT {RUN_COLUMNS}, r.available_at
-        FROM runs r INDEXED BY runs_sleeping LEFT JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'sleeping' AND r.available_at <= ? ORDER BY r.available_at, r.rowid LIMIT ?
-        """,  # noqa: S608 - constants
+        FROM runs r INDEXED BY runs_sleeping @join_to_lock tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'sleeping' AND r.available_at <= ? ORDER BY r.available_at, r.rowid LIMIT ? @skip_locked
+        """  # noqa: S608 - constants
+        ),
         (tx.now, _BATCH),
         task=1,
         skip=True,

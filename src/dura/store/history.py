@@ -17,6 +17,7 @@ from dura.store.attempts import Attempts
 from dura.store.checkpoints import Holder, check_holder
 from dura.store.connection import Connection
 from dura.store.outcomes import Stored, forget, write
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 from dura.store.transitions import fail, require_held
 from dura.store.waking import IS_STEP_WAIT
@@ -66,10 +67,10 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         raise TaskNotFound.of(task_id)
     history = History(unreached=decode(row[0]) or (), owed=row[1] and Owed(**decode(row[1])))
     outcomes = connection.execute(
-        """
+        with_fragments("""
         SELECT checkpoint_name, state, kind, was, (SELECT COALESCE(first_params, params) FROM tasks t WHERE t.task_id = child_id)
-        FROM checkpoints WHERE task_id = ? ORDER BY rowid
-        """,
+        FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid
+        """),
         (task_id,),
     )
     for step, value, kind, was, params in outcomes.fetchall():

@@ -16,13 +16,14 @@ from typing import Final
 from dura.clock import FOREVER
 from dura.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.states import State
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 
-_FIRST_WAITING: Final = """
+_FIRST_WAITING: Final = with_fragments("""
     SELECT t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
     FROM waits w INDEXED BY waits_event_name CROSS JOIN tasks t ON t.task_id = w.task_id
-    WHERE w.event_name = ? ORDER BY w.rowid LIMIT 1
-"""
+    WHERE @of_event ORDER BY @wait_order LIMIT 1
+""")
 
 
 def take_place(tx: Transaction, task_id: str) -> None:

@@ -18,22 +18,23 @@ from dura.store.connection import Connection
 from dura.store.counts import counts
 from dura.store.damage import fetch
 from dura.store.outcomes import Stored, of_group_end, of_task
+from dura.store.statement import with_fragments
 
 _MOST_IDS: Final = 500
 """In one statement."""
 
-OLDEST_LIVE: Final = """
+OLDEST_LIVE: Final = with_fragments("""
     WITH RECURSIVE names (name) AS (
-        SELECT min(task_name) FROM main.tasks INDEXED BY tasks_live WHERE terminal_at IS NULL
+        SELECT min(task_name) FROM main.tasks INDEXED BY tasks_live WHERE @in_tasks_live
         UNION ALL
         SELECT (SELECT min(task_name) FROM main.tasks INDEXED BY tasks_live
-                WHERE terminal_at IS NULL AND task_name > names.name)
+                WHERE @in_tasks_live AND task_name > names.name)
         FROM names WHERE names.name IS NOT NULL
     )
     SELECT min((SELECT min(enqueue_at) FROM main.tasks INDEXED BY tasks_live
-                WHERE terminal_at IS NULL AND task_name = names.name))
+                WHERE @in_tasks_live AND task_name = names.name))
     FROM names WHERE names.name IS NOT NULL
-"""
+""")
 """When the oldest live task was spawned; NULL if there is none. Jumps along the index from one name to the next."""
 
 
@@ -122,7 +123,9 @@ def group_members(
     A task that a requeue has replaced gives its place to the new one, unless the parent has `seen` its failure.
     """
     rows = connection.execute(
-        "SELECT task_id, state, ending FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ? ORDER BY rowid",
+        with_fragments(
+            "SELECT task_id, state, ending FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ? ORDER BY @sorted_rowid"
+        ),
         (parent_id, step),
     ).fetchall()
     states = {task_id: state for task_id, state, _ in rows}

@@ -27,6 +27,7 @@ from dura.store.lookup import replacement, task_info
 from dura.store.outcomes import has_kind, write
 from dura.store.spawn import NewTask, spawn
 from dura.store.state import delete, lock_key, put
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 from dura.store.transitions import add_attempt, require_held
 from dura.store.waking import Run, make_pending
@@ -198,7 +199,10 @@ def _drop_steps_from(tx: Transaction, task_id: str, step: str) -> None:
     ).fetchone()
     if first is None:
         finished = tx.execute(
-            "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY rowid LIMIT 20", (task_id,)
+            with_fragments(
+                "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid LIMIT 20"
+            ),
+            (task_id,),
         ).fetchall()
         raise ActionRefused(
             f"cannot requeue task {task_id} from step {step!r}: it has not finished that step. "

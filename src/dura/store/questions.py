@@ -16,6 +16,7 @@ from dura.store.asked import checksum
 from dura.store.audit import Actor, record
 from dura.store.connection import Connection
 from dura.store.events import emit
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 
 _QUESTIONS: Final = """
@@ -128,7 +129,9 @@ def _not_asked(tx: Transaction, task_id: str, step: str | None) -> Exception:
 def _answers(tx: Transaction, task_id: str) -> list[tuple[str, dict[str, Any]]]:
     """The steps of a task whose outcome is an answer, the latest first."""
     rows = tx.execute(
-        "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? AND kind = ? ORDER BY rowid DESC",
+        with_fragments(
+            "SELECT checkpoint_name, state FROM checkpoints WHERE task_id = ? AND kind = ? ORDER BY @sorted_rowid DESC"
+        ),
         (task_id, OutcomeKind.ANSWER),
     )
     return [(step, decode(value)) for step, value in rows]

@@ -213,15 +213,5 @@ def remove_events(tx: Transaction, most: int, *, before: str) -> int:
 
 
 def free_pages(tx: Transaction, most: int) -> int:
-    """Return up to `most` free pages to the file system. Returns how many; 0 for an upgraded file, which keeps them."""
-    if tx.execute("PRAGMA auto_vacuum").fetchone()[0] != 2:
-        return 0
-    free = _free(tx)
-    for _ in range(min(free, most)):
-        # One at a time: older versions of Python run only the first step of this statement.
-        tx.execute("PRAGMA incremental_vacuum(1)").fetchall()
-    return free - _free(tx)
-
-
-def _free(tx: Transaction) -> int:
-    return int(tx.execute("PRAGMA freelist_count").fetchone()[0])
+    """The last part of a cleanup; see `Transaction.free_pages`."""
+    return tx.free_pages(most)

@@ -126,6 +126,19 @@ class Transaction:
     def after_loading(self, tables: Sequence[str]) -> None:
         """Let new rows follow those that were inserted with their rowids. A file does that by itself."""
 
+    def free_pages(self, most: int) -> int:
+        """Return up to `most` free pages to the file system. Returns how many; 0 for an upgraded file, which keeps them."""
+        if self._pragma("auto_vacuum") != 2:
+            return 0
+        free = self._pragma("freelist_count")
+        for _ in range(min(free, most)):
+            # One at a time: older versions of Python run only the first step of this statement.
+            self.execute("PRAGMA incremental_vacuum(1)").fetchall()
+        return free - self._pragma("freelist_count")
+
+    def _pragma(self, name: str) -> int:
+        return int(self.execute(f"PRAGMA {name}").fetchone()[0])
+
     # A file has one writer, which needs none of these locks. `postgres/transaction.py` has the rules for a server.
 
     def lock_tasks(self, task_ids: Sequence[str]) -> None:
@@ -153,7 +166,7 @@ class Transaction:
         """Become the only writer."""
 
     def locked_rows(self, sql: str, values: Sequence[Any], task: int, *, skip: bool = False) -> list[Any]:  # noqa: ARG002
-        """The rows of a query, with their tasks locked. `task` is the column with their ids or rowids; `skip` leaves out busy tasks `t`."""
+        """The rows of a query, with their tasks locked. `task` is the column with their ids or rowids; `skip` is for a query with `@skip_locked`."""
         return self.execute(sql, values).fetchall()
 
     def count_transition(self, queue: str, name: str, before: str | None, after: str | None) -> None:

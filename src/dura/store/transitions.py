@@ -40,6 +40,7 @@ from dura.retry import deferral_seconds, next_delay
 from dura.states import SleepCause, State
 from dura.store.connection import Connection
 from dura.store.counts import count_failure
+from dura.store.statement import with_fragments
 from dura.store.transaction import RetryIndividually, Transaction
 from dura.store.waking import (
     LIMITED,
@@ -299,8 +300,10 @@ def fail(
     The same happens if the task was cancelled while it ran.
     """
     strategy, max_attempts, undoes, deadline, ends, cancelled_since = tx.execute(
-        "SELECT CAST(retry_strategy AS BLOB), max_attempts, undoes, deadline_at, ending IS NOT NULL, "  # noqa: S608 - constants
-        f"ending IS NOT NULL AND {_CANCELLED_SINCE} FROM tasks WHERE task_id = ?",
+        with_fragments(
+            "SELECT @strategy_bytes, max_attempts, undoes, deadline_at, ending IS NOT NULL, "  # noqa: S608 - constants
+            f"ending IS NOT NULL AND {_CANCELLED_SINCE} FROM tasks WHERE task_id = ?"
+        ),
         (run.task_id,),
     ).fetchone()
     if cancelled_since:

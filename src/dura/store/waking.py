@@ -13,6 +13,7 @@ from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED,
 from dura.states import State
 from dura.store.lookup import failed_children, has_live_children, task_end
 from dura.store.outcomes import REMOVED, Stored, write
+from dura.store.statement import with_fragments
 from dura.store.transaction import Transaction
 
 SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
@@ -107,14 +108,16 @@ def wake_waiting(
         most: Only so many waits.
     """
     waits = tx.locked_rows(
-        f"""
+        with_fragments(
+            f"""
         SELECT w.rowid, w.step_name, r.wake_event = '{ALL_EVENTS}',
                r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS})
                AND (w.timeout_at IS NULL OR w.timeout_at >= ?), {RUN_COLUMNS}
         FROM waits w INDEXED BY waits_event_name CROSS JOIN runs r ON r.run_id = w.run_id
         CROSS JOIN tasks t ON t.task_id = w.task_id
-        WHERE w.event_name = ? AND w.rowid > ? ORDER BY w.rowid LIMIT ?
-        """,  # noqa: S608 - constants
+        WHERE @of_event AND w.rowid > ? ORDER BY @wait_order LIMIT ?
+        """  # noqa: S608 - constants
+        ),
         (at, event, after, most),
         task=5,
     )

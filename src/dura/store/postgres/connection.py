@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import select
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import islice
 from time import monotonic
 from typing import Any, Final
@@ -23,6 +24,7 @@ from dura.store.postgres.binding import Bound, bind
 from dura.store.postgres.dialect import translate
 from dura.store.postgres.draining import cancel_and_drain
 from dura.store.postgres.faults import Unreachable, commit_unknown, server_error, unreachable
+from dura.store.statement import for_postgres
 
 ANSWER_SECONDS: Final = 30.0
 """How long a server may take to answer, apart from waiting for locks."""
@@ -32,6 +34,15 @@ LONG_ANSWER_SECONDS: Final = 6 * 3600.0
 
 _STOPPED_SECONDS: Final = 2.0
 """How long a server may stay silent when the caller wants to stop. One attempt waits less than that for a lock."""
+
+_LIFT_TIMEOUTS: Final = """
+    SELECT name, before, set_config(name, value, true) FROM (
+        SELECT *, current_setting(name, true) AS before
+        FROM (VALUES ('statement_timeout', '0'), ('transaction_timeout', '0'), ('idle_in_transaction_session_timeout', '10min')) t (name, value)
+        OFFSET 0) settings
+    WHERE before IS NOT NULL
+"""
+"""A client that hangs must still lose its locks. Servers before version 17 have no `transaction_timeout`."""
 
 _FAILED, _SYNCED, _LOST = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC, pq.ConnStatus.BAD
 
@@ -122,7 +133,7 @@ class ServerConnection:
 
     def executemany(self, sql: str, each: Iterable[Values]) -> Rows:
         """Add a statement once for each set of values."""
-        (text, names), rows = translate(sql), Rows(self)
+        (text, names), rows = translate(for_postgres(sql)), Rows(self)
         for values in each:
             ordered = [values[name] for name in names] if isinstance(values, dict) else values
             self._unsent.append((bind(text, ordered), rows))
@@ -144,6 +155,14 @@ class ServerConnection:
         # The server reports no error for the COMMIT of a transaction that has failed.
         if ended.results[0].command_status != b"COMMIT":
             raise server_error(self.path, "25P02", "an earlier error has rolled the transaction back")
+
+    @contextmanager
+    def without_timeouts(self) -> Iterator[None]:
+        """See `store/connection.py`. After an error, the rollback restores the settings."""
+        lifted = self.execute(_LIFT_TIMEOUTS)
+        self.answer_seconds = LONG_ANSWER_SECONDS
+        yield
+        self.executemany("SELECT set_config(?, ?, true)", [row[:2] for row in lifted])
 
     def discard(self) -> None:
         """Forget the statements that were not sent."""

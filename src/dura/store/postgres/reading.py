@@ -22,10 +22,10 @@ from dura.store import schema_version
 from dura.store.connection import Row, Values
 from dura.store.postgres import schema, sessions
 from dura.store.postgres.connection import ServerConnection
-from dura.store.postgres.counters import STATEMENTS
 from dura.store.postgres.faults import StatementCancelledError, reporting_damage
 from dura.store.postgres.server import Server
 from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
+from dura.store.statement import for_postgres
 
 R = TypeVar("R")
 
@@ -158,7 +158,7 @@ class ServerReadTransaction(ReadTransaction):
             raise OutOfTimeError
         number = max(self._cursors, default=0) + 1
         cursor, batch = f"rows_{number}", _FIRST_BATCH
-        self._server.execute(f"DECLARE {cursor} NO SCROLL CURSOR FOR {STATEMENTS.get(sql, sql)}", values)
+        self._server.execute(f"DECLARE {cursor} NO SCROLL CURSOR FOR {for_postgres(sql)}", values)
         self._cursors.add(number)
         try:
             while True:
@@ -176,10 +176,11 @@ class ServerReadTransaction(ReadTransaction):
 
     def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[Row]:
         found: list[Row] = []
+        one = f"({for_postgres(sql)})"
         for start in range(0, len(each), _MOST_UNITED):
             some = each[start : start + _MOST_UNITED]
             try:
-                found.extend(self.stream(" UNION ALL ".join([f"({sql})"] * len(some)), [*chain(*some)]))
+                found.extend(self.stream(" UNION ALL ".join([one] * len(some)), [*chain(*some)]))
             except OutOfTimeError:
                 break
         return found

@@ -121,8 +121,6 @@ class ServerTransaction(Transaction):
 
     def locked_rows(self, sql: str, values: Sequence[Any], task: int, *, skip: bool = False) -> list[Any]:
         """Read, lock, and read again: until all tasks that are found were locked before, or with `skip` only once."""
-        if skip:
-            sql = f"{sql.replace('LEFT JOIN', 'JOIN')} FOR UPDATE OF t SKIP LOCKED"
         rows = self.server.execute(sql, values).fetchall()
         while new := [row[task] for row in rows if row[task] not in self._locked]:
             if skip:
@@ -139,6 +137,9 @@ class ServerTransaction(Transaction):
         for table in tables:
             self.server.execute(f"SELECT setval('{table}_rowid_seq', max(rowid)) FROM {table}")  # noqa: S608 - names
             self.server.execute(f"ANALYZE {table}")
+
+    def free_pages(self, most: int) -> int:  # noqa: ARG002
+        return 0  # The server vacuums by itself.
 
     def write_counters(self, statement: str = ADD_TO_COUNTER) -> None:
         for queue, name, _ in self.counters:

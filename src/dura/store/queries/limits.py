@@ -7,6 +7,7 @@ from typing import Final
 from dura.records import KeyLimit
 from dura.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.store.queries.read_transaction import ReadTransaction, record
+from dura.store.statement import with_fragments
 
 _MOST_HOLDERS: Final = 10
 _MOST_COUNTED: Final = 10_000
@@ -24,7 +25,9 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
     if row is None:
         return None
     holders = tx.rows(
-        "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL ORDER BY rowid LIMIT ?",
+        with_fragments(
+            "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL ORDER BY @sorted_rowid LIMIT ?"
+        ),
         (row["key"], _MOST_HOLDERS),
     )
     ahead = row["wait"] and tx.count(

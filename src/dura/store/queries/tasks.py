@@ -45,6 +45,7 @@ from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import awaited_event, loss_of
 from dura.store.queries.steps import RESUMES_AT, abandoned_steps, next_retries, retries_of
 from dura.store.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
+from dura.store.statement import with_fragments
 from dura.store.transitions import LONGEST_LOG
 from dura.store.waking import IS_STEP_WAIT
 
@@ -331,11 +332,13 @@ def _checkpoints(
     tx: ReadTransaction, task: TaskRow, attempts: Sequence[AttemptRow]
 ) -> tuple[CheckpointRow, ...]:
     rows = tx.rows(
-        f"""
-        SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(CAST(state AS BLOB)), 0) AS size,
+        with_fragments(
+            f"""
+        SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(@outcome_bytes), 0) AS size,
                owner_run_id AS run_id, updated_at AS finished_at, {tx.outcome_kind} AS kind
-        FROM checkpoints WHERE task_id = ? ORDER BY rowid DESC LIMIT ?
-        """,  # noqa: S608 - constants
+        FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid DESC LIMIT ?
+        """  # noqa: S608 - constants
+        ),
         (_DETAIL_VALUE_LIMIT + 1, task.task_id, _MOST_STEPS + 1),
     )
     rows.reverse()
