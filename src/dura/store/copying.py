@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from dura.errors import ActionRefused, DamagedValue, NotStorable
 from dura.ids import new_id
@@ -25,12 +25,14 @@ from dura.reserved import StateNamespace
 from dura.shell import quoted_path
 from dura.store import audit, counts, state
 from dura.store.backend import Backend
-from dura.store.connection import Connection
+from dura.store.connection import Connection, without_timeouts
 from dura.store.damage import TABLES, columns_of
 from dura.store.invariants import COUNTERS
 from dura.store.marks import Mark, locked_mark, mark_of, set_mark
 from dura.store.sqlite.versions import newest_schema
 from dura.store.transaction import Transaction
+
+R = TypeVar("R")
 
 Rows = list[tuple[Any, ...]]
 
@@ -77,7 +79,7 @@ class Copy:
             return None
         if arriving is None or arriving[:2] != (copy_id, "arriving") or mark.stage == "arriving":
             raise mark.refusal(source.path)
-        sizes = {table.name: source.read(table.count) for table in self._tables}
+        sizes = {table.name: _read(source, table.count) for table in self._tables}
         if mark.stage == "leaving":
             try:
                 self._fill(arriving, sizes)
@@ -97,7 +99,7 @@ class Copy:
 
     def _begin(self) -> Mark:
         source, target = self._source, self._target
-        target.read(self._require_unused)
+        _read(target, self._require_unused)
         if broken := [finding.rule for finding in source.findings() if finding.rule != COUNTERS]:
             raise ActionRefused(
                 f"{source.path} is damaged (broken: {broken[0]}). Nothing was copied. `dura check {quoted_path(source.path)}` says more."
@@ -105,13 +107,14 @@ class Copy:
         leaving = Mark(new_id(), "leaving", target.path)
 
         def mark_target(tx: Transaction, highest: int) -> None:
-            tx.lock_store()
-            self._require_unused(tx.connection)
-            for table in self._tables:
-                table.empty(tx)
-            set_mark(tx, Mark(leaving.copy_id, "arriving", source.path))
-            # The target's version and mark make room for the source's rowids.
-            tx.execute("UPDATE state SET rowid = rowid + ? + (SELECT max(rowid) FROM state)", (highest,))
+            with without_timeouts(tx.connection):
+                tx.lock_store()
+                self._require_unused(tx.connection)
+                for table in self._tables:
+                    table.empty(tx)
+                set_mark(tx, Mark(leaving.copy_id, "arriving", source.path))
+                # The target's version and mark make room for the source's rowids.
+                tx.execute("UPDATE state SET rowid = rowid + ? + (SELECT max(rowid) FROM state)", (highest,))
 
         def mark_both(tx: Transaction) -> None:
             # Under the source's lock, so that a second command cannot empty the target of a copy that has begun.
@@ -136,18 +139,18 @@ class Copy:
     def _fill(self, mark: Mark, sizes: dict[str, int]) -> None:
         target = self._target
         for table in self._tables:
-            done, highest = 0, target.read(table.highest)
+            done, highest = 0, _read(target, table.highest)
             # Rows that an interrupted copy has left are compared too.
             for rows in self._batches(table):
                 if missing := [row for row in rows if row[0] > highest]:
                     self._insert(mark, table, missing)
-                if target.read(partial(table.stored, first=rows[0][0], last=rows[-1][0])) != rows:
+                if _read(target, partial(table.stored, first=rows[0][0], last=rows[-1][0])) != rows:
                     raise self._differs(table)
                 done += len(rows)
                 self.progress = f"{table.name}: {done:,} of {sizes[table.name]:,} rows"
         self.progress = "checking the target"
         for table in self._tables:
-            if target.read(table.count) != self._source.read(table.count):
+            if _read(target, table.count) != _read(self._source, table.count):
                 raise self._differs(table)
         _write(target, mark, lambda tx: tx.after_loading(TABLES))
         _write(target, mark, counts.rebuild)
@@ -156,7 +159,7 @@ class Copy:
 
     def _batches(self, table: _Table) -> Iterator[Rows]:
         after = _BEFORE_ALL
-        while rows := self._source.read(partial(table.batch, after=after)):
+        while rows := _read(self._source, partial(table.batch, after=after)):
             yield rows
             after = rows[-1][0]
 
@@ -201,15 +204,26 @@ def abort(source: Backend) -> str | None:
     return mark.other
 
 
+def _read(store: Backend, query: Callable[[Connection], R]) -> R:
+    """Read from a store, however long it takes."""
+
+    def patient(connection: Connection) -> R:
+        with without_timeouts(connection):
+            return query(connection)
+
+    return store.read(patient)
+
+
 def _write(store: Backend, expected: Mark | None, operation: Callable[[Transaction], object]) -> None:
     """Write to a store, if its mark is still the expected one."""
 
     def checked(tx: Transaction) -> None:
-        if locked_mark(tx) != expected:
-            raise ActionRefused(
-                f"{store.path}: another `dura copy` has begun, finished or called off this copy meanwhile, so this one stops."
-            )
-        operation(tx)
+        with without_timeouts(tx.connection):
+            if locked_mark(tx) != expected:
+                raise ActionRefused(
+                    f"{store.path}: another `dura copy` has begun, finished or called off this copy meanwhile, so this one stops."
+                )
+            operation(tx)
 
     store.write(checked, alone=True)
 

@@ -8,16 +8,16 @@ from typing import Any
 
 from dura.records import Finding
 from dura.store.invariants import broken_rules
-from dura.store.postgres.connection import LONG_ANSWER_SECONDS, ServerConnection
+from dura.store.postgres.connection import ServerConnection
 
 
 def findings(connection: ServerConnection) -> tuple[Finding, ...]:
     """What is wrong with the store. Needs an open transaction."""
-    connection.answer_seconds = LONG_ANSWER_SECONDS
     # With stale statistics, a nested loop may read one table again for each row of the other.
     for setting in ("enable_seqscan = on", "enable_hashjoin = on", "enable_nestloop = off"):
         connection.execute(f"SET LOCAL {setting}")
-    return tuple(broken_rules(connection, partial(_stream, connection)))
+    with connection.without_timeouts():
+        return tuple(broken_rules(connection, partial(_stream, connection)))
 
 
 def _stream(connection: ServerConnection, sql: str) -> Iterator[Any]:
