@@ -170,6 +170,13 @@ class StoreTooNew(StoreError):
 class StoreMoved(StoreError):
     """`dura copy` is moving the store, or has moved it. Nothing was written; the message names the other address."""
 
+    def __init__(
+        self, message: str, *, path: str | None = None, disconnected: bool = False, for_good: bool = False
+    ) -> None:
+        super().__init__(message, path=path, disconnected=disconnected)
+        self.for_good = for_good
+        """Whether the copy has finished. Until then, it may be called off."""
+
 
 class StoreBusy(StoreError):
     """A lock was not free, or the server not reachable, within the busy timeout. Nothing was written; the call can be repeated."""

@@ -6,7 +6,7 @@ import os
 import sys
 import threading
 
-from dura import Context, Dura, Limit
+from dura import Context, Dura, Limit, StoreMoved
 
 app = Dura("unused.db", name="moving")
 app.queue("parts", concurrency=2)
@@ -50,4 +50,7 @@ app.schedule("ticks", 0.1, tick)
 
 if __name__ == "__main__":
     app.path = sys.argv[1]
-    app.run(workers=3)
+    try:
+        app.run(workers=3)
+    except StoreMoved as error:
+        sys.exit(str(error))

@@ -59,7 +59,7 @@ def test_a_call_that_is_cut_before_its_commit_is_repeated(
 def test_a_call_that_is_cut_at_its_commit_is_unknown_and_not_repeated(
     proxy: Proxy, remote: DurableEngine, when: When
 ) -> None:
-    proxy.cut(when, ";COMMIT")
+    proxy.cut(when, "\0COMMIT")
     with pytest.raises(CommitUnknown, match="read it back"):
         add_one(remote)
     add_one(remote)
@@ -76,7 +76,7 @@ def test_each_caller_in_a_batch_is_told_the_truth(proxy: Proxy, remote: DurableE
                 spawn(remote, name=f"{thread} {number}")
                 told.add(f"{thread} {number}")
 
-    proxy.on_message = lambda message: next(cuts, None) if b";COMMIT" in message else None
+    proxy.on_message = lambda message: next(cuts, None) if b"\0COMMIT" in message else None
     together(*(partial(write, thread) for thread in range(6)))
     there = dict(rows(path, "SELECT task_name, count(*) FROM tasks GROUP BY 1"))
     assert told < there.keys()

@@ -362,7 +362,7 @@ def test_store_moves_under_live_workers_although_the_command_is_killed(
         frozen = content(source)
         wait_until(lambda: f"cannot work: {source} is being moved to {target}" in old.read_text())
         assert dura("copy", *pair).code == 0
-        wait_until(lambda: f"cannot work: {source} has moved to {target}" in old.read_text())
+        wait_until(lambda: f"{source} has moved to {target}. The workers stop." in old.read_text())
     assert content(source) == frozen
     assert content(target)["state"] == frozen["state"]
     assert "Traceback" not in old.read_text()

@@ -51,7 +51,7 @@ def test_a_process_keeps_its_connections_when_it_is_refused_another(
 ) -> None:
     server = Server(path)
     with closing(ConnectionPool(server)) as connections:
-        in_use = connections.connection()
+        in_use = connections.connection(connections.shares.calls)
         first = in_use.__enter__()
 
         def refuse(*_: object) -> None:
@@ -59,7 +59,7 @@ def test_a_process_keeps_its_connections_when_it_is_refused_another(
             raise unreachable(path, "too many clients")
 
         monkeypatch.setattr(server, "connect", refuse)
-        with pytest.raises(Unreachable), connections.connection():
+        with pytest.raises(Unreachable), connections.connection(connections.shares.calls):
             pass
         assert not first.driver.closed
 

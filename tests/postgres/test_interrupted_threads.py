@@ -93,11 +93,11 @@ def test_the_claim_of_an_interrupted_thread_is_given_back(engine: DurableEngine,
 def test_an_interrupted_read_frees_its_connection(
     engine: DurableEngine, database: Any, caller: Caller
 ) -> None:
-    free = database._pool._permits.qsize()
+    free = database._pool.shares.calls.free.qsize()
     caller.interrupt_after(ConnectionPool, "_put_back")
     with pytest.raises(TooSlowError):
         caller.submit(engine.get_state, namespace="n", key="k").result()
-    assert database._pool._permits.qsize() == free
+    assert database._pool.shares.calls.free.qsize() == free
 
 
 def test_a_claim_is_made_if_no_thread_can_start(

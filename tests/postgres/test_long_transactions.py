@@ -90,7 +90,7 @@ def test_calls_that_wait_for_the_lock_of_an_event_leave_connections_to_others(
     with ThreadPoolExecutor(13) as threads, other.database.transaction():
         other.emit_event(event_name="go")
         waiting = [threads.submit(partial(engine.emit_event, event_name="go")) for _ in range(12)]
-        wait_until(lambda: len(rows(path, "SELECT 1 FROM pg_locks WHERE NOT granted")) >= 8)
+        wait_until(lambda: len(rows(path, "SELECT 1 FROM pg_locks WHERE NOT granted")) >= 7)
         threads.submit(started, engine).result(60)
     assert not any(each.result().first for each in waiting)
 

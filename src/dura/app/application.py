@@ -29,6 +29,7 @@ from dura.errors import InvalidValue, shown
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import OpenQuestion
+from dura.store.backend import lent_connection
 from dura.store.claim import DEFAULT_LEASE_SECONDS
 from dura.values import as_payload
 
@@ -147,11 +148,15 @@ class Dura:
         """Spawn and emit in a transaction that the application commits: `app.using(connection).spawn(task, ...)`.
 
         Args:
-            connection: To the store's file: one of `sqlite3` or Django, or a `Connection` or `Session` of SQLAlchemy.
+            connection: To the store's database: one of `sqlite3`, psycopg or Django, or a `Connection` or `Session` of SQLAlchemy.
         """
         from dura.app.transactions import Writer
 
-        return Writer(self, partial(self.engine.database.write_on, connection))
+        before = lent_connection.set(connection)
+        try:
+            return Writer(self, partial(self.engine.database.write_on, connection))
+        finally:
+            lent_connection.reset(before)
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from dura.app.reasons import failure, in_one_line, trace
-from dura.app.run import TaskRun
+from dura.app.run import Stop, TaskRun
 from dura.app.steps import ATTEMPTS, StepCall
 from dura.display import printable
 from dura.errors import GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, TaskFailed, Unfit
@@ -44,8 +44,8 @@ def pending_retry(run: TaskRun, step: StepCall) -> Retry | None:
 
 def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | Retry:
     """Count a step's exception. After its last attempt, returns the outcome that the caller has to store."""
-    if run.engine.database.was_unavailable(error):
-        raise run.lose(error) from error
+    if run.store.is_outage(error):
+        raise _hand_back(run, error) from error
     task, before = run.claim.task, run.memory.history.attempts.get(step.first_name, Attempts())
     named, made = (task.name, step.name, task.task_id), before.failures + 1
     attempts = ATTEMPTS if step.options is None else step.options.attempts
@@ -81,8 +81,8 @@ def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
             run.decide(run.spawns)
         except GiveUp as ambiguous:
             error = ambiguous
-    if run.engine.database.was_unavailable(error):
-        run.lose(error)
+    if run.store.is_outage(error):
+        _hand_back(run, error)
     elif isinstance(error, _FINAL) or run.misused:
         run.fail_for_good(error)
     elif isinstance(error, Unfit):
@@ -92,15 +92,8 @@ def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
         seconds = _seconds(run, error)
         logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, seconds, error)
         run.pause(_pause(run, _BETWEEN_STEPS, error, seconds))
-    elif (made := 1 + run.store.failed_attempts()) >= attempts:
-        run.fail_for_good(error)
     else:
-        delay = run.store.retry_delay(made)
-        logger.warning(
-            "%s: task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
-            *(task.name, task.task_id, made, attempts, delay, in_one_line(error)),
-        )
-        run.stop(failure(task, error, {}, delay=delay))
+        run.fail_attempt(error, attempts)
 
 
 def decisive(error: BaseException) -> BaseException:
@@ -109,6 +102,11 @@ def decisive(error: BaseException) -> BaseException:
         final, _ = error.split(_FINAL)
         error = (final or error).exceptions[0]
     return error
+
+
+def _hand_back(run: TaskRun, error: BaseException) -> Stop:
+    logger.info("%s: task %s stopped: %s", run.claim.task.name, run.task_id, error)
+    return run.pause()
 
 
 def _seconds(run: TaskRun, asked: RetryAfter) -> float:

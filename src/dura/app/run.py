@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -20,7 +19,7 @@ from typing import Any, Final, Literal, NoReturn, Protocol, TypeVar
 
 from dura.app.definition import Definition
 from dura.app.memory import Memory
-from dura.app.reasons import failure, trace
+from dura.app.reasons import failure, in_one_line, trace
 from dura.app.run_store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
 from dura.app.spawns import Spawn, Spawns
@@ -34,7 +33,6 @@ from dura.errors import (
     InvalidRunState,
     InvalidValue,
     StoreError,
-    StoreTooNew,
     TaskCancelledError,
     TransactionError,
     Unfit,
@@ -44,6 +42,7 @@ from dura.log import logger_of
 from dura.states import OutcomeKind
 from dura.store.events import Look, Wait
 from dura.store.history import Entry, note_owed, note_unreached_waits
+from dura.store.insisting import may_last
 from dura.store.outcomes import FAILURES, Stored, failure_in
 from dura.store.transaction import Transaction
 from dura.store.transitions import NO_LONGER_HELD, Settlement
@@ -54,9 +53,6 @@ R = TypeVar("R")
 
 logger = logger_of("dura.app")
 
-
-_KEEP_PAUSE: Final = 0.5
-"""Seconds before a result that could not be stored is tried again."""
 
 _STORE_PAUSE: Final = 1.0
 """Seconds before a run goes on that has ended because the store could not be used."""
@@ -281,21 +277,8 @@ class TaskRun:
             raise self.lose(error) from error
 
     def insisting(self, step: str, write: Callable[..., R], /, *args: Any) -> R:
-        """Store what has become of a step. It has had its effect: a locked store or a full disk is no reason to repeat that."""
-        logged = ""
-        while True:
-            try:
-                return write(*args)
-            except (*NO_LONGER_HELD, StoreTooNew) as error:
-                raise self.lose(error) from error
-            except StoreError as error:
-                if str(error) != logged:
-                    logged = str(error)
-                    logger.warning(
-                        "%s: the result of step %r of task %s cannot be stored yet: %s",
-                        *(self.claim.task.name, step, self.task_id, error),
-                    )
-                time.sleep(_KEEP_PAUSE)
+        """`holding` for `RunStore.insisting`."""
+        return self.holding(lambda: self.store.insisting(step, partial(write, *args)))
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
         """Store one outcome. Returns what is stored."""
@@ -310,7 +293,7 @@ class TaskRun:
 
     def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes, in this order."""
-        stored = self.insisting(entries[0].step, self.store.append, entries)
+        stored = self.holding(self.store.keep_all, entries)
         for step, outcome in stored.items():
             self.memory.finished[step] = outcome.kind
         return stored
@@ -420,8 +403,11 @@ class TaskRun:
         if not self.stopped:
             task = self.claim.task
             logger.info("%s: task %s stopped: %s", task.name, self.task_id, error)
-            if self.engine.database.was_unavailable(error):
+            if self.store.is_outage(error):
                 return self.pause()
+            if may_last(error) and not self.claim.notes.ending:
+                with suppress(StoreError):
+                    return self.fail_attempt(error, self.definition.attempts)
             if isinstance(error, StoreError):
                 return self.stop(failure(task, error, {"retry_after": _STORE_PAUSE}, delay=_STORE_PAUSE))
             if isinstance(error, TaskCancelledError) and not self.claim.notes.ending:
@@ -454,6 +440,18 @@ class TaskRun:
 
     def _late(self) -> DeadlineExceeded:
         return DeadlineExceeded(f"the task did not end by its deadline, {self.claim.notes.deadline_at}")
+
+    def fail_attempt(self, error: BaseException, attempts: int) -> Stop:
+        """Stop, and use up an attempt of the code between the steps."""
+        task = self.claim.task
+        if (made := 1 + self.store.failed_attempts()) >= attempts:
+            return self.fail_for_good(error)
+        delay = self.store.retry_delay(made)
+        logger.warning(
+            "%s: task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
+            *(task.name, task.task_id, made, attempts, delay, in_one_line(error)),
+        )
+        return self.stop(failure(task, error, {}, delay=delay))
 
     def fail_for_good(self, error: BaseException, *, undone: bool | None = None) -> Stop:
         """Stop, and let the task fail once its steps are undone. `undone`: whether nothing is left to undo; by default, the run knows."""

@@ -9,29 +9,51 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from time import monotonic
+from typing import Final, TypeVar
 
 from dura.app.steps import retry_delay
 from dura.clock import FOREVER
 from dura.codec import encode
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
-from dura.errors import LeaseLost
+from dura.errors import LeaseLost, StoreError
+from dura.log import logger_of
+from dura.reserved import POLL_EVENT
+from dura.states import OutcomeKind
 from dura.store import attempts, checkpoints, children, events, history, lookup, outcomes, transitions
 from dura.store.checkpoints import Holder
 from dura.store.children import Group
 from dura.store.claim import CACHE_SECONDS
+from dura.store.connection import Connection
 from dura.store.history import Entry, History, Owed
+from dura.store.insisting import LastingError, Tries, is_outage
 from dura.store.outcomes import Stored
 from dura.store.restart import restart
 from dura.store.spawn import NewTask
 from dura.store.transaction import Transaction, claims_version
 from dura.store.transitions import require_held
 
+R = TypeVar("R")
+
+logger = logger_of("dura.app")
+
+_PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
+
 
 class RunStore:
     """The store, for one run."""
 
-    __slots__ = ("_live_until", "_restarts", "_version", "claim", "engine", "holder", "task_id")
+    __slots__ = (
+        "_checked_break",
+        "_known",
+        "_live_until",
+        "_restarts",
+        "_version",
+        "claim",
+        "engine",
+        "holder",
+        "task_id",
+    )
 
     def __init__(self, engine: DurableEngine, claim: CurrentClaim) -> None:
         task, cache = claim.task, claim.notes.cache
@@ -41,15 +63,20 @@ class RunStore:
         self.task_id = task.task_id
         self.holder = Holder(task.run_id, task.claim_token, bool(claim.notes.ending))
         self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
+        self._known = 0
+        """How many outcomes earlier runs have stored."""
+        self._checked_break = engine.database.last_break()
         self._restarts = 0 if task.attempt == 1 else None
 
     def history(self) -> History:
         """What the task's earlier runs have recorded."""
         if self.claim.notes.fresh:
             return History()
-        return self.engine.database.read(
+        found = self.engine.database.read(
             partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
         )
+        self._known = len(found.outcomes) + len(found.step_spawns)
+        return found
 
     def key_of(self, *parts: str) -> str:
         """A key for these texts, which differs between tasks and between the rounds of one that restarts itself."""
@@ -67,6 +94,11 @@ class RunStore:
     def find_step(self, step: str) -> Stored | None:
         """Check that a step may run. Returns its outcome if the holder of an earlier claim has stored one since this run began."""
         version = claims_version.value
+        if (latest := self.engine.database.last_break()) != self._checked_break:
+            self.engine.database.read(
+                self._require_steps
+            )  # The step must not build on one that a failover has lost.
+            self._checked_break = latest
         found = self.engine.database.read(
             partial(checkpoints.look, task_id=self.task_id, step=step, holder=self.holder)
         )
@@ -81,6 +113,52 @@ class RunStore:
             raise kept
         return kept.value is value
 
+    def insisting(self, step: str, write: Callable[[], R]) -> R:
+        """Store what has become of a step. It has had its effect: an outage, a lock or a full disk is no reason to repeat that.
+
+        Raises:
+            LastingError: The store takes other writes, but not this one.
+        """
+        logged = [""]
+
+        def waits(error: StoreError) -> bool:
+            if str(error) != logged[0]:
+                logged[0] = str(error)
+                logger.warning(
+                    "%s: the result of step %r of task %s cannot be stored yet: %s",
+                    *(self.claim.task.name, step, self.task_id, error),
+                )
+            return True
+
+        run_id, token, _ = self.holder
+        return Tries(self.engine.database, run_id, token, f"the result of step {step!r}").repeat(write, waits)
+
+    def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+        """`append`, insisting. A step whose result the store will never take has failed."""
+        try:
+            return self.insisting(entries[0].step, partial(self.append, entries))
+        except LastingError as error:
+            if len(entries) > 1:
+                return {step: outcome for each in entries for step, outcome in self.keep_all([each]).items()}
+            [entry] = entries
+            if entry.outcome is None or entry.outcome.kind is not None:
+                raise
+            logger.warning("%s: task %s: %s", self.claim.task.name, self.task_id, error)
+            failed = outcomes.of_failure("NotStorable", str(error), 1, undoes=self.holder.undoing)
+            return self.keep_all([entry._replace(outcome=failed)])
+
+    def is_outage(self, error: BaseException) -> bool:
+        """See `insisting.is_outage`."""
+        progress = self._known + len(self.claim.notes.stored)
+        return is_outage(self.engine.database, error, self.holder.run_id, progress)
+
+    def note_stored(self, stored: Mapping[str, Stored]) -> None:
+        """Note outcomes that a failover could lose. Those of timers and cancelled calls are deleted in the usual course of a run."""
+        if self.engine.database.may_lose_commits:
+            self.claim.notes.stored.update(
+                (step, None) for step, each in stored.items() if each.kind not in _PASSING
+            )
+
     def append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
         notes = self.claim.notes
@@ -93,6 +171,7 @@ class RunStore:
         notes.forget_steps()
         if isinstance(stored := self.engine.database.write(operation), LeaseLost):
             raise stored
+        self.note_stored(stored)
         return stored
 
     def outcomes_of(self, steps: Sequence[str]) -> dict[str, Stored]:
@@ -112,6 +191,7 @@ class RunStore:
             events.look(tx, [asking], parks=False)
 
         self.claim.notes.forget_steps()
+        self.claim.notes.stored.pop(asking.step, None)
         self.engine.database.write(operation)
 
     def postpone(
@@ -162,6 +242,10 @@ class RunStore:
         notes.forget_steps()
         found = self.engine.database.write(operation)
         self.claim.ended |= found.parked
+        polls = {
+            each.step for each in waits if each.event == POLL_EVENT
+        }  # One that may ask again is not stored.
+        self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
         return found
 
     def spawn_children(
@@ -169,16 +253,20 @@ class RunStore:
     ) -> dict[str, Stored]:
         """See `children.spawn_children`."""
         self.claim.notes.forget_steps()
-        return self.engine.database.write(
+        stored = self.engine.database.write(
             lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step)
         )
+        self.note_stored(stored)
+        return stored
 
     def begin_group(self, step: str, size: int, first: Sequence[NewTask]) -> Stored:
         """Spawn the first tasks of a group as a step. The step's outcome is the group."""
         self.claim.notes.forget_steps()
-        return self.engine.database.write(
+        stored = self.engine.database.write(
             lambda tx: children.begin_group(tx, self.task_id, step, self.holder, size, first)
         )
+        self.note_stored({step: stored})
+        return stored
 
     def continue_group(self, group: Group, more: Sequence[NewTask]) -> None:
         """Spawn more tasks of a group."""
@@ -191,8 +279,7 @@ class RunStore:
     def restart(self, params: str | None, limit_key: str | None) -> None:
         """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
         run_id, token, _ = self.holder
-        self.engine.database.write(lambda tx: restart(tx, run_id, token, params, limit_key))
-        self.claim.ended = True
+        self._end(lambda tx: restart(tx, run_id, token, params, limit_key))
 
     def failed_attempts(self) -> int:
         """How often the code between the steps has failed. A requeue resets the count."""
@@ -208,15 +295,24 @@ class RunStore:
     def end_undone(self, reason: str | None) -> None:
         """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""
         run_id, token, _ = self.holder
-        self.engine.database.write(
-            lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason)
-        )
-        self.claim.ended = True
+        self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason))
 
     def fail_intact(self, reason: str) -> None:
         """Fail a task that had nothing to undo, so that a requeue keeps its steps."""
-        self.engine.database.write(lambda tx: history.fail_intact(tx, self.holder, reason))
+        self._end(lambda tx: history.fail_intact(tx, self.holder, reason))
+
+    def _end(self, change: Callable[[Transaction], object]) -> None:
+        """End the claim by a change that relies on its steps."""
+
+        def operation(tx: Transaction) -> None:
+            self._require_steps(tx.connection)
+            change(tx)
+
+        self.engine.database.write(operation)
         self.claim.ended = True
+
+    def _require_steps(self, connection: Connection) -> None:
+        self.engine.database.require_steps(connection, self.task_id, tuple(self.claim.notes.stored))
 
     def _held(self, tx: Transaction) -> str:
         return require_held(tx, self.holder.run_id, self.holder.token).task_id

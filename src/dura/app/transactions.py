@@ -21,10 +21,11 @@ from dura.current import once
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
 from dura.store import checkpoints, events, history
 from dura.store.history import Entry
+from dura.store.insisting import may_last
 from dura.store.outcomes import Stored
 from dura.store.spawn import spawn
 from dura.store.transaction import Transaction as StoreTransaction
-from dura.store.transitions import require_held
+from dura.store.transitions import NO_LONGER_HELD, require_held
 from dura.values import as_payload
 
 F = ParamSpec("F")
@@ -117,8 +118,8 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
     name, holder, database = step.name, run.store.holder, run.engine.database
     try:
         with database.transaction() as tx:
-            outcome: Stored | None = run.holding(
-                database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
+            outcome: Stored | None = _holding(
+                run, database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
             )
             if outcome is None:
                 result = step.fn(Transaction(run.definition.app, tx, (run.task_id, name)), *args, **kwargs)
@@ -129,7 +130,7 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
                 )
                 database.require_open(tx)
             # On a server, the run can be taken away until this call has locked it.
-            run.holding(database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
+            _holding(run, database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
             run.committing.add(name)
             database.write(
                 partial(
@@ -140,7 +141,17 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
                 )
             )
     except StoreError as error:
-        # The next run finds the changes together with the result, or neither.
+        # The next call finds the changes together with the result, or neither.
+        if may_last(error):
+            raise  # Unless it is an outage, it costs the step an attempt.
         raise run.lose(error) from error
     run.memory.finished[name] = None
+    run.store.note_stored({name: outcome})
     return outcome
+
+
+def _holding(run: TaskRun, call: Callable[[Any], R], operation: object) -> R:
+    try:
+        return call(operation)
+    except NO_LONGER_HELD as error:
+        raise run.lose(error) from error

@@ -19,12 +19,13 @@ from dura.checks import (
 from dura.codec import encode, is_scalar
 from dura.current import current
 from dura.engine.base import OpenedStore
-from dura.errors import InvalidRunState, InvalidValue, LeaseLost, WorkflowSuspended
+from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, WorkflowSuspended
 from dura.notes import may_have_notes, without_notes
 from dura.reserved import SLEEP_EVENT
 from dura.store import checkpoints, events, outcomes
 from dura.store.checkpoints import Holder, Result, keep_all
 from dura.store.claim import ClaimNotes, claim_notes
+from dura.store.insisting import Tries, may_last
 from dura.store.outcomes import Stored
 from dura.store.transaction import claims_version
 from dura.store.transitions import next_renewal
@@ -83,7 +84,7 @@ class StepCalls(OpenedStore):
                 lambda tx: checkpoints.keep(tx, task_id, step_name, text, None, owner_run_id)
             )
         else:
-            kept = self._keep(task_id, step_name, text, holder, notes)
+            kept = self._keep_or_insist(task_id, step_name, text, holder, notes)
         if isinstance(kept, LeaseLost):
             raise kept
         if kept.value is text and is_scalar(value):
@@ -129,6 +130,18 @@ class StepCalls(OpenedStore):
             notes.cache_steps(steps, version=before, last_kept=last_kept)
         return found
 
+    def _keep_or_insist(
+        self, task_id: str, step_name: str, value: str, holder: Holder, notes: ClaimNotes | None
+    ) -> Stored | LeaseLost:
+        """In a handler, a server that is away or has had a timeout is no reason to compute the step again."""
+        try:
+            return self._keep(task_id, step_name, value, holder, notes)
+        except StoreError as error:
+            if notes is None or not may_last(error) or self.database.in_transaction():
+                raise
+        tries = Tries(self.database, holder.run_id, holder.token, f"the result of step {step_name!r}")
+        return tries.repeat(lambda: self._keep(task_id, step_name, value, holder, notes), may_last)
+
     def _keep(
         self, task_id: str, step_name: str, value: str, holder: Holder, notes: ClaimNotes | None
     ) -> Stored | LeaseLost:
@@ -151,7 +164,12 @@ class StepCalls(OpenedStore):
             known.renew_at = kept.renew_at or known.renew_at
             if notes is not None:
                 notes.add_step(step_name, version=before)
+            self._note_stored(known, step_name)
         return kept
+
+    def _note_stored(self, notes: ClaimNotes, step_name: str) -> None:
+        if self.database.may_lose_commits and not self.database.in_transaction():  # That may be rolled back.
+            notes.stored[step_name] = None
 
     def _result(self, stored: str | None, task_id: str, step_name: str) -> Any:
         return self._decoded(stored, f"the result of step {step_name!r} of task {task_id}")
@@ -287,6 +305,7 @@ class StepCalls(OpenedStore):
         if outcomes is None:
             self._end_claim(run_id)
             return None
+        self._note_stored(claim_notes(run_id, token), step_name)
         return outcomes[0]
 
     def _require_outside(self, task_id: str, step_name: str) -> None:

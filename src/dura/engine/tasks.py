@@ -41,6 +41,7 @@ from dura.store.claim import (
     ClaimRequest,
     Turn,
     anything_due,
+    claim_notes,
     remember,
     seconds_until_due,
     take_turns,
@@ -178,7 +179,7 @@ class TaskCalls(OpenedStore):
         Returns:
             Why the run could not be settled (it is no longer the caller's), or None; and the next run, or None.
         """
-        turn = Turn(settlement, wanted)
+        turn = Turn(self._with_steps(settlement), wanted)
         lost, task, again = self._retry_without_damaged_runs(partial(self._take_turn, turn))
         if again and task is None:
             # If that fails, the run is settled all the same; the next call meets the error again.
@@ -197,17 +198,22 @@ class TaskCalls(OpenedStore):
         """
 
         def operation(tx: Transaction) -> None:
-            run_id, token = settlement.run_id, settlement.token
-            if settlement.result is not None:
-                transitions.complete(tx, run_id, token, settlement.result)
+            done = self.database.checked(tx, self._with_steps(settlement))
+            if done.result is not None:
+                transitions.complete(tx, done.run_id, done.token, done.result)
             else:
-                transitions.fail_settled(tx, require_held(tx, run_id, token), settlement)
+                transitions.fail_settled(tx, require_held(tx, done.run_id, done.token), done)
 
         try:
             self._retry_without_damaged_runs(lambda: self.database.write(operation))
         except NO_LONGER_HELD as error:
             return error
         return None
+
+    def _with_steps(self, settlement: Settlement) -> Settlement:
+        if not self.database.may_lose_commits:
+            return settlement
+        return settlement._replace(steps=tuple(claim_notes(settlement.run_id, settlement.token).stored))
 
     def _take_turn(self, turn: Turn) -> tuple[EngineError | None, ClaimedTask | None, bool]:
         """Returns why the last run was lost, the next run, and whether it may help to ask again if there is none."""
@@ -263,7 +269,14 @@ class TaskCalls(OpenedStore):
         """
         token = self._token(run_id, claim_token)
         text = encode(result, f"the result of run {run_id}")
-        self.database.write(partial(transitions.complete, run_id=run_id, token=token, result=text))
+        stored = tuple(claim_notes(run_id, token).stored)
+
+        def operation(tx: Transaction) -> None:
+            if stored:
+                self.database.require_steps(tx.connection, require_held(tx, run_id, token).task_id, stored)
+            transitions.complete(tx, run_id, token, text)
+
+        self.database.write(operation)
         self._end_claim(run_id)
 
     def fail_run(

@@ -9,9 +9,10 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar
 from functools import partial
 from time import monotonic
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from dura.address import without_password
 from dura.clock import Clock, present
@@ -19,10 +20,19 @@ from dura.errors import StoreError, StoreMoved
 from dura.records import Finding
 from dura.store.connection import Connection
 from dura.store.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
+from dura.store.transitions import Settlement
 from dura.store.work_signal import WorkSignal
 
 Q = TypeVar("Q")
 R = TypeVar("R")
+
+
+lent_connection: Final[ContextVar[object]] = ContextVar("dura_lent_connection", default=None)
+"""A connection of the application, with which a store can be opened while there may be no room for another one."""
+
+
+class RefusedError(StoreError):
+    """The server works, and has refused a statement. It may do that again."""
 
 
 class Watcher(Protocol):
@@ -44,6 +54,9 @@ class PoolLock(Protocol):
 
 class Backend(ABC):
     """Reads and writes one store, from any number of threads."""
+
+    may_lose_commits = False
+    """Whether a claim can outlive commits that came after it, as in a failover. Then claims note their steps."""
 
     def __init__(self, address: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
         self.address = address
@@ -139,6 +152,21 @@ class Backend(ABC):
     def reconnecting_until(self, stopped: Callable[[], bool]) -> AbstractContextManager[None]:  # noqa: ARG002
         """Inside the block, this thread's calls wait for a server that is down or hangs only until `stopped`, and then raise."""
         return nullcontext()
+
+    def keeping_leases(self) -> AbstractContextManager[None]:
+        """Inside the block, this thread's calls wait for no connection that tasks use."""
+        return nullcontext()
+
+    def checked(self, tx: Transaction, settlement: Settlement) -> Settlement:  # noqa: ARG002
+        """The settlement, or if one of its steps is lost, one that hands the run back."""
+        return settlement
+
+    def require_steps(self, connection: Connection, task_id: str, steps: Collection[str]) -> None:  # noqa: B027
+        """Raise `StoreError`, as for a broken connection, if one of the steps that a claim has stored is lost."""
+
+    def last_break(self) -> float:
+        """Changes whenever this process finds a connection broken."""
+        return 0.0
 
     def storable_step(self, name: str) -> str:
         """Return a step's name, or raise `NotStorable` before the step has an effect whose result could not be stored."""

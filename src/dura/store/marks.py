@@ -45,7 +45,11 @@ class Mark(NamedTuple):
             "moved": "Use that address.",
             "arriving": f"If the copy was interrupted, `dura copy {other} {this}` finishes it.",
         }
-        return StoreMoved(f"{path} {self.what}. Nothing was written. {advice[self.stage]}", path=path)
+        return StoreMoved(
+            f"{path} {self.what}. Nothing was written. {advice[self.stage]}",
+            path=path,
+            for_good=self.stage == "moved",
+        )
 
 
 def mark_of(connection: Connection) -> Mark | None:

@@ -24,9 +24,11 @@ from dura.errors import StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
+from dura.store.insisting import is_final, may_last
 from dura.store.transitions import Settlement
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import GIVE_BACK_SECONDS, failed, give_back_runs, report_lost
+from dura.workers.settling import Unsettled
 
 logger = logger_of("dura.workers")
 
@@ -181,14 +183,18 @@ class AsyncRuns:
                     signal.notify()
 
     async def _settle(self, task: ClaimedTask, settlement: Settlement) -> None:
-        """Store the outcome. A locked store is tried again until the lease would be over."""
-        give_up = time.monotonic() + self._lease_seconds
+        """Store the outcome. A locked store is tried again until the lease would be over, and a server until it is back."""
+        give_up, unsettled = time.monotonic() + self._lease_seconds, None
         while True:
             try:
                 lost = await self.call(self._engine.settle, settlement)
-            except StoreError:
-                if time.monotonic() > give_up:
+            except StoreError as error:
+                if is_final(error) or (time.monotonic() > give_up and not may_last(error)):
                     raise
+                unsettled = unsettled or Unsettled(self._engine, task)
+                if (instead := await self.call(unsettled.instead_of, settlement, error)) is None:
+                    return
+                settlement = instead
                 await asyncio.sleep(_RETRY_SECONDS)
             else:
                 if lost is not None:

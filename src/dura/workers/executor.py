@@ -4,7 +4,7 @@
     waits or sleeps                      ──▶ the run is parked, and claimed again when it is due
     raises anything, SystemExit too      ──▶ the attempt fails, with the exception's type, message and traceback
     returns a value that is not JSON     ──▶ the task fails: a retry would only repeat what the handler did
-    loses the server, or meets a copy    ──▶ the run is given back without using up an attempt
+    loses the server, or meets a copy    ──▶ the run is given back without using up an attempt, unless that keeps happening
     Ctrl-C on the main thread            ──▶ the run is given back without using up an attempt; KeyboardInterrupt is raised
     a child that it forked leaves it     ──▶ the child exits; its parent settles the run
 
@@ -30,6 +30,7 @@ from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy, Store
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store import transitions
+from dura.store.insisting import is_outage
 from dura.store.transaction import Transaction
 from dura.store.transitions import NO_LONGER_HELD, Settlement
 from dura.workers.journal import write_journals
@@ -190,7 +191,7 @@ def failed(claim: CurrentClaim, error: BaseException) -> Settlement | None:
     if claim.ended:
         _report_swallowed(claim)
         return None
-    if cast("DurableEngine", claim.engine).database.was_unavailable(error):
+    if is_outage(cast("DurableEngine", claim.engine).database, error, task.run_id, tuple(claim.notes.stored)):
         logger.warning(
             "%s: task %s was interrupted, and keeps its attempt: %s", task.name, task.task_id, error
         )

@@ -73,7 +73,8 @@ def _extend(
     try:
         while time.monotonic() < deadline:
             try:
-                engine.extend_claim(run_id=task.run_id, by_secs=lease_secs, claim_token=task.claim_token)
+                with engine.database.keeping_leases():
+                    engine.extend_claim(run_id=task.run_id, by_secs=lease_secs, claim_token=task.claim_token)
             except (*NO_LONGER_HELD, StoreError) as error:
                 logger.warning(
                     "%s: the lease of task %s was not extended: %s", task.name, task.task_id, error

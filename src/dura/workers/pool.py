@@ -54,6 +54,9 @@ def run_worker(
         poll_interval: The longest wait before it looks for work again, in seconds.
         max_priority: Only claim runs of at most this priority.
         queues: Only claim runs of these queues; by default of any.
+
+    Raises:
+        StoreMoved: `dura copy` has moved the store; the worker has stopped.
     """
     options = WorkerOptions(
         engine=engine,
@@ -93,6 +96,8 @@ def run_worker(
     supervisor.join()
     write_journals(engine)
     engine.close()
+    if options.moved:
+        raise options.moved[0]
 
 
 def run_workers(
@@ -134,6 +139,7 @@ def run_workers(
     Raises:
         InvalidValue: An argument is out of range, or a handler cannot be sent to another process.
         PoolFailed: A process of the pool cannot be started.
+        StoreMoved: `dura copy` has moved the store; the pool has stopped.
         SystemExit: A second signal came; the code is 128 plus its number.
     """
     options = WorkerOptions(
@@ -187,6 +193,8 @@ def prepare_pool(
                 run_threads(
                     options, workers_of_pool(options, lock, priorities), lock, signals, shutdown_grace_secs
                 )
+        if options.moved:
+            raise options.moved[0]
 
     return run
 

@@ -31,7 +31,7 @@ from multiprocessing.context import SpawnProcess
 from typing import Any, Final
 
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue, PoolFailed
+from dura.errors import InvalidValue, PoolFailed, StoreError
 from dura.health import Heartbeat
 from dura.log import logger_of
 from dura.workers.executor import Handler
@@ -236,7 +236,11 @@ class _Parent:
         """Log how a process ended, and prepare its slot for the next one."""
         name, ready = str(slot), slot.ready
         pause = slot.reset()
-        if self._stopping:
+        if not self._stopping:
+            # A server that is away must not keep this thread from its processes.
+            with suppress(StoreError), self._options.engine.database.reconnecting_until(lambda: True):
+                self._options.stop_if_moved()
+        if self._stopping or self._options.moved:
             logger.info("%s %s", name, end)
         elif not ready and (not self._any_was_ready or slot.failed_starts >= _FAILED_STARTS):
             self._failure = PoolFailed(f"{name} {end}")

@@ -1,6 +1,6 @@
 """The worker threads of one process, from their start to the end of their drain.
 
-    running ──first SIGINT or SIGTERM, or stop_event──▶ draining: no run is claimed any more, claimed ones are finished
+    running ──first SIGINT or SIGTERM, stop_event, or the store has moved──▶ draining: no run is claimed any more, claimed ones are finished
     draining ──all finished──▶ stopped          ──grace over──▶ stopped, leaving threads behind
     draining ──second signal──▶ SystemExit
 
@@ -90,7 +90,7 @@ def run_threads(
         supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, look)
         _stop(options)
         deadline = time.monotonic() + grace
-        with engine.database.reconnecting_until(options.stop_event.is_set):
+        with engine.database.reconnecting_until(options.stop_event.is_set), engine.database.keeping_leases():
             finished = _drain(workers, threads, signals, grace, async_runs, look)
         abandon_threads(earlier, deadline, unfinished=not finished)
         if not finished:
@@ -127,7 +127,8 @@ def supervise(
     `look` is called each time as well.
     """
     engine, trouble, after, next_look = options.engine, "", "", 0.0
-    with engine.database.watcher() as watcher, engine.database.reconnecting_until(stopped):
+    database = engine.database
+    with database.watcher() as watcher, database.reconnecting_until(stopped), database.keeping_leases():
         while not stopped():
             try:
                 if watcher.wait(_STOP_CHECK_SECONDS):
@@ -136,6 +137,7 @@ def supervise(
                     look()
                 if time.monotonic() >= next_look:
                     next_look = time.monotonic() + _TAKEOVER_SECONDS
+                    options.stop_if_moved()
                     write_journals(engine)
                     after = end_leases_of_dead_pools(engine, after)
                 trouble = ""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.engine import DurableEngine
-from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, shown
+from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, StoreMoved, shown
 from dura.health import Heartbeat
 from dura.locks import Lock
 from dura.log import logger_of
@@ -26,10 +26,12 @@ from dura.records import ClaimedTask
 from dura.store.backend import PoolLock
 from dura.store.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
 from dura.store.interrupts import start_clean_up
+from dura.store.marks import mark_of
 from dura.store.transitions import Settlement
 from dura.store.work_signal import WorkSignal
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
 from dura.workers.gil_backoff import GilBackoff
+from dura.workers.settling import Unsettled
 
 if TYPE_CHECKING:
     from dura.workers.async_runs import AsyncHandler, AsyncRuns
@@ -69,6 +71,9 @@ class WorkerOptions:
     concurrency: int | None = None
     """How many async handlers run at the same time. None: the pool has none, and handlers renew their leases themselves."""
 
+    moved: list[StoreMoved] = field(default_factory=list)
+    """Why the pool has stopped, if its store has moved."""
+
     def __post_init__(self) -> None:
         check_handlers(self.handlers, "handlers")
         if not isinstance(self.engine, DurableEngine):
@@ -83,6 +88,17 @@ class WorkerOptions:
         if self.concurrency is not None:
             check_integer(self.concurrency, "concurrency", least=1)
 
+    def stop_if_moved(self) -> None:
+        """Stop the pool if `dura copy` has moved its store. It could never work again."""
+        mark = self.engine.database.read(mark_of)
+        if mark is not None and mark.stage == "moved":
+            path = self.engine.db_path
+            message = f"{path} {mark.what}, so its workers have stopped. Start them with that address."
+            logger.error("%s %s. The workers stop.", path, mark.what)
+            self.moved.append(StoreMoved(message, path=path, for_good=True))
+            if not self.stop_event.is_set():
+                self.stop_event.set()
+
 
 class Worker:
     """Claims runs and executes them, on one thread."""
@@ -93,6 +109,8 @@ class Worker:
         """The run that this worker has claimed and not settled yet."""
         self._settlement: Settlement | None = None
         """The outcome of `task` to be recorded, once its handler has ended."""
+        self._unsettled: Unsettled | None = None
+        """If that has failed."""
         self._claim_unknown = False
         """Whether a commit may have claimed a run that this worker has not received."""
         self.claim_lock = Lock()
@@ -149,6 +167,7 @@ class Worker:
                     self._report(error)
                     # Idle workers rely on this one to look for work.
                     options.signal.notify()
+                    self._reconsider(error)
                     stopped = options.stop_event.wait(min(pause, options.poll_interval))
                     pause *= 2
                     if stopped and self._settlement is not None:
@@ -187,6 +206,14 @@ class Worker:
             self._refusal = str(error)
             logger.error("worker %s cannot work: %s", self.worker_id, error)
 
+    def _reconsider(self, error: Exception) -> None:
+        """Do not send an outcome for ever that the store will never take."""
+        if self.task is not None and self._settlement is not None:
+            self._unsettled = self._unsettled or Unsettled(self.engine, self.task)
+            self._settlement = self._unsettled.instead_of(self._settlement, error)
+            if self._settlement is None:
+                self.task = self._unsettled = None
+
     def _claim_and_run(self) -> None:
         version, looked = self._options.signal.version, False
         if self.task is None or self._settlement is not None:
@@ -207,7 +234,10 @@ class Worker:
             StoreError: The outcome could not be written; the next call tries again.
         """
         backoff, began, settled = self._options.backoff, time.monotonic(), self.task
-        claims = not self._options.stop_event.is_set() and (backoff is None or backoff.may_claim())
+        # After an error it only settles, so that the next error cannot come from the claim.
+        claims = not (self._options.stop_event.is_set() or self._unsettled) and (
+            backoff is None or backoff.may_claim()
+        )
         lost: EngineError | None = None
         try:
             if self._claim_unknown:
@@ -223,7 +253,7 @@ class Worker:
                     lost, task = self.engine.settle_and_claim(self._settlement, self._request)
                 else:
                     lost, task = self.engine.settle(self._settlement), None
-                self._settlement, self.task = None, task
+                self._settlement, self._unsettled, self.task = None, None, task
         except CommitUnknown:
             # An id that the application has chosen may be that of other processes too. Then the lease decides.
             self._claim_unknown = self.worker_id.startswith(default_worker_id(""))

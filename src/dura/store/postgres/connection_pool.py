@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import math
+import os
 import random
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from queue import Empty, SimpleQueue
 from time import monotonic, sleep
 from typing import Final, TypeVar
+from weakref import WeakValueDictionary
 
 from dura.errors import CommitUnknown, EngineError, StoreBusy
 from dura.log import logger_of
 from dura.store.postgres.connection import ServerConnection
-from dura.store.postgres.faults import Conflict, Unreachable
+from dura.store.postgres.faults import AllInUse, Conflict, StatementCancelledError, Unreachable, all_in_use
+from dura.store.postgres.permits import Permits, Shares
 from dura.store.postgres.server import Server
 
 R = TypeVar("R")
@@ -29,10 +31,12 @@ LONGEST_PAUSE: Final = 1.0
 
 _FIRST_PAUSE: Final = 0.005
 
-_SHARED_CONNECTIONS: Final = 8
-"""For reads, and for writes outside the queue. The leader, the main thread and open transactions have one each besides."""
+_MOST_CANCELLED: Final = 3
+"""How often a call is made that the server's statement timeout ends."""
 
 _random: Final = random.SystemRandom()
+
+_pools: Final[WeakValueDictionary[tuple[int, str], ConnectionPool]] = WeakValueDictionary()
 
 
 def on_main_thread() -> bool:
@@ -40,45 +44,69 @@ def on_main_thread() -> bool:
     return threading.get_ident() == threading.main_thread().ident
 
 
+def pool_of(address: str, server: Server) -> ConnectionPool:
+    """The pool that all engines of this process with this address share."""
+    return _pools.setdefault((os.getpid(), address), ConnectionPool(server))
+
+
 class ConnectionPool:
-    """Opens connections when they are needed, and keeps some."""
+    """Opens connections when they are needed, and keeps some. `shares` limits how many."""
 
     def __init__(self, server: Server) -> None:
+        self.server = server
+        self.shares = Shares(server.max_connections)
         self.broken_at = -math.inf
         """When a connection was last found broken, on the monotonic clock."""
         self._outage: dict[str, StoreBusy] = {}
         """The error that was logged, until the server answers again. A dict, so that only one thread adds it."""
-        self._server = server
         self._idle: list[ServerConnection] = []
+        self._idle_for_leases: list[ServerConnection] = []
+        """Apart from the others, since a server that is full would not give it back."""
         self._users: set[int] = set()
         """Threads that have used a connection, and not called `close` since."""
-        self._permits: SimpleQueue[None] = SimpleQueue()
-        for _ in range(_SHARED_CONNECTIONS):
-            self._permits.put(None)
 
     def repeat(
-        self, attempt: Callable[[ServerConnection, float], R], deadline: float, stopped: Callable[[], bool]
+        self,
+        attempt: Callable[[ServerConnection, float], R],
+        permits: Permits,
+        deadline: float,
+        stopped: Callable[[], bool],
     ) -> R:
+        """`retry`, with a connection for each attempt. That is given it, and how many seconds it may wait for a lock."""
+        on_main = on_main_thread()
+
+        def connected(patience: float) -> R:
+            with self.connection(permits, deadline, stopped) as connection:
+                try:
+                    return attempt(connection, min(max(deadline - monotonic(), 0), patience))
+                except EngineError:
+                    raise
+                except BaseException:
+                    # By one call of libpq, so that a second Ctrl-C cannot leave the transaction open with its locks.
+                    if on_main:
+                        connection.driver.pgconn.finish()
+                    raise
+
+        return self.retry(connected, deadline, stopped)
+
+    def retry(self, attempt: Callable[[float], R], deadline: float, stopped: Callable[[], bool]) -> R:
         """Make attempts, with backoff, as long as they certainly have written nothing.
 
         Args:
-            attempt: Is given a connection, and how many seconds it may wait for a lock.
+            attempt: Is given how many seconds it may wait for a lock.
             deadline: On the monotonic clock.
             stopped: Whether the caller no longer wants to wait for a server that is down or hangs.
         """
-        pause, on_main, began = _FIRST_PAUSE, on_main_thread(), monotonic()
+        pause, began, cancelled = _FIRST_PAUSE, monotonic(), 0
         while True:
             try:
-                with self.connection(None if on_main else deadline, stopped) as connection:
-                    try:
-                        return attempt(connection, min(max(deadline - monotonic(), 0), LOCK_SECONDS + pause))
-                    except EngineError:
-                        raise
-                    except BaseException:
-                        # By one call of libpq, so that a second Ctrl-C cannot leave the transaction open with its locks.
-                        if on_main:
-                            connection.driver.pgconn.finish()
-                        raise
+                # The statement timeout may be shorter than the wait for a lock.
+                return attempt(LOCK_SECONDS / 2 if cancelled else LOCK_SECONDS + pause)
+            except StatementCancelledError:
+                if (cancelled := cancelled + 1) == _MOST_CANCELLED or monotonic() >= deadline:
+                    raise
+            except AllInUse as error:
+                raise StoreBusy(str(error), path=error.path, disconnected=error.disconnected) from None
             except (Conflict, Unreachable) as error:
                 if monotonic() + pause >= deadline or (error.disconnected and stopped()):
                     raise StoreBusy(str(error), path=error.path, disconnected=error.disconnected) from None
@@ -93,16 +121,21 @@ class ConnectionPool:
 
     @contextmanager
     def connection(
-        self, deadline: float | None = None, stopped: Callable[[], bool] = bool
+        self, permits: Permits, deadline: float = 0.0, stopped: Callable[[], bool] = bool
     ) -> Iterator[ServerConnection]:
-        """A connection for the block: one of the shared ones, which it waits for until the deadline, or without a deadline any."""
-        path, connection = self._server.path, None
-        permit: list[None] = []
+        """A connection for the block. Except on the main thread, it waits for one of the permits until the deadline.
+
+        Raises:
+            AllInUse: None was free.
+        """
+        path, connection, began = self.server.path, None, monotonic()
+        idle = self._idle_for_leases if permits is self.shares.leases else self._idle
+        held: list[Permits] = []
         self._users.add(threading.get_ident())
         try:
-            if deadline is not None:
-                self._take_permit(permit, deadline)
-            connection = self._idle_connection() or self._server.connect(stopped)
+            if not on_main_thread() and not permits.take(held, deadline):
+                raise all_in_use(path, permits, disconnected=self.broken_at >= began)
+            connection = self._take(idle) or self._take(self._idle) or self.server.connect(stopped)
             connection.stopped = stopped
             yield connection
             if self._outage.pop("error", None):
@@ -112,53 +145,45 @@ class ConnectionPool:
             # If the server's machine has vanished, the others look sound, and each would take its time to fail. But a server that
             # refuses a new connection may only be full, and would give these to other processes.
             if connection is not None:
-                self._close_idle(keep=0)
+                self._close(self._idle, keep=0)
             raise
         finally:
             try:
                 if connection is not None:
-                    self._put_back(connection)
+                    self._put_back(connection, idle)
             finally:
-                if permit:
-                    self._permits.put(None)
+                if held:
+                    permits.free.put(permits)
 
     def close(self) -> None:
         """Close the connections that are not in use. One stays open for each other thread that uses the store."""
         self._users &= {thread.ident for thread in threading.enumerate()} - {threading.get_ident()}
-        self._close_idle(keep=len(self._users))
+        self._close(self._idle, keep=len(self._users))
 
-    def _take_permit(self, permit: list[None], deadline: float) -> None:
-        path, began = self._server.path, monotonic()
-        try:
-            # One call takes it and notes that, so that no interrupt comes in between.
-            permit.extend(map(self._permits.get, [True], [max(deadline - began, 0)]))
-        except Empty:
-            raise StoreBusy(
-                f"{path}: all {_SHARED_CONNECTIONS} connections of this process were in use until the busy timeout. "
-                "Nothing was written; try again.",
-                path=path,
-                disconnected=self.broken_at >= began,
-            ) from None
+    def release_leases(self) -> None:
+        """Let others use the connection for leases."""
+        if (connection := self._take(self._idle_for_leases)) is not None:
+            self._put_back(connection, self._idle)
 
-    def _close_idle(self, keep: int) -> None:
-        while len(self._idle) > keep and (connection := self._idle_connection()) is not None:
+    def _close(self, idle: list[ServerConnection], keep: int) -> None:
+        while len(idle) > keep and (connection := self._take(idle)) is not None:
             connection.close()
 
-    def _idle_connection(self) -> ServerConnection | None:
+    def _take(self, idle: list[ServerConnection]) -> ServerConnection | None:
         with suppress(IndexError):
-            while not (connection := self._idle.pop()).is_idle():
+            while not (connection := idle.pop()).is_idle():
                 self.broken_at = monotonic()
                 connection.close()
             return connection
         return None
 
-    def _put_back(self, connection: ServerConnection) -> None:
+    def _put_back(self, connection: ServerConnection, idle: list[ServerConnection]) -> None:
         connection.discard()
         if connection.in_transaction:
             with suppress(EngineError):
                 connection.execute_script("ROLLBACK")
         connection.stopped = bool
-        if connection.driver.closed or len(self._idle) > _SHARED_CONNECTIONS:
+        if connection.driver.closed or len(idle) > (self.shares.calls.count if idle is self._idle else 0):
             connection.close()
         else:
-            self._idle.append(connection)
+            idle.append(connection)

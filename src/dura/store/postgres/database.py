@@ -15,7 +15,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from time import monotonic, sleep
 from typing import Any, Final, TypeVar, cast
@@ -25,34 +25,35 @@ import psycopg
 from dura.clock import Clock, add_seconds, present, system_clock
 from dura.errors import (
     CommitUnknown,
-    EngineError,
-    InvalidValue,
     StoreError,
     TransactionError,
 )
 from dura.records import Finding
 from dura.store import schema_version
-from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
+from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update, lent_connection
 from dura.store.checkpoints import keep_all
+from dura.store.connection import Connection
 from dura.store.damage import TABLES
-from dura.store.frameworks import driver_connection
 from dura.store.interrupts import start_clean_up
-from dura.store.postgres import application, checking, hot_path, schema, sessions
+from dura.store.postgres import application, checking, failover, hot_path, joining, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection
-from dura.store.postgres.connection_pool import LOCK_SECONDS, ConnectionPool, on_main_thread
-from dura.store.postgres.counters import ADD_AT_COMMIT
+from dura.store.postgres.connection_pool import LOCK_SECONDS, on_main_thread, pool_of
 from dura.store.postgres.faults import (
+    AllInUse,
     Conflict,
+    StatementCancelledError,
     Unreachable,
     check_indexable,
     commit_unknown,
     reporting_damage,
     unreachable,
 )
-from dura.store.postgres.server import Server
+from dura.store.postgres.permits import Permits
+from dura.store.postgres.server import IDENTITY, Server
 from dura.store.postgres.shield import Shield
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.transaction import Batch, Transaction, WriteQueue, WriteRequest, by_operation, claims_version
+from dura.store.transitions import Settlement
 
 R = TypeVar("R")
 
@@ -75,10 +76,13 @@ _NOT_SERVED: Final = Exception()
 class _CallingThread(threading.local):
     transaction: ServerTransaction | None = None
     stopped: Callable[[], bool] = bool
+    keeps_leases = False
 
 
 class ServerDatabase(Backend):
     """Reads and writes one store on a PostgreSQL server. `Backend` describes the methods."""
+
+    may_lose_commits = True
 
     def __init__(self, address: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
         super().__init__(address, clock=clock, busy_timeout_ms=busy_timeout_ms, synchronous=synchronous)
@@ -96,10 +100,12 @@ class ServerDatabase(Backend):
         self._waking: set[WriteRequest[Any]] = set()
         """Requests of the last batch whose threads have not continued yet."""
         self._calling_thread = _CallingThread()
-        self._pool = ConnectionPool(self.server)
+        self._pool = pool_of(self.address, self.server)
 
     def prepare(self, *, create: bool, upgrade: bool) -> tuple[str, ...]:
         """Create or upgrade the store, if that is needed and allowed. Returns what an upgrade has changed."""
+        if (lent := lent_connection.get()) is not None and joining.has_store(lent, self.server):
+            return ()
         return schema.prepare(self.server, self._busy_timeout_ms, create=create, upgrade=upgrade)
 
     # --- writing ------------------------------------------------------------------------------------------------------
@@ -114,13 +120,18 @@ class ServerDatabase(Backend):
             return cast("R", request.result)
         deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
         request.error = _NOT_SERVED
-        shield, queued = Shield(), not request.alone and not on_main_thread()
+        shield, queued = (
+            Shield(),
+            not (request.alone or on_main_thread() or self._calling_thread.keeps_leases),
+        )
         try:
             if queued:
                 self._share_commit(request, deadline, shield)
                 queued = False
             if request.error is not None:
-                finish = partial(self._finish, request, deadline, self._calling_thread.stopped)
+                finish = partial(
+                    self._finish, request, self._permits(), deadline, self._calling_thread.stopped
+                )
                 if request.undo is not None:
                     shield.run(finish)
                 else:
@@ -162,9 +173,11 @@ class ServerDatabase(Backend):
         if request.error is None and request.undo is not None:
             request.undo(request.result)
 
-    def _finish(self, request: WriteRequest[Any], deadline: float, stopped: Callable[[], bool]) -> None:
+    def _finish(
+        self, request: WriteRequest[Any], permits: Permits, deadline: float, stopped: Callable[[], bool]
+    ) -> None:
         """Run a request that no leader has served, in a transaction of its own."""
-        commit = partial(self._pool.repeat, partial(self._commit, [[request]]), deadline, stopped)
+        commit = partial(self._pool.repeat, partial(self._commit, [[request]]), permits, deadline, stopped)
         if request.error is _NOT_SERVED:
             with suppress(CommitUnknown) if request.operation is keep_all else nullcontext():
                 commit()
@@ -177,12 +190,12 @@ class ServerDatabase(Backend):
         """Make one attempt for all requests in the queue, or without `followers` only for this one."""
         batch = Batch(request, None)
         try:
-            with self._pool.connection() as connection:
+            with self._pool.connection(self._pool.shares.leader) as connection:
                 if followers:
                     self._wait_for_followers(request)
                     self._queue.take_followers(batch)
                 self._commit(by_operation(batch.requests), connection, patience)
-        except (Conflict, Unreachable, CommitUnknown):
+        except (AllInUse, Conflict, Unreachable, CommitUnknown, StatementCancelledError):
             pass
         except Exception as error:  # noqa: BLE001 - it reaches its own caller, when each runs alone
             if len(batch.requests) == 1:
@@ -296,14 +309,10 @@ class ServerDatabase(Backend):
     def transaction(self) -> Iterator[Transaction]:
         if self.in_transaction():
             raise TransactionError(f"{self.path}: this thread has a transaction open already. Use that one.")
-        # Waits for a server that restarts, since the block cannot be repeated.
-        self.read(lambda _: None)
-        with self._pool.connection() as connection:
-            connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
-            connection.execute(
-                "SELECT set_config('lock_timeout', ?, true)", (str(max(self._busy_timeout_ms, 1)),)
-            )
-            tx = self._join(connection, lambda tx: tx, durable=self._synchronous == "FULL")
+        begin = partial(self._join, operation=lambda tx: tx, durable=self._synchronous == "FULL")
+        with ExitStack() as stack:
+            tx = joining.begin_own(self._pool, stack, begin, self.busy_seconds, self._calling_thread.stopped)
+            connection = tx.server
             tx.invalidates_claims = True
             try:
                 self._calling_thread.transaction = tx
@@ -335,30 +344,16 @@ class ServerDatabase(Backend):
             )
 
     def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
-        driver = driver_connection(connection)
-        if not isinstance(driver, psycopg.Connection):
-            raise InvalidValue(
-                "using() takes a connection of psycopg 3: its own, one of Django, or a Connection or Session of SQLAlchemy, "
-                f"not {type(driver).__module__}.{type(driver).__name__}"
-            )
-        borrowed = ServerConnection(driver, self.path)
-        if driver.autocommit and not borrowed.in_transaction:
+        borrowed = joining.borrow(connection, self.server)
+        if borrowed.in_transaction or not borrowed.driver.autocommit:
+            identity = partial(self.read, lambda own: own.execute(IDENTITY).fetchone())
+            joining.require_fit(borrowed, self.server, identity)
+            with borrowed.driver.lock:
+                return self._join(borrowed, operation)
+        if self.in_transaction() or not joining.is_like_own(borrowed, self.server):
             return self.write(operation)
-        # By the driver, which begins a transaction if there is none.
-        with driver.cursor(row_factory=psycopg.rows.tuple_row) as cursor:
-            [(*identity, isolation)] = cursor.execute(
-                f"{_IDENTITY}, current_setting('transaction_isolation')"
-            ).fetchall()
-        if tuple(identity) != self.read(lambda own: own.execute(_IDENTITY).fetchone()):
-            raise InvalidValue(
-                f"the connection is to another database than {self.path}, so they cannot share a transaction."
-            )
-        if isolation != "read committed" or driver.info.encoding != "utf-8":
-            raise TransactionError(
-                f"{self.path}: dura can only join a transaction that is READ COMMITTED, on a connection in UTF8. This one is "
-                f"{isolation.upper()}, in {driver.info.encoding}. Nothing was written."
-            )
-        return self._join(borrowed, operation)
+        with joining.committing(borrowed):
+            return self._join(borrowed, operation, durable=self._synchronous == "FULL")
 
     def _open_transaction(self) -> ServerTransaction | None:
         if self._process != os.getpid():
@@ -372,33 +367,8 @@ class ServerDatabase(Backend):
         *,
         durable: bool | None = None,
     ) -> R:
-        """Run an operation in a savepoint of an open transaction, and leave that transaction's settings as they were."""
-        repeated = False
-        while True:
-            connection.send()
-            try:
-                connection.execute("SAVEPOINT dura")
-                saved = connection.execute(f'SELECT "{self.server.schema}".settings()')
-                tx = self._begin_writing(connection, self.busy_seconds, durable=durable)
-                settings = saved.fetchone()
-                result = operation(tx)
-                tx.write_counters(ADD_AT_COMMIT)
-                if tx.workers_to_wake:
-                    connection.execute(f'NOTIFY "{self.server.schema}"')
-                connection.execute("SELECT set_config(key, value, true) FROM json_each_text(?)", settings)
-                connection.execute("RELEASE dura")
-                connection.send()
-            except BaseException as error:
-                connection.discard()
-                # After Ctrl-C there may be no savepoint. Then the whole transaction fails.
-                with suppress(EngineError):
-                    connection.execute_script("ROLLBACK TO dura; RELEASE dura")
-                # Once is enough for a key that another transaction has inserted first. This one keeps its other locks anyway.
-                if repeated or not isinstance(error, Conflict):
-                    raise
-                repeated = True
-            else:
-                return result
+        begin = partial(self._begin_writing, connection, self.busy_seconds, durable=durable)
+        return joining.join(connection, self.server.schema, begin, operation)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -414,7 +384,9 @@ class ServerDatabase(Backend):
         with reporting_damage(self.path):
             if (outer := self._open_transaction()) is not None:
                 return self._join(outer.server, lambda tx: query(tx.server))
-            return self._pool.repeat(attempt, monotonic() + self.busy_seconds, self._calling_thread.stopped)
+            return self._pool.repeat(
+                attempt, self._permits(), monotonic() + self.busy_seconds, self._calling_thread.stopped
+            )
 
     def _given_now(self) -> str | None:
         return None if self._clock is system_clock else present(self._clock)
@@ -443,16 +415,33 @@ class ServerDatabase(Backend):
         finally:
             self._calling_thread.stopped = before
 
+    @contextmanager
+    def keeping_leases(self) -> Iterator[None]:
+        self._open_transaction()
+        try:
+            self._calling_thread.keeps_leases = True
+            yield
+        finally:
+            self._calling_thread.keeps_leases = False
+            self._pool.release_leases()
+
+    def _permits(self) -> Permits:
+        shares = self._pool.shares
+        return shares.leases if self._calling_thread.keeps_leases else shares.calls
+
+    def last_break(self) -> float:
+        return self._pool.broken_at
+
     def close(self) -> None:
         self._pool.close()
 
     # --- pools and upkeep ---------------------------------------------------------------------------------------------
 
     def watcher(self) -> AbstractContextManager[Watcher]:
-        return closing(sessions.Listener(self.server))
+        return closing(sessions.Listener(self.server, self._pool.shares))
 
     def pool_lock(self) -> PoolLock:
-        return sessions.SessionLock(self.server)
+        return sessions.SessionLock(self.server, self._pool.shares)
 
     def living(self, numbers: Collection[str]) -> dict[str, bool]:
         look = partial(sessions.living, numbers=numbers)
@@ -462,6 +451,13 @@ class ServerDatabase(Backend):
             sleep(LOCK_SECONDS)
             found = {number: lives or found.get(number, True) for number, lives in self.read(look).items()}
         return found if monotonic() - self._pool.broken_at > _DOUBT_SECONDS else {}
+
+    def checked(self, tx: Transaction, settlement: Settlement) -> Settlement:
+        return failover.checked(tx.connection, settlement)
+
+    def require_steps(self, connection: Connection, task_id: str, steps: Collection[str]) -> None:
+        if (lost := failover.lost_step(connection, task_id, steps)) is not None:
+            raise StoreError(f"{self.path}: {lost}", path=self.path, disconnected=True)
 
     def findings(self) -> tuple[Finding, ...]:
         return self.read(checking.findings)
@@ -479,8 +475,6 @@ class ServerDatabase(Backend):
 
 _NOTIFY: Final = "SELECT pg_notify(current_schema(), '') WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
 """Only if something was written, or pools whose claims find nothing would wake each other."""
-
-_IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
 
 
 def _set_error(groups: Sequence[Group], error: Exception | None) -> None:

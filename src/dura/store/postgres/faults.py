@@ -16,8 +16,10 @@ from dura.errors import (
     StoreNotFound,
     from_callers_code,
 )
+from dura.store.backend import RefusedError
 from dura.store.damage import unreadable
 from dura.store.marks import Mark
+from dura.store.postgres.permits import Permits
 from dura.store.schema_version import too_new
 
 
@@ -29,7 +31,11 @@ class Unreachable(StoreBusy):
     """There is no connection to a server that accepts writes. Nothing was written, and the call can be repeated."""
 
 
-class StatementCancelledError(StoreError):
+class AllInUse(StoreBusy):
+    """The process may open no more connections for this purpose. Nothing was written."""
+
+
+class StatementCancelledError(RefusedError):
     """A statement took longer than `statement_timeout`, or somebody has cancelled it."""
 
 
@@ -64,8 +70,11 @@ def server_error(path: str, code: str, message: str) -> EngineError:
     advice = {
         "42501": "Grant the permission, or connect as another user",
         "53200": "If one transaction uses thousands of events or keys, divide it, or raise max_locks_per_transaction",
+        "57014": "If it was too large for the server's statement_timeout, make it smaller or raise that",
     }.get(code, "The server's log says more")
-    return (StatementCancelledError if code == "57014" else StoreError)(
+    # A full or failing disk is an outage.
+    is_outage = code == "53100" or code.startswith("58")
+    return (StatementCancelledError if code == "57014" else StoreError if is_outage else RefusedError)(
         f"{path}: the server has refused a statement ({code}: {message}). Nothing was written. {advice}.",
         path=path,
     )
@@ -93,10 +102,25 @@ def check_indexable(name: str, what: str) -> None:
 def unreachable(path: str, why: str) -> Unreachable:
     """The error for a connection that cannot be made, or that broke before a commit was sent."""
     advice = "the password, in PGPASSWORD or ~/.pgpass" if "password" in why else "that the server runs"
+    advice = f"Check the address, and {advice}"
+    if "transaction timeout" in why:
+        advice = "Do what takes time before the transaction or after it, or raise the timeout"
+    elif "too many" in why or "slots are reserved" in why:
+        advice = "Run fewer processes, or give their address a lower ?max_connections="
     return Unreachable(
-        f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. Check the address, and {advice}.",
+        f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. {advice}.",
         path=path,
         disconnected=True,
+    )
+
+
+def all_in_use(path: str, permits: Permits, *, disconnected: bool) -> AllInUse:
+    """The error for a call that has waited in vain for one of the process's connections."""
+    return AllInUse(
+        f"{path}: this process's connections for {permits.purpose} ({permits.count}) were in use until the busy timeout. Nothing was "
+        "written. Try again, or give the address a higher ?max_connections=.",
+        path=path,
+        disconnected=disconnected,
     )
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
-from functools import partial
 from itertools import zip_longest
 from typing import Any, Final
 
@@ -16,6 +15,7 @@ from dura.store import claim
 from dura.store.checkpoints import Result, keep_all
 from dura.store.claim import ClaimRequest, Outcome, Turn, take_turns
 from dura.store.outcomes import Stored
+from dura.store.postgres import failover
 from dura.store.postgres.connection import Rows
 from dura.store.postgres.transaction import ServerTransaction
 from dura.store.transaction import Transaction
@@ -24,6 +24,10 @@ from dura.store.waking import LIMITED
 
 Reply = Callable[[], Sequence[Any] | None]
 """Returns the result for each caller after the commit; None if the server has declined."""
+
+
+_TAKE_TURNS: Final = "SELECT take_turns(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_TAKE_TURNS_UNLESS_LOST: Final = f"{_TAKE_TURNS} WHERE NOT EXISTS ({failover.LOST_STEPS})"
 
 
 def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply | None:
@@ -37,7 +41,7 @@ def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply
     rows = _call_take_turns(tx, done, requests, check_due=check_due)
 
     def reply() -> list[Outcome] | None:
-        (answer,) = rows.fetchone()
+        (answer,) = rows.fetchone() or (None,)
         if answer is None:
             return None
         claims, more = _claims(answer, requests)
@@ -59,6 +63,11 @@ def _send_results(tx: ServerTransaction, results: Sequence[Result], now: str) ->
         "SELECT keep_steps(?, ?, ?, ?, ?, ?)", (tx.given_now, steps, values, run_ids, task_ids, tokens)
     )
     return lambda: [Stored(each.value, each.renew_at) for each in results] if rows.fetchone()[0] else None
+
+
+def _take_turns(tx: Transaction, turns: Sequence[Turn]) -> list[Outcome]:
+    checked = [Turn(done and failover.checked(tx.connection, done), request) for done, request in turns]
+    return take_turns(tx, checked, _claim_pending)
 
 
 def _claim_pending(
@@ -84,9 +93,9 @@ def _kind(request: ClaimRequest) -> object:
 def _call_take_turns(
     tx: ServerTransaction, done: Sequence[Settlement], requests: Sequence[ClaimRequest], *, check_due: bool
 ) -> Rows:
-    first = requests[0]
+    first, stored = requests[0], failover.named_in(done)
     return tx.server.execute(
-        "SELECT take_turns(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        _TAKE_TURNS_UNLESS_LOST if stored[0] else _TAKE_TURNS,
         (
             tx.given_now,
             check_due,
@@ -99,6 +108,7 @@ def _call_take_turns(
             float(first.lease_seconds),
             claim.token_step(),
             [each.worker_id for each in requests],
+            *(stored if stored[0] else ()),
         ),
     )
 
@@ -115,7 +125,5 @@ IN_ONE_STATEMENT: Final[dict[object, Callable[[ServerTransaction, Any, str], Rep
 }
 """By the operation that they stand for. They return None if they see at once that the case is not a plain one."""
 
-REPLACED: Final[dict[object, Callable[..., Any]]] = {
-    take_turns: partial(take_turns, claim_pending=_claim_pending)
-}
+REPLACED: Final[dict[object, Callable[..., Any]]] = {take_turns: _take_turns}
 """Shared operations that need another part on a server."""

@@ -11,12 +11,14 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 import psycopg
+from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
 
 from dura.address import without_password
 from dura.errors import StoreError
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import unreachable
+from dura.store.postgres.permits import DEFAULT_CONNECTIONS, LEAST_CONNECTIONS
 
 _DEFAULTS: Final = {
     "fallback_application_name": "dura",
@@ -40,13 +42,16 @@ It returns no row, and sets nothing, behind a pooler, which tells its clients pr
 
 _OLDEST_SERVER: Final = 14
 
-_SCHEMA: Final = re.compile(r"(?<=[?&])schema=([^&]*)&?")
+IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
+"""Tells databases apart, also a copy from its original."""
+
+_OWN_OPTIONS: Final = re.compile(r"(?<=[?&])(schema|max_connections)=([^&]*)&?")
 
 _connections: Final[weakref.WeakSet[ServerConnection]] = weakref.WeakSet()
 
 
 class Server:
-    """A URL as libpq takes it, with one more option: `schema`, by default `dura`.
+    """A URL as libpq takes it, with two more options: `schema`, by default `dura`, and `max_connections`.
 
     Args:
         address: The URL.
@@ -58,8 +63,17 @@ class Server:
 
     def __init__(self, address: str, *, writes: bool = True) -> None:
         self.path = without_password(address)
-        named = _SCHEMA.search(address)
-        self.schema = unquote(named[1]) if named else "dura"
+        own = {name: unquote(value) for name, value in reversed(_OWN_OPTIONS.findall(address))}
+        self.schema = own.get("schema", "dura")
+        most = own.get("max_connections", str(DEFAULT_CONNECTIONS))
+        if not re.fullmatch(r"[0-9]{1,4}", most) or int(most) < LEAST_CONNECTIONS:
+            raise StoreError(
+                f"{self.path}: max_connections must be a whole number from {LEAST_CONNECTIONS} to 9999.",
+                path=self.path,
+            )
+        self.max_connections = int(most)
+        self.identity: tuple[Any, ...] = ()
+        """What `IDENTITY` has returned last."""
         if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
             raise StoreError(
                 f"{self.path}: the name of a schema has up to 63 small letters, digits and underscores.",
@@ -108,13 +122,28 @@ class Server:
             )
         connection.stopped = stopped
         kept_alive = connection.execute(_KEEPALIVES, self._options | {"process": driver.info.backend_pid})
+        self.identity = connection.execute(IDENTITY).fetchone()
         connection.keeps_session = kept_alive.fetchone() is not None
         return connection
+
+    def leads_here(self, driver: psycopg.Connection[Any], *, as_same_user: bool = False) -> bool:
+        """Whether a connection was made with the same host, port and database."""
+        wanted = _values(pq.Conninfo.get_defaults()) | self._options
+        wanted.setdefault("dbname", wanted.get("user"))
+        made = _values(driver.pgconn.info)
+        keys = ("host", "port", "dbname", "service", *(["user"] * as_same_user))
+        # psycopg looks up the address of a host, and tries several hosts one by one.
+        keys += ("hostaddr",) * ("hostaddr" in wanted)
+        return all(made.get(key, "") in wanted.get(key, "").split(",") for key in keys)
+
+
+def _values(options: list[pq.ConninfoOption]) -> dict[str, Any]:
+    return {each.keyword.decode(): each.val.decode(errors="replace") for each in options if each.val}
 
 
 def _options(address: str) -> dict[str, Any] | None:
     try:
-        return conninfo_to_dict(_SCHEMA.sub("", address).rstrip("?&"))
+        return conninfo_to_dict(_OWN_OPTIONS.sub("", address).rstrip("?&"))
     except (psycopg.Error, UnicodeError):
         return None
 

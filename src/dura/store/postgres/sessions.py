@@ -1,6 +1,6 @@
 """What needs a session of its own: listening for commits, and the lock that shows that a pool is alive.
 
-Behind a pooler such as PgBouncer there are no sessions. Then commits are found by polling, and a dead pool's runs wait for their leases.
+Behind a pooler such as PgBouncer there are no sessions, nor beyond the process's maximum of connections. Then commits are found by polling, and a dead pool's runs wait for their leases.
 
 A restart or a failover takes the locks of all pools. So a pool without its lock is dead only if it has had the lock since then, or if it
 has had time to take it again. The table `pool_locks` tells both.
@@ -22,6 +22,7 @@ from dura.store.connection import Connection
 from dura.store.holders import new_pool_number
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import LONGEST_PAUSE
+from dura.store.postgres.permits import Permits, Shares, give_back
 from dura.store.postgres.server import Server
 
 NOTIFY_SECONDS: Final = 0.05
@@ -53,8 +54,9 @@ def _open_session(server: Server) -> ServerConnection | None:
 class Listener:
     """Waits for notifications of commits. Those that get lost are made up for by the poll interval of its users."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(self, server: Server, shares: Shares) -> None:
+        self._server, self._shares = server, shares
+        self._permit: list[Permits] = []
         self._connection: ServerConnection | None = None
         self._polls_until = 0.0
         self._busy_until = 0.0
@@ -84,8 +86,12 @@ class Listener:
         return True
 
     def _listen(self) -> None:
+        if not self._shares.take_session(self._permit):
+            self._polls_until = monotonic() + LONGEST_PAUSE
+            return
         self._connection = _open_session(self._server)
         if self._connection is None:
+            give_back(self._permit)
             self._polls_until = math.inf
         else:
             self._connection.execute_script(f'LISTEN "{self._server.schema}"')
@@ -95,19 +101,27 @@ class Listener:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+        give_back(self._permit)
 
 
 class SessionLock:
     """An advisory lock, which the server releases when the pool's process ends. A thread takes it again if the connection breaks."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, shares: Shares) -> None:
         self.suffix = ""
+        self._permit: list[Permits] = []
         self._server = server
         self._number = new_pool_number()
         self._released = threading.Event()
         self._thread: threading.Thread | None = None
-        # A pool that may not write must not start.
-        if (connection := self._take(ignored=StoreBusy)) is not None:
+        connection = None
+        try:
+            if shares.take_session(self._permit):
+                connection = self._take(ignored=StoreBusy)  # A pool that may not write must not start.
+        finally:
+            if connection is None:
+                give_back(self._permit)
+        if connection is not None:
             self.suffix = f"~{self._number}"
             self._thread = threading.Thread(
                 target=self._keep, args=(connection,), name="dura-pool-lock", daemon=True
@@ -151,6 +165,7 @@ class SessionLock:
                 broken.close()
         if connection is not None:
             connection.close()
+        give_back(self._permit)
 
 
 def living(connection: Connection, numbers: Collection[str]) -> dict[str, bool]:

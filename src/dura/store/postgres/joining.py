@@ -1,0 +1,170 @@
+"""Operations inside a transaction that the application commits, perhaps on a connection of its own.
+
+Nothing here needs a second connection. Behind a pooler, all of the server's may be in transactions that wait for this call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from time import monotonic
+from typing import Any, Final, TypeVar
+
+import psycopg
+from psycopg.pq import PipelineStatus, TransactionStatus
+
+from dura.errors import EngineError, InvalidValue, StoreError, TransactionError
+from dura.store import schema_version
+from dura.store.frameworks import driver_connection
+from dura.store.postgres import schema
+from dura.store.postgres.connection import ServerConnection
+from dura.store.postgres.connection_pool import ConnectionPool
+from dura.store.postgres.counters import ADD_AT_COMMIT
+from dura.store.postgres.faults import Conflict
+from dura.store.postgres.server import IDENTITY, Server
+from dura.store.postgres.transaction import ServerTransaction
+
+R = TypeVar("R")
+
+_BEGIN: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
+
+_USABLE: Final = (TransactionStatus.IDLE, TransactionStatus.INTRANS)
+
+
+def borrow(given: object, server: Server) -> ServerConnection:
+    """The application's connection, for dura's statements.
+
+    Raises:
+        InvalidValue: It is not one of psycopg.
+        TransactionError: It is in pipeline mode.
+    """
+    driver = driver_connection(given)
+    if not isinstance(driver, psycopg.Connection):
+        raise InvalidValue(
+            "using() takes a connection of psycopg 3: its own, one of Django, or a Connection or Session of SQLAlchemy, "
+            f"not {type(driver).__module__}.{type(driver).__name__}"
+        )
+    if not driver.closed and driver.pgconn.pipeline_status != PipelineStatus.OFF:
+        raise TransactionError(
+            f"{server.path}: the connection is in psycopg's pipeline mode, in which dura cannot read results. Nothing was written. "
+            "Make the call before the block `with connection.pipeline()`, or after it."
+        )
+    return ServerConnection(driver, server.path, borrowed=True)
+
+
+def has_store(given: object, server: Server) -> bool:
+    """Whether the application's connection shows that the store exists and needs no upgrade."""
+    with suppress(InvalidValue, TransactionError, StoreError, psycopg.Error):
+        borrowed = borrow(given, server)
+        if borrowed.driver.pgconn.transaction_status in _USABLE and server.leads_here(borrowed.driver):
+            with borrowed.driver.transaction(), borrowed.driver.lock:
+                return schema.require_store(borrowed, server) == schema_version.VERSION
+    return False
+
+
+def require_fit(borrowed: ServerConnection, server: Server, own_identity: Callable[[], Any]) -> None:
+    """Check that the transaction of the application's connection can be joined, and begin it if necessary.
+
+    `own_identity` asks the store's server, which is only needed for another address than the store's, and only after a restart.
+    """
+    driver = borrowed.driver
+    # By the driver, which begins a transaction if there is none.
+    with psycopg.Cursor(driver, row_factory=psycopg.rows.tuple_row) as cursor:
+        [(*identity, isolation)] = cursor.execute(
+            f"{IDENTITY}, current_setting('transaction_isolation')"
+        ).fetchall()
+    if not server.leads_here(driver) and tuple(identity) != server.identity:
+        server.identity = own_identity()
+        if tuple(identity) != server.identity:
+            raise InvalidValue(
+                f"the connection is to another database than {server.path}, so they cannot share a transaction."
+            )
+    if isolation != "read committed" or driver.info.encoding != "utf-8":
+        raise TransactionError(
+            f"{server.path}: dura can only join a transaction that is READ COMMITTED, on a connection in UTF8. This one is "
+            f"{isolation.upper()}, in {driver.info.encoding}. Nothing was written."
+        )
+
+
+def is_like_own(borrowed: ServerConnection, server: Server) -> bool:
+    """Whether the application's connection can do all that dura's own can."""
+    driver = borrowed.driver
+    return (
+        not driver.closed and driver.info.encoding == "utf-8" and server.leads_here(driver, as_same_user=True)
+    )
+
+
+@contextmanager
+def committing(borrowed: ServerConnection) -> Iterator[None]:
+    """A transaction for the block, on a connection in autocommit mode."""
+    with borrowed.driver.lock:
+        try:
+            borrowed.execute(_BEGIN)
+            yield
+            borrowed.commit()
+        finally:
+            if borrowed.in_transaction:
+                with suppress(EngineError):
+                    borrowed.execute_script("ROLLBACK")
+
+
+def begin_own(
+    pool: ConnectionPool,
+    stack: ExitStack,
+    begin: Callable[[ServerConnection], ServerTransaction],
+    seconds: float,
+    stopped: Callable[[], bool],
+) -> ServerTransaction:
+    """Begin a transaction for the application on a connection of the pool, which `stack` gives back. It waits so many seconds for one."""
+    deadline = monotonic() + seconds
+
+    def attempt(_: float) -> ServerTransaction:
+        with ExitStack() as on_failure:
+            connection = on_failure.enter_context(
+                pool.connection(pool.shares.transactions, deadline, stopped)
+            )
+            connection.execute(_BEGIN)
+            connection.execute(
+                "SELECT set_config('lock_timeout', ?, true)", (str(max(int(seconds * 1000), 1)),)
+            )
+            tx = begin(connection)
+            connection.stopped = bool
+            stack.push(on_failure.pop_all())
+            return tx
+
+    return pool.retry(attempt, deadline, stopped)
+
+
+def join(
+    connection: ServerConnection,
+    name: str,
+    begin: Callable[[], ServerTransaction],
+    operation: Callable[[ServerTransaction], R],
+) -> R:
+    """Run an operation in a savepoint of an open transaction, and leave that transaction's settings as they were. `name` is the schema's."""
+    repeated = False
+    while True:
+        connection.send()
+        try:
+            connection.execute("SAVEPOINT dura")
+            saved = connection.execute(f'SELECT "{name}".settings()')
+            tx = begin()
+            settings = saved.fetchone()
+            result = operation(tx)
+            tx.write_counters(ADD_AT_COMMIT)
+            if tx.workers_to_wake:
+                connection.execute(f'NOTIFY "{name}"')
+            connection.execute("SELECT set_config(key, value, true) FROM json_each_text(?)", settings)
+            connection.execute("RELEASE dura")
+            connection.send()
+        except BaseException as error:
+            connection.discard()
+            # After Ctrl-C there may be no savepoint. Then the whole transaction fails.
+            with suppress(EngineError):
+                connection.execute_script("ROLLBACK TO dura; RELEASE dura")
+            # Once is enough for a key that another transaction has inserted first. This one keeps its other locks anyway.
+            if repeated or not isinstance(error, Conflict):
+                raise
+            repeated = True
+        else:
+            return result
