@@ -34,10 +34,12 @@ if TYPE_CHECKING:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--postgres", action="store_true", help="run the tests that take a store on PostgreSQL")
+    parser.addoption("--hosted", action="store_true", help="the same, on a server that is like a hosted one")
     parser.addoption("--counts", metavar="FILE", help="add what the tests counted to what this file holds")
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.option.postgres |= config.option.hosted
     # Its assertions are to say what they compared, as those in tests do, whoever imports it first.
     pytest.register_assert_rewrite("model")
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -74,6 +76,8 @@ def _runs_on_postgres(item: pytest.Item) -> bool:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("--postgres"):
         items[:] = filter(_runs_on_postgres, items)
+    if not config.getoption("--hosted"):
+        items[:] = [item for item in items if not item.get_closest_marker("hosted")]
     if os.geteuid() != 0:
         for item in items:
             if item.get_closest_marker("root"):
@@ -122,6 +126,12 @@ def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
     if not request.config.getoption("--postgres"):
         yield None
         return
+    if request.config.getoption("--hosted"):
+        from postgres.hosted import HostedServer
+
+        with HostedServer(fsync="off", autovacuum="off") as hosted:
+            yield hosted
+        return
     from postgres.kept_sessions import kept_sessions
     from postgres.server import LocalServer
 
@@ -130,9 +140,14 @@ def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
 
 
 @pytest.fixture
-def path(tmp_path: Path, server: LocalServer | None) -> Address:
+def path(tmp_path: Path, server: LocalServer | None, request: pytest.FixtureRequest) -> Address:
     """The address of a store that does not exist yet."""
-    return tmp_path / "store.db" if server is None else server.new_address()
+    if server is None:
+        return tmp_path / "store.db"
+    from postgres.hosted import POOLED
+
+    address = server.new_address()
+    return address.replace(POOLED, "") if request.node.get_closest_marker("session") else address
 
 
 @pytest.fixture(scope="session")

@@ -15,6 +15,7 @@ PROGRAM = Path(__file__).with_name("order.py")
 
 
 @pytest.mark.crash
+@pytest.mark.session
 @pytest.mark.parametrize("kind", ["sync", "async"])
 @pytest.mark.parametrize(
     ("answer", "effects"),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -17,8 +15,9 @@ from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store.postgres.server import Server
 from dura.store.postgres.sessions import NOTIFY_SECONDS
+from postgres.hosted import POOLED, pgbouncer
 from postgres.pools import HOUR, machine, pool, reaches, spawn
-from postgres.server import AS_NOBODY, LocalServer
+from postgres.server import LocalServer
 
 
 @pytest.fixture
@@ -81,25 +80,8 @@ def test_many_commits_send_few_notifications(engine: DurableEngine, server: Loca
 @pytest.fixture
 def pooled(engine: DurableEngine, server: LocalServer, path: str) -> Iterator[str]:
     """The store's address through PgBouncer, which gives each transaction the next of two sessions."""
-    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
-    if program is None:
-        pytest.skip("PgBouncer is not installed")
-    settings = server.folder / "pgbouncer.ini"
-    settings.write_text(
-        f"[databases]\npostgres = host={server.folder} user=dura\n"
-        f"[pgbouncer]\nunix_socket_dir = {server.folder}\nlisten_port = 6432\nauth_type = any\n"
-        "pool_mode = transaction\ndefault_pool_size = 2\nserver_round_robin = 1\n"
-    )
-    with subprocess.Popen([program, "-q", settings], **AS_NOBODY) as process:
-        try:
-            wait_until(lambda: _answers(f"{server.url}&port=6432"))
-            yield f"{path}&port=6432"
-        finally:
-            process.kill()
-
-
-def _answers(url: str) -> bool:
-    return psycopg.pq.PGconn.ping(url.encode()) == psycopg.pq.Ping.OK
+    with pgbouncer(server, user="dura", sessions=2):
+        yield path + POOLED
 
 
 def test_a_pool_behind_pgbouncer_polls_and_leaves_nothing_in_its_sessions(
@@ -118,7 +100,7 @@ def test_a_pool_behind_pgbouncer_polls_and_leaves_nothing_in_its_sessions(
         engine.emit_event(event_name="go")
         wait_until(lambda: engine.task_counts_by_state() == {"completed": 20})
     assert engine.list_state("n") == {"k": 20}
-    with psycopg.connect(f"{server.url}&port=6432", autocommit=True) as connection:
+    with psycopg.connect(server.url + POOLED, autocommit=True) as connection:
         for _ in range(2):
             left = connection.execute(
                 "SELECT name FROM pg_settings WHERE source = 'session' AND name != 'application_name' UNION SELECT pg_listening_channels() "
