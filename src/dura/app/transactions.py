@@ -8,8 +8,10 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
+from itertools import islice
 from typing import Any, Final, ParamSpec, TypeVar
 
+from dura.address import is_server
 from dura.app.definition import Application
 from dura.app.handle import Handle
 from dura.app.run import TaskRun
@@ -24,6 +26,7 @@ from dura.store.history import Entry
 from dura.store.insisting import may_last
 from dura.store.outcomes import Stored
 from dura.store.spawn import spawn
+from dura.store.sql_tokens import tokens
 from dura.store.transaction import Transaction as StoreTransaction
 from dura.store.transitions import NO_LONGER_HELD, require_held
 from dura.values import as_payload
@@ -35,7 +38,8 @@ R = TypeVar("R")
 _COMMENT: Final = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
 
 _ENDS_TRANSACTION: Final = re.compile(
-    r"[\s;]*(?:COMMIT|END|ABORT|ROLLBACK(?!\s+(?:TRANSACTION\s+)?TO\b))\b", re.IGNORECASE
+    r"[\s;]*(?:COMMIT|END|ABORT|PREPARE\s+TRANSACTION|ROLLBACK(?!\s+(?:(?:TRANSACTION|WORK)\s+)?TO\b))\b",
+    re.IGNORECASE,
 )
 
 
@@ -86,7 +90,12 @@ class Transaction(Writer):
             TransactionError: The transaction has ended, or the statement would end it.
         """
         self._database.require_open(self._tx)
-        if _ENDS_TRANSACTION.match(_COMMENT.sub(" ", check_text(sql, "sql"))):
+        check_text(sql, "sql")
+        if is_server(self._database.path):  # Its comments nest, and also end at a carriage return.
+            beginning = " ".join(islice((token.text for token in tokens(sql) if token.text != ";"), 3))
+        else:
+            beginning = _COMMENT.sub(" ", sql)
+        if _ENDS_TRANSACTION.match(beginning):
             raise TransactionError(
                 "a statement cannot end this transaction. Leave its block to commit, or raise an exception to roll back."
             )

@@ -1,26 +1,43 @@
-"""The application's own statements and commits, which psycopg executes."""
+"""The application's own statements and commits, which psycopg executes.
+
+If the server hangs, they close the connection and raise `psycopg.OperationalError`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
+
+import psycopg
 
 from dura.store.connection import Values
 from dura.store.postgres.connection import ServerConnection
-from dura.store.postgres.dialect import with_percent_signs
+from dura.store.postgres.placeholders import for_psycopg
+from dura.store.postgres.silence import bounded
 
 
 def execute(connection: ServerConnection, sql: str, values: Values) -> list[Any]:
     """Execute one statement, and return its rows. Its placeholders may be those of `sqlite3` or of psycopg."""
-    text, names = with_percent_signs(sql)
-    if values and "%s" in text.replace("%%", ""):
-        sql, values = text, [values[name] for name in names] if isinstance(values, Mapping) else values
-    with connection.driver.cursor() as cursor:
-        # In binary, the server takes only one statement, so none can hide a COMMIT.
-        cursor.execute(sql, values or None, binary=not values)
-        return cursor.fetchall() if cursor.description else []
+    driver = connection.driver
+    if values:
+        backslashes = driver.info.parameter_status("standard_conforming_strings") == "off"
+        sql, values = for_psycopg(sql, values, backslashes=backslashes)
+    return bounded(connection, partial(_rows, driver, sql, values))
 
 
 def commit(connection: ServerConnection) -> None:
     """Commit by the driver, whose errors about the application's constraints are raised as they are."""
-    connection.driver.commit()
+    bounded(connection, connection.driver.commit)
+
+
+def _rows(driver: psycopg.Connection[Any], sql: str, values: Values) -> list[Any]:
+    cursor, given = driver.cursor(), values or None
+    if isinstance(given, Mapping) and "%(" not in sql.replace("%%", ""):
+        sql, given = sql.replace("%%", "%"), None  # None of them is used.
+    if given is None and ";" in sql:
+        # With a parameter, even an unused one, the server refuses a second statement. So none can hide a COMMIT.
+        cursor, given = psycopg.RawCursor(driver), [0]
+    with cursor:
+        cursor.execute(sql, given)
+        return [] if cursor.description is None else cursor.fetchall()

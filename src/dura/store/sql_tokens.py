@@ -1,0 +1,54 @@
+"""Splits an application's statement as PostgreSQL does, as far as is needed to tell code from strings and comments."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+_LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
+
+_ESCAPED: Final = r"'[^'\\]*(?:(?:\\.|''|'[ \t]*[\n\r]\s*')[^'\\]*)*'"
+"""A string with backslash escapes. It may be continued on the next line."""
+
+_TOKEN: Final = rf"""(?xs)
+    (?P<space> \s+ | --[^\n\r]* )
+  | (?P<comment> /\* )
+  | (?P<quoted> [Ee]{_ESCAPED} | PLAIN | "[^"]*" | (?P<tag> \$ (?:[{_LETTER}][{_LETTER}0-9]*)? \$ ) .*? (?P=tag) )
+  | (?P<word> [{_LETTER}0-9] [{_LETTER}0-9$]* )
+  | (?P<percent> % (?:\([^)]+\))? [sbt] \b )
+  | (?P<name> (?<!\w) :[^\W\d]\w* )
+  | (?P<sign> :: | %% | . )
+"""
+
+_STANDARD: Final = re.compile(_TOKEN.replace("PLAIN", "'[^']*'"))
+_WITH_BACKSLASHES: Final = re.compile(_TOKEN.replace("PLAIN", _ESCAPED))
+_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+
+
+class Token(NamedTuple):
+    """A part of a statement. `kind` is `quoted`, `word`, `percent` (`%s`, `%(a)s`), `name` (`:a`) or `sign`."""
+
+    kind: str
+    text: str
+    start: int
+
+
+def tokens(sql: str, *, backslashes: bool = False) -> Iterator[Token]:
+    """The tokens, without spaces and comments. `backslashes`: whether `standard_conforming_strings` is off."""
+    pattern, place = _WITH_BACKSLASHES if backslashes else _STANDARD, 0
+    while found := pattern.match(sql, place):
+        place = found.end()
+        if found.lastgroup == "comment":
+            place = _end_of_comment(sql, place)
+        elif found.lastgroup != "space":
+            yield Token(str(found.lastgroup), found[0], found.start())
+
+
+def _end_of_comment(sql: str, inside: int) -> int:
+    depth = 1
+    for mark in _COMMENT_MARK.finditer(sql, inside):
+        depth += 1 if mark[0] == "/*" else -1
+        if not depth:
+            return mark.end()
+    return len(sql)
