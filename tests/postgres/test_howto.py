@@ -49,6 +49,8 @@ def administrator() -> Iterator[psycopg.Connection]:
         with psycopg.connect(server.url, autocommit=True) as first:
             for statement in block_with("CREATE DATABASE").splitlines():
                 first.execute(statement)
+            # The administrator of the tests is named like the default schema.
+            first.execute("ALTER ROLE dura SET search_path = public")
         passwords = server.folder / "pgpass"
         passwords.write_text(block_with("db.internal:*"))
         passwords.chmod(0o600)

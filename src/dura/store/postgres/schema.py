@@ -8,15 +8,19 @@ from time import monotonic, sleep
 from typing import Final
 
 from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
+from dura.log import logger_of
 from dura.reserved import StateNamespace
 from dura.shell import quoted_path
 from dura.store import schema_version
 from dura.store.connection import Connection
 from dura.store.damage import TABLES
+from dura.store.postgres import search_path
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import Conflict
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
+
+logger = logger_of("dura")
 
 SCRIPTS: Final = Path(__file__).parent
 
@@ -34,7 +38,10 @@ _FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql", "reading.
 def prepare(server: Server, busy_timeout_ms: int, *, create: bool, upgrade: bool) -> tuple[str, ...]:
     """Make sure that there is a store of the newest version. Returns what an upgrade has changed."""
     with closing(server.connect()) as connection:
-        if require_store(connection, server, create=create, upgrade=upgrade) == schema_version.VERSION:
+        found = require_store(connection, server, create=create, upgrade=upgrade)
+        for note in search_path.notes(connection, server) if found else ():
+            logger.warning("%s", note)
+        if found == schema_version.VERSION:
             return ()
         deadline = monotonic() + busy_timeout_ms / 1000
         version = None
@@ -96,6 +103,12 @@ def require_store(
     return version
 
 
+def notes(server: Server) -> tuple[str, ...]:
+    """Warnings if the store hides tables of the application."""
+    with closing(server.connect()) as connection:
+        return search_path.notes(connection, server)
+
+
 def size(connection: Connection) -> int:
     """The size of the store's tables and indexes, in bytes."""
     found = connection.execute(
@@ -109,6 +122,12 @@ def _upgrade(
 ) -> int:
     """Create or upgrade the store in one transaction. Returns the version that it had."""
     connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+    # A migration takes as long as the store is large. Only for this transaction, since a pooler passes the session on.
+    connection.execute("SET LOCAL statement_timeout = 0")
+    connection.execute("SET LOCAL idle_in_transaction_session_timeout = '60s'")
+    connection.execute(
+        "SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'"
+    )
     connection.execute(
         "SELECT set_config('lock_timeout', ?, true)", (str(max(int((deadline - monotonic()) * 1000), 1)),)
     )
@@ -116,15 +135,18 @@ def _upgrade(
     # Another process may have been first.
     version = require_store(connection, server, create=create, upgrade=upgrade)
     if version < schema_version.VERSION:
-        _migrate(connection, server.schema, version)
+        _migrate(connection, server, version)
     connection.commit()
     return version
 
 
-def _migrate(connection: ServerConnection, schema: str, version: int) -> None:
+def _migrate(connection: ServerConnection, server: Server, version: int) -> None:
+    schema = server.schema
     # IF NOT EXISTS would need the right to create schemas, also if an administrator has made this one.
     if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = ?", (schema,)).fetchone():
         connection.execute(f'CREATE SCHEMA "{schema}"')
+    if not version:
+        search_path.refuse_shadowing(connection, server)
     connection.execute(f'SET LOCAL search_path = "{schema}"')
     numbers = range(max(version + 1, _FIRST_VERSION), schema_version.VERSION + 1)
     for script in (*(f"migrations/{number:04}.sql" for number in numbers), *_FUNCTIONS):

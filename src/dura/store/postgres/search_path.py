@@ -1,0 +1,99 @@
+"""Whether a store hides the application's tables.
+
+The server looks a table up in the schemas of `search_path`, by default `"$user", public`, and creates tables in the first of them.
+It skips schemas that do not exist, or that the role may not use. So a store is in the way unless its schema is not in a role's
+path, or comes last, after another one.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from dura.errors import StoreError
+from dura.store.postgres.connection import ServerConnection
+from dura.store.postgres.server import Server
+
+_PATHS: Final = """
+    WITH own AS (SELECT setting, source, boot_val FROM pg_settings WHERE name = 'search_path')
+    SELECT rolname::text, quote_ident(rolname), quote_ident(datname), rolname = current_user AND source = 'client', COALESCE(
+        CASE WHEN rolname = current_user THEN setting END,
+        (SELECT substr(entry, length('search_path=') + 1) FROM pg_db_role_setting, unnest(setconfig) entry
+         WHERE starts_with(entry, 'search_path=') AND setrole IN (0, r.oid) AND setdatabase IN (0, d.oid)
+         ORDER BY setrole DESC, setdatabase DESC LIMIT 1),
+        CASE WHEN source IN ('configuration file', 'command line') THEN setting ELSE boot_val END)
+    FROM own, pg_roles r, pg_database d, pg_namespace n
+    WHERE datname = current_database() AND nspname = ? AND has_schema_privilege(r.oid, n.oid, 'USAGE')
+      AND (rolname = current_user OR rolcanlogin AND has_database_privilege(r.oid, d.oid, 'CONNECT'))
+    ORDER BY rolname != current_user, rolname
+"""
+"""The path of this session, and those that other users of the schema get when they connect."""
+
+_USABLE: Final = """
+    SELECT quote_ident(nspname) FROM pg_namespace n, pg_roles r
+    WHERE nspname = ? AND rolname = ? AND has_schema_privilege(r.oid, n.oid, 'USAGE') AND NOT starts_with(nspname, 'pg_')
+"""
+
+_NAME: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
+
+
+class _Shadow(NamedTuple):
+    problem: str
+    remedy: str
+
+
+def refuse_shadowing(connection: ServerConnection, server: Server) -> None:
+    """Raise `StoreError` if a new store would be in the way. Its schema must exist, and the session must have its own path."""
+    if shadows := _shadows(connection, server.schema):
+        place, _, options = server.path.partition("?")
+        kept = [each for each in options.split("&") if each and not each.startswith("schema=")]
+        other = "&".join([*kept, f"schema={server.schema[:50]}_store"])
+        raise StoreError(
+            f"{server.path}: no store was created, since {shadows[0].problem}. "
+            f"Name another schema, in all your programs and commands: {place}?{other}",
+            path=server.path,
+        )
+
+
+def notes(connection: ServerConnection, server: Server) -> tuple[str, ...]:
+    """A warning for each role that has an existing store in its way. The session must have its own path."""
+    return tuple(
+        f"{server.path}: {shadow.problem}. {shadow.remedy}" for shadow in _shadows(connection, server.schema)
+    )
+
+
+def _shadows(connection: ServerConnection, schema: str) -> list[_Shadow]:
+    shadows = []
+    for role, role_in_sql, database, in_options, path in connection.execute(_PATHS, (schema,)).fetchall():
+        written = [quoted.replace('""', '"') or bare.lower() for quoted, bare in _NAME.findall(path)]
+        names = list(dict.fromkeys(role if name == "$user" else name for name in written))
+        if schema not in names:
+            continue
+        *others, own = usable = _usable(
+            connection, role, [name for name in names if name != schema] + [schema]
+        )
+        if others and _usable(connection, role, names) == usable:
+            continue
+        # The store's schema stays in the path, since tables of the application may be in it by now.
+        better = ",".join([*(others or ["app" if schema == "public" else "public"]), own])
+        remedy = (
+            f"Set `search_path={better}` in the options of the address, or in PGOPTIONS"
+            if in_options
+            else f"Run `ALTER ROLE {role_in_sql} IN DATABASE {database} SET search_path = {better}`"
+        )
+        if not others and schema == "public":
+            remedy = f"Run `CREATE SCHEMA IF NOT EXISTS app AUTHORIZATION {role_in_sql}`. {remedy}"
+        shadows.append(
+            _Shadow(
+                f"the schema {schema!r} is in the search_path of the role {role!r} ({path}), where dura's tables, such as "
+                "`tasks` and `events`, can be taken for the application's, and new tables can end up among them",
+                f"{remedy}, and restart that role's programs.",
+            )
+        )
+    return shadows
+
+
+def _usable(connection: ServerConnection, role: str, names: list[str]) -> list[str]:
+    """Those of the schemas that the server does not skip for a role, as SQL spells them."""
+    found = [connection.execute(_USABLE, (name, role)) for name in names]
+    return [name for rows in found for (name,) in rows]
