@@ -49,11 +49,3 @@ def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
 
     parts[::2] = [_PLACEHOLDER.sub(number, part) for part in parts[::2]]
     return "".join(parts).encode(), tuple(filter(None, names))
-
-
-def with_percent_signs(sql: str) -> tuple[str, tuple[str, ...]]:
-    """A statement with `%s` in place of each `?` and `:name`, and the names."""
-    parts = _QUOTED.split(sql.replace("%", "%%"))
-    names = tuple(name for part in parts[::2] for name in _PLACEHOLDER.findall(part) if name)
-    parts[::2] = [_PLACEHOLDER.sub("%s", part) for part in parts[::2]]
-    return "".join(parts), names
