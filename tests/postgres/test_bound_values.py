@@ -154,12 +154,16 @@ def test_an_error_undoes_its_exchange_and_leaves_the_connection_usable(connectio
     assert connection.execute("SELECT * FROM shares").fetchall() == []
 
 
-@pytest.mark.parametrize("size", [1, 5_000_000])
+@pytest.mark.parametrize(("size", "read_early"), [(1, False), (5_000_000, False), (1, True)])
 def test_a_session_that_was_ended_for_idling_says_so_and_has_written_nothing(
-    connection: ServerConnection, size: int
+    connection: ServerConnection, size: int, read_early: bool
 ) -> None:
     connection.execute_script("BEGIN; SET LOCAL idle_in_transaction_session_timeout = 1")
     wait_until(lambda: connection.wait(0))
+    if read_early:  # As if it had arrived together with the last result.
+        with suppress(psycopg.OperationalError):
+            connection.driver.pgconn.consume_input()
+            connection.driver.pgconn.is_busy()
     connection.execute("SELECT length(?)", ("x" * size,))
     with pytest.raises(Unreachable, match="idle-in-transaction timeout"):
         connection.commit()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import select
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import islice
 from time import monotonic
 from typing import Any, Final
@@ -19,6 +20,7 @@ from psycopg import pq
 from psycopg.adapt import AdaptersMap, Loader, Transformer
 from psycopg.pq.abc import PGresult
 
+from dura.errors import StoreError
 from dura.store.connection import Values
 from dura.store.postgres.binding import Bound, bind
 from dura.store.postgres.dialect import translate
@@ -117,6 +119,10 @@ class ServerConnection:
         self._libpq = driver.pgconn
         self._transformer = Transformer(_ADAPTERS)
         self._unsent: list[tuple[Bound, Rows]] = []
+        self._fatal: list[tuple[str, str]] = []
+        """The code and message with which the server has ended the session between two exchanges."""
+        if not borrowed:
+            driver.add_notice_handler(partial(_note_fatal, self._fatal))
 
     @property
     def in_transaction(self) -> bool:
@@ -194,28 +200,31 @@ class ServerConnection:
 
     def _exchange(self, request: list[Bound] | bytes, *, commits: bool) -> list[PGresult]:
         """Execute statements, or a script. After an error, the server skips the rest."""
-        broken = commit_unknown if commits else unreachable
         try:
             results = self._results(request)
         except BaseException as error:
             self._abandon()
             if isinstance(error, psycopg.OperationalError):
-                raise broken(self.path, str(error)) from None
+                raise self._broken("", str(error), commits=commits) from None
             raise
         for result in results:
             if result.status == _FAILED:
                 code, message = _field(result, "SQLSTATE"), _field(result, "MESSAGE_PRIMARY")
                 if _ends_session(result):
                     self._abandon()
-                    # A session that was ended for being idle has not read the COMMIT.
-                    raise (unreachable if code == "25P03" else broken)(
-                        self.path, message or "the server has closed the connection"
-                    )
+                    raise self._broken(code, message, commits=commits)
                 refusal = server_error(self.path, code, message)
                 if isinstance(refusal, Unreachable):
                     self.close()
                 raise refusal
         return results
+
+    def _broken(self, code: str, message: str, *, commits: bool) -> StoreError:
+        if self._fatal:
+            code, message = self._fatal[0]
+        # A session that was ended for being idle has not read the COMMIT.
+        error = commit_unknown if commits and code != "25P03" else unreachable
+        return error(self.path, message or "the server has closed the connection")
 
     def _results(self, request: list[Bound] | bytes) -> list[PGresult]:
         """Ask libpq itself: psycopg's cursors would wait for ever for a server that hangs, and its pipeline is several times slower."""
@@ -269,6 +278,12 @@ class ServerConnection:
             cancel_and_drain(self.driver, self.wait)
         else:
             self.close()
+
+
+def _note_fatal(found: list[tuple[str, str]], notice: psycopg.errors.Diagnostic) -> None:
+    """An error that libpq reads while it expects no result reaches only the handlers of notices."""
+    if notice.severity_nonlocalized == "FATAL":
+        found.append((notice.sqlstate or "", notice.message_primary or ""))
 
 
 def _field(error: PGresult, name: str) -> str:
