@@ -9,12 +9,14 @@ import pytest
 
 from conftest import Address
 from crash import transfer
+from dura import DurableEngine
 
 
 @pytest.mark.crash
 def test_a_transfer_is_ordered_and_booked_once_or_not_at_all(path: Address) -> None:
     if isinstance(path, str):
-        # So that the ledger is in the test's own schema.
+        # So that the ledger is in the test's own schema. No store is created in the search path, so it comes first.
+        DurableEngine(path).close()
         path += f"&options=-csearch_path%3D{path.rpartition('=')[2]}"
     printed = subprocess.check_output([sys.executable, transfer.__file__, path], text=True, timeout=100)
     assert set(printed.splitlines()) == {",", "ordered,ordered booked", "ordered booked,ordered booked"}
