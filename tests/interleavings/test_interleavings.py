@@ -203,6 +203,7 @@ class Play:
         claim._notes.clear()
         claim._notes.update(self.notes)
         for held in self.notes.values():
+            held.stored.clear()
             held.renew_at = ""
             held.forget_steps()
         chance = Random(f"{seed} calls")
