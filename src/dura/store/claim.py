@@ -360,7 +360,7 @@ class ClaimNotes:
     """Replaced by a new object whenever the result of a step is stored for the claim."""
     cache: StepCache | None = None
     claimed_task: ref[ClaimedTask] | None = None
-    stored: dict[str, Any] = field(default_factory=dict)
+    stored: dict[str, None] = field(default_factory=dict)
     """The steps whose outcomes were stored for the claim, as keys."""
 
     def knows_unused(self, step: str, version: int) -> bool:

@@ -32,7 +32,7 @@ from dura.records import Finding
 from dura.store import schema_version
 from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update, lent_connection
 from dura.store.checkpoints import keep_all
-from dura.store.connection import Connection
+from dura.store.connection import Connection, without_timeouts
 from dura.store.damage import TABLES
 from dura.store.interrupts import start_clean_up
 from dura.store.postgres import application, checking, failover, hot_path, joining, schema, sessions
@@ -464,9 +464,10 @@ class ServerDatabase(Backend):
 
     def compact(self) -> tuple[int, int]:
         def rewrite(tx: Transaction) -> None:
-            tx.lock_store()
-            for table in TABLES:
-                tx.execute(f"CLUSTER {table} USING {table}_rowid_key")
+            with without_timeouts(tx.connection):
+                tx.lock_store()
+                for table in TABLES:
+                    tx.execute(f"CLUSTER {table} USING {table}_rowid_key")
 
         before = self.read(schema.size)
         self.write(rewrite, alone=True)
