@@ -14,12 +14,16 @@ SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soa
     tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
 QUICK_SCREENS := $(patsubst %,tests/tui/test_%.py,actions every_view first_screen once views)
 LONG := $(SEARCHES) tests/docs/test_programs.py $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
+# These screens exercise a server's queries and actions. `make soak` runs the others there.
+SERVER_SCREENS := $(patsubst %,tests/tui/test_%.py,actions approvals audit failures families filter numbers once schedules \
+    state trouble under_fire)
+OTHER_SCREENS := $(filter-out $(SERVER_SCREENS),$(wildcard tests/tui/test_*.py))
 
 # Containers often set this. Each of the many programs that the tests start would then compile dura again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-long test-postgres test-versions lowest postgres check suites suites-as-nobody test-root fmt format lint type imports compat images pictures keys soak counts bench bench-quick clean
+.PHONY: help demo test test-long test-postgres test-hosted test-versions lowest postgres check suites suites-as-nobody test-root fmt format lint type imports compat images pictures keys soak counts bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -47,8 +51,15 @@ test: $(STAMP) ## Run the quick tests, which touch every part
 test-long: $(STAMP) ## Run the others: searches for faults, and the rest of the screens
 	@$(PYTEST) $(LONG)
 
-test-postgres: postgres ## Run all that depend on the database on PostgreSQL, with a server of their own
-	$(PYTEST) --postgres
+test-postgres: postgres ## Run those that depend on the database on PostgreSQL, with a server of their own
+	$(PYTEST) --postgres $(addprefix --ignore=,tests/app $(OTHER_SCREENS))
+
+test-hosted: postgres ## Run the application tests on a PostgreSQL that is set up like a hosted one
+	@command -v pgbouncer >/dev/null || test -x /usr/sbin/pgbouncer || { \
+	    echo "These tests need PgBouncer: apt install pgbouncer, on Debian and Ubuntu; brew install pgbouncer, on macOS." >&2; \
+	    exit 1; \
+	}
+	$(PYTEST) --hosted tests/app
 
 # Two environments, since the lowest versions have no wheels for the newest Python. Pydantic AI needs a later pydantic.
 test-versions: ## Run all tests on the newest Python, and on the oldest with the lowest version of each dependency
@@ -57,9 +68,9 @@ test-versions: ## Run all tests on the newest Python, and on the oldest with the
 	    echo "If it is not in PATH: make test-versions NEWEST_PYTHON=/path/to/python OLDEST_PYTHON=/path/to/python" >&2; \
 	    exit 1; \
 	}; done
-	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test test-long test-postgres
+	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test test-long test-postgres test-hosted
 	PYTEST_ADDOPTS="--deselect tests/docs/test_programs.py::test_tests_on_a_page_pass[agent] $$PYTEST_ADDOPTS" \
-	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test test-long test-postgres
+	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test test-long test-postgres test-hosted
 
 lowest: $(STAMP)
 	@$(BIN)/python tests/lowest_versions.py >$(VENV)/lowest.txt
@@ -80,9 +91,10 @@ endif
 
 # Side by side: many tests wait for processes, leases or the disk, and one suite alone leaves the cores idle then.
 # Collecting first compiles the tests and their imports once, not in each process. The suites report its errors.
+# The longest come first. Make would put off a target whose prerequisite has yet to run, hence `-o postgres`.
 suites: postgres
 	@$(BIN)/pytest --collect-only >/dev/null || true
-	$(MAKE) -j2 test-postgres test test-long compat TEST_PROCESSES=3
+	$(MAKE) -j2 -o postgres test-postgres test-long test test-hosted compat TEST_PROCESSES=3
 
 suites-as-nobody:
 	tests/as_ordinary_user.sh suites
@@ -111,7 +123,7 @@ imports: $(STAMP) ## Check imports
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP $(SEARCHES)
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/programs tests/model tests/interleavings tests/crash tests/soak tests/postgres \
-	    tests/engine/test_interrupts.py
+	    tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json

@@ -47,7 +47,8 @@ def atomic(request: pytest.FixtureRequest, path: Address) -> Atomic:
     def of_psycopg() -> Iterator[Opened]:
         from psycopg.rows import dict_row
 
-        with own_connection(path, row_factory=dict_row) as connection:
+        # Without a name, it would get that of the last client of PgBouncer's session.
+        with own_connection(path, row_factory=dict_row, application_name="shop") as connection:
             settings = connection.execute("SHOW ALL").fetchall()
             connection.rollback()
             yield connection, connection.execute
