@@ -54,6 +54,16 @@ def test_a_transaction_with_a_snapshot_of_its_own_is_refused(shop: Dura) -> None
             shop.using(connection).emit("paid")
 
 
+def test_a_transaction_goes_on_from_a_savepoint_after_an_error(shop: Dura) -> None:
+    with shop.transaction() as tx:
+        tx.execute("SAVEPOINT mine")
+        with pytest.raises(psycopg.errors.DivisionByZero):
+            tx.execute("SELECT 1 / 0")
+        tx.execute("ROLLBACK TO mine")
+        tx.emit("paid")
+    assert rows(shop.path, "SELECT event_name FROM events") == [("paid",)]
+
+
 def test_a_name_with_nul_is_refused_and_the_transaction_goes_on(shop: Dura) -> None:
     with shop.transaction() as tx:
         with pytest.raises(NotStorable, match="NUL"):

@@ -16,6 +16,7 @@ from dura.store.postgres.server import Server
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer
 from released.dumps import restore
+from threads import together
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +32,7 @@ def _empty(database: str) -> Iterator[None]:
     yield
     run(
         database,
-        "DROP SCHEMA IF EXISTS public, app, jobs, dura_store, jobs_store, public_store CASCADE; CREATE SCHEMA public; "
+        "DROP SCHEMA IF EXISTS public, app, jobs, dura_default, dura_store, jobs_store, public_store CASCADE; CREATE SCHEMA public; "
         "ALTER DATABASE paths RESET ALL; ALTER ROLE dura IN DATABASE paths RESET ALL; DROP ROLE IF EXISTS jobs, web",
     )
 
@@ -53,7 +54,7 @@ def place_of_a_new_table(address: str) -> str:
 @pytest.mark.parametrize(
     ("options", "before"),
     [
-        ("", "SELECT"),
+        ("&schema=dura", "SELECT"),
         ("&schema=public", "SELECT"),
         ("&schema=jobs&options=-csearch_path%3DJOBS,public", "SELECT"),
         ("&schema=jobs", "ALTER DATABASE paths SET search_path = jobs, public"),
@@ -74,6 +75,18 @@ def test_a_store_that_would_be_in_the_way_is_refused_with_an_address_that_works(
         engine.spawn_task(name="job", params=None)
         assert monitor.snapshot().counts
     assert place_of_a_new_table(advised) == "public"
+
+
+def test_the_user_dura_gets_a_store_out_of_the_way_that_everybody_finds(database: str) -> None:
+    together(*[lambda: DurableEngine(database).close()] * 3)
+    assert rows(database, "SELECT nspname FROM pg_namespace WHERE nspname LIKE 'dura%'") == [
+        ("dura_default",)
+    ]
+    assert place_of_a_new_table(database) == "public"
+    with closing(DurableEngine(database)) as engine, Monitor(database) as monitor:
+        engine.spawn_task(name="job", params=None)
+        assert monitor.snapshot().counts
+        assert engine.database.notes() == ()
 
 
 def test_a_store_may_come_last_in_a_path_and_be_named_like_a_role_that_cannot_use_it(database: str) -> None:

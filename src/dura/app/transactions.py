@@ -89,12 +89,12 @@ class Transaction(Writer):
         Raises:
             TransactionError: The transaction has ended, or the statement would end it.
         """
-        self._database.require_open(self._tx)
         check_text(sql, "sql")
         if is_server(self._database.path):  # Its comments nest, and also end at a carriage return.
             beginning = " ".join(islice((token.text for token in tokens(sql) if token.text != ";"), 3))
         else:
             beginning = _COMMENT.sub(" ", sql)
+        self._database.require_open(self._tx, to_roll_back=beginning.upper().startswith("ROLLBACK"))
         if _ENDS_TRANSACTION.match(beginning):
             raise TransactionError(
                 "a statement cannot end this transaction. Leave its block to commit, or raise an exception to roll back."

@@ -142,8 +142,8 @@ class Backend(ABC):
         """Whether the calling thread has an open transaction, which may still be rolled back."""
 
     @abstractmethod
-    def require_open(self, transaction: Transaction) -> None:
-        """Raise `TransactionError` unless this is the calling thread's open transaction."""
+    def require_open(self, transaction: Transaction, *, to_roll_back: bool = False) -> None:
+        """Raise `TransactionError` unless this is the calling thread's open transaction. `to_roll_back`: to a savepoint, after an error."""
 
     @abstractmethod
     def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:

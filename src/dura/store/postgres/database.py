@@ -336,9 +336,9 @@ class ServerDatabase(Backend):
     def in_transaction(self) -> bool:
         return self._open_transaction() is not None
 
-    def require_open(self, transaction: Transaction) -> None:
-        tx = self._open_transaction()
-        if tx is None or tx is not transaction or tx.server.driver.info.transaction_status.name != "INTRANS":
+    def require_open(self, transaction: Transaction, *, to_roll_back: bool = False) -> None:
+        tx, usable = self._open_transaction(), ("INTRANS", "INERROR") if to_roll_back else ("INTRANS",)
+        if tx is None or tx is not transaction or tx.server.driver.info.transaction_status.name not in usable:
             raise TransactionError(
                 f"{self.path}: the transaction has ended, was rolled back by an error, or belongs to another thread. Begin a new one."
             )
@@ -461,6 +461,9 @@ class ServerDatabase(Backend):
 
     def findings(self) -> tuple[Finding, ...]:
         return self.read(checking.findings)
+
+    def notes(self) -> tuple[str, ...]:
+        return schema.notes(self.server)
 
     def compact(self) -> tuple[int, int]:
         def rewrite(tx: Transaction) -> None:

@@ -29,6 +29,8 @@ _FIRST_VERSION: Final = 7
 _ADDED_TABLES: Final = {"step_attempts": 8}
 """The tables that later versions have added, and these versions."""
 
+_FIRST_TABLES: Final = {*TABLES, "task_count_shards"} - _ADDED_TABLES.keys()
+
 _RETRY_SECONDS: Final = 0.1
 
 _FUNCTIONS: Final = ("dialect.sql", "transaction.sql", "hot_path.sql", "reading.sql")
@@ -44,7 +46,7 @@ def prepare(server: Server, busy_timeout_ms: int, *, create: bool, upgrade: bool
         if found == schema_version.VERSION:
             return ()
         deadline = monotonic() + busy_timeout_ms / 1000
-        version = None
+        version, locked = None, server.schema
         while version is None:
             try:
                 version = _upgrade(connection, server, deadline, create=create, upgrade=upgrade)
@@ -54,6 +56,7 @@ def prepare(server: Server, busy_timeout_ms: int, *, create: bool, upgrade: bool
                     raise
                 connection.discard()
                 connection.execute_script("ROLLBACK")
+                server.schema = locked
                 sleep(_RETRY_SECONDS)
     return (
         (f"upgraded the store from version {version} to {schema_version.VERSION}",)
@@ -70,11 +73,14 @@ def require_store(
     Raises:
         StoreError: The schema holds something else or a newer store, or the store may not be created or upgraded.
     """
-    path, schema = server.path, server.schema
-    tables = {
-        name
-        for (name,) in connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = ?", (schema,))
+    path = server.path
+    listed = {
+        each: connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = ?", (each,))
+        for each in server.schemas
     }
+    found = {each: {name for (name,) in rows} for each, rows in listed.items()}
+    server.schema = schema = next((each for each in found if found[each] >= _FIRST_TABLES), server.schemas[0])
+    tables = found[schema]
     if not tables:
         if create:
             return 0
@@ -82,7 +88,7 @@ def require_store(
             f"{path}: this database has no store in the schema {schema!r}. Check the address, or start the application that creates it.",
             path=path,
         )
-    if not tables >= {*TABLES, "task_count_shards"} - _ADDED_TABLES.keys():
+    if not tables >= _FIRST_TABLES:
         raise NotADuraStore(
             f"{path}: the schema {schema!r} has tables that are not a dura store. Nothing was written. Name another one: ?schema=NAME",
             path=path,
@@ -140,14 +146,27 @@ def _upgrade(
     return version
 
 
+def _create_schema(connection: ServerConnection, server: Server) -> None:
+    """Choose the first of the store's possible schemas in which it is not in the way."""
+    [(may_create,)] = connection.execute("SELECT has_database_privilege(current_database(), 'CREATE')")
+    refusals = []
+    for schema in server.schemas if may_create else server.schemas[:1]:
+        server.schema = schema
+        connection.execute("SAVEPOINT chosen")
+        # IF NOT EXISTS would need the right to create schemas, also if an administrator has made this one.
+        if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = ?", (schema,)).fetchone():
+            connection.execute(f'CREATE SCHEMA "{schema}"')
+        if (refusal := search_path.refusal(connection, server)) is None:
+            return
+        refusals.append(refusal)
+        connection.execute("ROLLBACK TO chosen")
+    raise refusals[0]
+
+
 def _migrate(connection: ServerConnection, server: Server, version: int) -> None:
-    schema = server.schema
-    # IF NOT EXISTS would need the right to create schemas, also if an administrator has made this one.
-    if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = ?", (schema,)).fetchone():
-        connection.execute(f'CREATE SCHEMA "{schema}"')
     if not version:
-        search_path.refuse_shadowing(connection, server)
-    connection.execute(f'SET LOCAL search_path = "{schema}"')
+        _create_schema(connection, server)
+    connection.execute(f'SET LOCAL search_path = "{server.schema}"')
     numbers = range(max(version + 1, _FIRST_VERSION), schema_version.VERSION + 1)
     for script in (*(f"migrations/{number:04}.sql" for number in numbers), *_FUNCTIONS):
         connection.execute_script((SCRIPTS / script).read_text("utf-8"))

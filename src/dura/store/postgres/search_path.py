@@ -42,17 +42,18 @@ class _Shadow(NamedTuple):
     remedy: str
 
 
-def refuse_shadowing(connection: ServerConnection, server: Server) -> None:
-    """Raise `StoreError` if a new store would be in the way. Its schema must exist, and the session must have its own path."""
+def refusal(connection: ServerConnection, server: Server) -> StoreError | None:
+    """The error for a new store that would be in the way. Its schema must exist, and the session must have its own path."""
     if shadows := _shadows(connection, server.schema):
         place, _, options = server.path.partition("?")
         kept = [each for each in options.split("&") if each and not each.startswith("schema=")]
         other = "&".join([*kept, f"schema={server.schema[:50]}_store"])
-        raise StoreError(
+        return StoreError(
             f"{server.path}: no store was created, since {shadows[0].problem}. "
             f"Name another schema, in all your programs and commands: {place}?{other}",
             path=server.path,
         )
+    return None
 
 
 def notes(connection: ServerConnection, server: Server) -> tuple[str, ...]:

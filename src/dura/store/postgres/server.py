@@ -45,6 +45,9 @@ _OLDEST_SERVER: Final = 14
 IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
 """Tells databases apart, also a copy from its original."""
 
+_DEFAULT_SCHEMAS: Final = ("dura", "dura_default")
+"""A store is created in the second if it would hide the application's tables in the first, as for a user named `dura`."""
+
 _OWN_OPTIONS: Final = re.compile(r"(?<=[?&])(schema|max_connections)=([^&]*)&?")
 
 _connections: Final[weakref.WeakSet[ServerConnection]] = weakref.WeakSet()
@@ -64,7 +67,10 @@ class Server:
     def __init__(self, address: str, *, writes: bool = True) -> None:
         self.path = without_password(address)
         own = {name: unquote(value) for name, value in reversed(_OWN_OPTIONS.findall(address))}
-        self.schema = own.get("schema", "dura")
+        self.schemas = (own["schema"],) if "schema" in own else _DEFAULT_SCHEMAS
+        """Where the store may be."""
+        self.schema = self.schemas[0]
+        """Where it is, once `schema.require_store` has looked."""
         most = own.get("max_connections", str(DEFAULT_CONNECTIONS))
         if not re.fullmatch(r"[0-9]{1,4}", most) or int(most) < LEAST_CONNECTIONS:
             raise StoreError(

@@ -333,7 +333,7 @@ class Database(Backend):
                 start_clean_up((self._clean_up, (request,)))
             raise
 
-    def require_open(self, transaction: Transaction) -> None:
+    def require_open(self, transaction: Transaction, *, to_roll_back: bool = False) -> None:  # noqa: ARG002
         """Raise `TransactionError` unless this is the calling thread's open transaction."""
         slot = self._connections.calling_thread.slot
         if slot is None or slot.open_transaction() is not transaction:
