@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks.systems import ON_SERVER, System
+from benchmarks.systems import BASELINE_ON_SERVER, ON_SERVER, System
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 """The checkout."""
@@ -118,7 +118,7 @@ class Environments:
         """
         paths = (
             [str(self._source(system)), str(ROOT)]
-            if system is ON_SERVER or not system.requirements
+            if system in (ON_SERVER, BASELINE_ON_SERVER) or not system.requirements
             else [str(ROOT)]
         )
         return {

@@ -1,4 +1,4 @@
-"""Measure dura on PostgreSQL beside DBOS and Absurd on the same server, and beside dura on a file.
+"""Measure dura on PostgreSQL beside DBOS and Absurd on the same server, beside an earlier commit, and beside dura on a file.
 
 Run it in the project's environment, since it starts the server of the tests: `.venv/bin/python -m benchmarks.postgres`.
 """
@@ -18,9 +18,18 @@ from benchmarks.__main__ import common_arguments, measure_chosen
 from benchmarks.report import publish, report
 from benchmarks.results import Results, load_results
 from benchmarks.row import Measure, Row, Target
-from benchmarks.systems import ABSURD, ABSURD_CLIENTS, DBOS_LIMITED, DBOS_ON_SERVER, ON_SERVER, OURS, System
+from benchmarks.systems import (
+    ABSURD,
+    ABSURD_CLIENTS,
+    BASELINE_ON_SERVER,
+    DBOS_LIMITED,
+    DBOS_ON_SERVER,
+    ON_SERVER,
+    OURS,
+    System,
+)
 
-_EVERYONE: Final = (ON_SERVER, OURS, DBOS_ON_SERVER, DBOS_LIMITED, ABSURD, ABSURD_CLIENTS)
+_EVERYONE: Final = (ON_SERVER, BASELINE_ON_SERVER, OURS, DBOS_ON_SERVER, DBOS_LIMITED, ABSURD, ABSURD_CLIENTS)
 _RATE: Final = Measure("rate", "", "rate", more_is_better=True)
 _ROUNDS: Final = {"quick": 1, "full": 3, "large": 7}
 
@@ -60,7 +69,7 @@ ROWS: Final = (
         "drain",
         _EVERYONE,
         (_RATE,),
-        (_times(3, DBOS_ON_SERVER), _times(5, ABSURD), _times(5, ABSURD_CLIENTS), _times(0.35, OURS)),
+        (_times(5, ABSURD), _times(5, ABSURD_CLIENTS), _times(0.35, OURS)),
         options={"workers": 8},
         sized=_BRIEFLY,
         fill=1.0,
@@ -72,7 +81,7 @@ ROWS: Final = (
         "drain",
         _EVERYONE,
         (_RATE,),
-        (_times(2, DBOS_ON_SERVER),),
+        (_times(6, DBOS_ON_SERVER), _times(0.9, BASELINE_ON_SERVER)),
         options={"workers": 8, "steps": 5},
         sized=_BRIEFLY,
         fill=0.25,
@@ -111,7 +120,7 @@ def main() -> int:
 
 def _measure(options: argparse.Namespace) -> Results:
     version = subprocess.check_output([programs() / "postgres", "--version"], text=True).split()[2]
-    with LocalServer(fsync="on", synchronous_commit="on") as server:
+    with LocalServer(fsync="on", synchronous_commit="on", search_path="public") as server:
         if machine.in_memory(server.folder):
             print(
                 f"{server.folder} is in memory, where commits cost nothing: figures will mislead",

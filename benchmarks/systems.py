@@ -96,6 +96,9 @@ _PSYCOPG: Final = "psycopg[binary]==3.3.10"
 ON_SERVER: Final = System(
     "dura-postgres", "dura on PostgreSQL", "dura", 5_000, (_PSYCOPG,), promise=OURS.promise, on_server=True
 )
+BASELINE_ON_SERVER: Final = replace(
+    ON_SERVER, id="dura-postgres-baseline", title="dura at 11dd368 on PostgreSQL", commit="11dd368"
+)
 DBOS_ON_SERVER: Final = System(
     "dbos-postgres",
     "DBOS 3.8.0 on PostgreSQL",
@@ -129,6 +132,7 @@ ALL: Final = (
     UPGRADED,
     BARE,
     ON_SERVER,
+    BASELINE_ON_SERVER,
     DBOS_ON_SERVER,
     DBOS_LIMITED,
     ABSURD,
