@@ -20,6 +20,14 @@ def lose_once(path: str, calls: list[str]) -> None:
 
 
 @pytest.fixture
+def engine(engine):
+    """One that has been connected to another server before."""
+    engine.close()
+    engine.database._pool.server._identities.add("another")
+    return engine
+
+
+@pytest.fixture
 def app(engine):
     app = Dura(engine.db_path)
     app.use(engine)
@@ -74,7 +82,8 @@ def test_so_does_that_of_a_handler_of_the_engine(engine, path, completes_itself)
     assert calls == ["first", "first"]
 
 
-def test_a_booking_that_an_asynchronous_replica_has_missed_is_made_again_before_the_next_step():
+@pytest.mark.parametrize("ships", [True, False])
+def test_a_booking_that_an_asynchronous_replica_has_missed_is_made_again_before_its_task_goes_on(ships):
     claimed, cut_off, booked, promoted = (threading.Event() for _ in range(4))
     shipped = []
     with LocalServer(fsync="off") as primary, Standby(primary) as standby:
@@ -84,13 +93,15 @@ def test_a_booking_that_an_asynchronous_replica_has_missed_is_made_again_before_
             return tx.execute("INSERT INTO public.bookings DEFAULT VALUES RETURNING id")[0][0]
 
         @app.task
-        def order(ctx: Context) -> None:
+        def order(ctx: Context) -> str:
             claimed.set()
             assert cut_off.wait(60)
             booking = ctx.transaction("book", book)
             booked.set()
             assert promoted.wait(60)
-            ctx.step("ship", shipped.append, booking)
+            if ships:
+                ctx.step("ship", shipped.append, booking)
+            return booking
 
         with closing(app.engine), psycopg.connect(standby.url, autocommit=True) as replica:
             with app.transaction() as tx:
@@ -112,6 +123,6 @@ def test_a_booking_that_an_asynchronous_replica_has_missed_is_made_again_before_
                 rows(standby.url, "SELECT pg_promote()")
                 assert app.engine.get_task(handle.task_id).state == "running"
                 promoted.set()
-                handle.result(60)
-            assert rows(standby.url, "SELECT id FROM public.bookings") == [(shipped[0],)]
-            assert (len(shipped), app.engine.check()) == (1, ())
+                booking = handle.result(60)
+            assert rows(standby.url, "SELECT id FROM public.bookings") == [(booking,)]
+            assert (shipped, app.engine.check()) == ([booking] * ships, ())

@@ -116,6 +116,8 @@ class ServerConnection:
         """Whether the caller no longer wants to wait that long."""
         self.keeps_session = False
         """Whether it is known to lead to the server itself, not to a pooler."""
+        self.has_seen_all = False
+        """Whether it is known to lead to the server that has taken all earlier commits of this process."""
         self._libpq = driver.pgconn
         self._transformer = Transformer(_ADAPTERS)
         self._unsent: list[tuple[Bound, Rows]] = []

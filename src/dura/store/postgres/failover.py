@@ -1,7 +1,8 @@
 """A failover to an asynchronous replica loses the last commits, but a claim from before them stays live.
 
 Its holder has seen steps that the store no longer has. So each settlement names the steps that its claim has stored. If one is missing,
-the run is handed back instead, and its next holder runs that step again.
+the run is handed back instead, and its next holder runs that step again. The hot path spares itself the check while the process has
+only ever been connected to one running server.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ def _kind(request: ClaimRequest) -> object:
 def _call_take_turns(
     tx: ServerTransaction, done: Sequence[Settlement], requests: Sequence[ClaimRequest], *, check_due: bool
 ) -> Rows:
-    first, stored = requests[0], failover.named_in(done)
+    first, stored = requests[0], failover.named_in(() if tx.server.has_seen_all else done)
     return tx.server.execute(
         _TAKE_TURNS_UNLESS_LOST if stored[0] else _TAKE_TURNS,
         (

@@ -80,6 +80,7 @@ class Server:
         self.max_connections = int(most)
         self.identity: tuple[Any, ...] = ()
         """What `IDENTITY` has returned last."""
+        self._identities: set[object] = set()
         if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
             raise StoreError(
                 f"{self.path}: the name of a schema has up to 63 small letters, digits and underscores.",
@@ -128,8 +129,10 @@ class Server:
             )
         connection.stopped = stopped
         kept_alive = connection.execute(_KEEPALIVES, self._options | {"process": driver.info.backend_pid})
-        self.identity = connection.execute(IDENTITY).fetchone()
+        self.identity = identity = connection.execute(IDENTITY).fetchone()
+        self._identities.add(identity)
         connection.keeps_session = kept_alive.fetchone() is not None
+        connection.has_seen_all = connection.keeps_session and len(self._identities) == 1
         return connection
 
     def leads_here(self, driver: psycopg.Connection[Any], *, as_same_user: bool = False) -> bool:
