@@ -59,6 +59,8 @@ def test_a_transaction_goes_on_from_a_savepoint_after_an_error(shop: Dura) -> No
         tx.execute("SAVEPOINT mine")
         with pytest.raises(psycopg.errors.DivisionByZero):
             tx.execute("SELECT 1 / 0")
+        with pytest.raises(TransactionError, match="ROLLBACK TO after its error"):
+            tx.emit("paid")
         tx.execute("ROLLBACK TO mine")
         tx.emit("paid")
     assert rows(shop.path, "SELECT event_name FROM events") == [("paid",)]

@@ -52,7 +52,7 @@ def test_a_single_worker_raises(store):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_step_in_hand_does_not_keep_its_pool(store, path, is_async):
+def test_a_step_in_hand_does_not_keep_its_pool(store, path, is_async, caplog):
     app = Dura(path)
     app.use(store)
 
@@ -72,3 +72,4 @@ def test_a_step_in_hand_does_not_keep_its_pool(store, path, is_async):
                 and not any(each.name == "dura-workers" for each in threading.enumerate())
             )
         )
+    assert "is unknown" not in caplog.text

@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
-from dura.errors import StoreError
+from dura.errors import StoreError, StoreMoved
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
@@ -159,7 +159,7 @@ class AsyncRuns:
             try:
                 settlement = await handler.run(self._engine, claim, self.call)
             except Exception as error:
-                if isinstance(error, StoreError) and not error.disconnected:
+                if isinstance(error, StoreError) and not self._engine.database.was_unavailable(error):
                     raise
                 settlement = failed(claim, error)
             finally:
@@ -183,13 +183,18 @@ class AsyncRuns:
                     signal.notify()
 
     async def _settle(self, task: ClaimedTask, settlement: Settlement) -> None:
-        """Store the outcome. A locked store is tried again until the lease would be over, and a server until it is back."""
+        """Store the outcome. A locked store is tried again until the lease would be over, a server or a copy for longer."""
         give_up, unsettled = time.monotonic() + self._lease_seconds, None
         while True:
             try:
                 lost = await self.call(self._engine.settle, settlement)
             except StoreError as error:
-                if is_final(error) or (time.monotonic() > give_up and not may_last(error)):
+                if is_final(error):
+                    logger.warning(
+                        "%s: the outcome of task %s was not stored: %s", task.name, task.task_id, error
+                    )
+                    return
+                if time.monotonic() > give_up and not (may_last(error) or isinstance(error, StoreMoved)):
                     raise
                 unsettled = unsettled or Unsettled(self._engine, task)
                 if (instead := await self.call(unsettled.instead_of, settlement, error)) is None:

@@ -135,10 +135,13 @@ class ConnectionPool:
         try:
             if not on_main_thread() and not permits.take(held, deadline):
                 raise all_in_use(path, permits, disconnected=self.broken_at >= began)
-            connection = self._take(idle) or self._take(self._idle) or self.server.connect(stopped)
+            kept = connection = self._take(idle) or self._take(self._idle)
+            connection = connection or self.server.connect(stopped)
             connection.stopped = stopped
             yield connection
-            if self._outage.pop("error", None):
+            if kept is None and self._outage.pop(
+                "error", None
+            ):  # A full server still serves the connections that it has.
                 logger.warning("%s: the server is back", path)
         except (Unreachable, CommitUnknown):
             self.broken_at = monotonic()

@@ -337,11 +337,8 @@ class ServerDatabase(Backend):
         return self._open_transaction() is not None
 
     def require_open(self, transaction: Transaction, *, to_roll_back: bool = False) -> None:
-        tx, usable = self._open_transaction(), ("INTRANS", "INERROR") if to_roll_back else ("INTRANS",)
-        if tx is None or tx is not transaction or tx.server.driver.info.transaction_status.name not in usable:
-            raise TransactionError(
-                f"{self.path}: the transaction has ended, was rolled back by an error, or belongs to another thread. Begin a new one."
-            )
+        tx = self._open_transaction()
+        joining.require_open(self.path, tx if tx is transaction else None, to_roll_back=to_roll_back)
 
     def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
         borrowed = joining.borrow(connection, self.server)

@@ -31,6 +31,10 @@ class Unreachable(StoreBusy):
     """There is no connection to a server that accepts writes. Nothing was written, and the call can be repeated."""
 
 
+class TransactionTimeout(Unreachable):
+    """The server has ended the session, since its transaction was idle or open for too long."""
+
+
 class AllInUse(StoreBusy):
     """The process may open no more connections for this purpose. Nothing was written."""
 
@@ -104,9 +108,16 @@ def unreachable(path: str, why: str) -> Unreachable:
     advice = "the password, in PGPASSWORD or ~/.pgpass" if "password" in why else "that the server runs"
     advice = f"Check the address, and {advice}"
     if "transaction timeout" in why:
-        advice = "Do what takes time before the transaction or after it, or raise the timeout"
-    elif "too many" in why or "slots are reserved" in why:
-        advice = "Run fewer processes, or give their address a lower ?max_connections="
+        return TransactionTimeout(
+            f"the server has rolled back a transaction that took too long ({' '.join(why.split())}). Do what takes time before the "
+            f"transaction or after it, or raise that timeout of {path}.",
+            path=path,
+            disconnected=True,
+        )
+    if "too many" in why or "slots are reserved" in why:
+        advice = (
+            "Raise the server's limit, run fewer processes, or give their address a lower ?max_connections="
+        )
     return Unreachable(
         f"{path}: the server cannot be used ({' '.join(why.split())}). Nothing was written. {advice}.",
         path=path,

@@ -86,6 +86,20 @@ def require_fit(borrowed: ServerConnection, server: Server, own_identity: Callab
         )
 
 
+def require_open(path: str, tx: ServerTransaction | None, *, to_roll_back: bool) -> None:
+    """See `Backend.require_open`. `tx` is None unless it is the calling thread's transaction."""
+    status = None if tx is None else tx.server.driver.pgconn.transaction_status
+    if status == TransactionStatus.INERROR and not to_roll_back:
+        raise TransactionError(
+            f"{path}: a statement has failed, so the transaction is rolled back by that error. Let the error pass, or execute SAVEPOINT "
+            "before the statement, and ROLLBACK TO after its error."
+        )
+    if status not in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
+        raise TransactionError(
+            f"{path}: the transaction has ended, or belongs to another thread. Begin a new one."
+        )
+
+
 def is_like_own(borrowed: ServerConnection, server: Server) -> bool:
     """Whether the application's connection can do all that dura's own can."""
     driver = borrowed.driver

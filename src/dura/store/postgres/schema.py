@@ -157,6 +157,12 @@ def _create_schema(connection: ServerConnection, server: Server) -> None:
         if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = ?", (schema,)).fetchone():
             connection.execute(f'CREATE SCHEMA "{schema}"')
         if (refusal := search_path.refusal(connection, server)) is None:
+            if refusals:
+                logger.warning(
+                    "%s: the store is created in the schema %r, out of the way of your tables",
+                    server.path,
+                    schema,
+                )
             return
         refusals.append(refusal)
         connection.execute("ROLLBACK TO chosen")

@@ -50,6 +50,7 @@ def refusal(connection: ServerConnection, server: Server) -> StoreError | None:
         other = "&".join([*kept, f"schema={server.schema[:50]}_store"])
         return StoreError(
             f"{server.path}: no store was created, since {shadows[0].problem}. "
+            "If this user may not create schemas, an administrator has to create the next one, with AUTHORIZATION for the user. "
             f"Name another schema, in all your programs and commands: {place}?{other}",
             path=server.path,
         )
