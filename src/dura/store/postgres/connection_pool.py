@@ -139,9 +139,8 @@ class ConnectionPool:
             connection = connection or self.server.connect(stopped)
             connection.stopped = stopped
             yield connection
-            if kept is None and self._outage.pop(
-                "error", None
-            ):  # A full server still serves the connections that it has.
+            # A full server still serves the connections that it has.
+            if kept is None and self._outage.pop("error", False):
                 logger.warning("%s: the server is back", path)
         except (Unreachable, CommitUnknown):
             self.broken_at = monotonic()

@@ -149,7 +149,7 @@ def _upgrade(
 def _create_schema(connection: ServerConnection, server: Server) -> None:
     """Choose the first of the store's possible schemas in which it is not in the way."""
     [(may_create,)] = connection.execute("SELECT has_database_privilege(current_database(), 'CREATE')")
-    refusals = []
+    refusals: list[Exception] = []
     for schema in server.schemas if may_create else server.schemas[:1]:
         server.schema = schema
         connection.execute("SAVEPOINT chosen")
