@@ -95,9 +95,8 @@ class RunStore:
         """Check that a step may run. Returns its outcome if the holder of an earlier claim has stored one since this run began."""
         version = claims_version.value
         if (latest := self.engine.database.last_break()) != self._checked_break:
-            self.engine.database.read(
-                self._require_steps
-            )  # The step must not build on one that a failover has lost.
+            # The step must not build on one that a failover has lost.
+            self.engine.database.read(self._require_steps)
             self._checked_break = latest
         found = self.engine.database.read(
             partial(checkpoints.look, task_id=self.task_id, step=step, holder=self.holder)
@@ -119,11 +118,12 @@ class RunStore:
         Raises:
             LastingError: The store takes other writes, but not this one.
         """
-        logged = [""]
+        logged = ""
 
         def waits(error: StoreError) -> bool:
-            if str(error) != logged[0]:
-                logged[0] = str(error)
+            nonlocal logged
+            if str(error) != logged:
+                logged = str(error)
                 logger.warning(
                     "%s: the result of step %r of task %s cannot be stored yet: %s",
                     *(self.claim.task.name, step, self.task_id, error),
@@ -242,9 +242,8 @@ class RunStore:
         notes.forget_steps()
         found = self.engine.database.write(operation)
         self.claim.ended |= found.parked
-        polls = {
-            each.step for each in waits if each.event == POLL_EVENT
-        }  # One that may ask again is not stored.
+        # A poll that may ask again is not stored.
+        polls = {each.step for each in waits if each.event == POLL_EVENT}
         self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
         return found
 

@@ -25,7 +25,7 @@ PAUSES: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
 _OUTAGE_PAUSE: Final = 0.5
 
 _FREE_INTERRUPTIONS: Final = 5
-"""How often in a row a run may lose its connection before that costs an attempt."""
+"""A run may lose its connection this many times in a row. The next time costs an attempt."""
 
 _MOST_RUNS: Final = 1_000
 
@@ -61,10 +61,8 @@ def is_outage(database: Backend, error: BaseException, run_id: str, progress: ob
     """
     if not database.was_unavailable(error):
         return False
-    if type(error) is StoreBusy or isinstance(
-        error, StoreMoved
-    ):  # The call has waited for the store in vain.
-        return True
+    if type(error) is StoreBusy or isinstance(error, StoreMoved):
+        return True  # The call has waited for the store in vain.
     if _TRANSACTION_TIMEOUT in str(error):
         return False
     reached, count = _interruptions.pop(run_id, (progress, 0))

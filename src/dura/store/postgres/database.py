@@ -120,10 +120,8 @@ class ServerDatabase(Backend):
             return cast("R", request.result)
         deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
         request.error = _NOT_SERVED
-        shield, queued = (
-            Shield(),
-            not (request.alone or on_main_thread() or self._calling_thread.keeps_leases),
-        )
+        shield = Shield()
+        queued = not (request.alone or on_main_thread() or self._calling_thread.keeps_leases)
         try:
             if queued:
                 self._share_commit(request, deadline, shield)
