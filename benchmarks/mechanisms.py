@@ -71,14 +71,14 @@ def _replace_everywhere(module: str, name: str, value: Any) -> None:
 
 
 def _no_group_commit() -> None:
-    _replace("dura.store.transaction", "_LARGEST_BATCH", 1)
+    _replace("dura.store.core.transaction", "_LARGEST_BATCH", 1)
 
 
 def _no_merging() -> None:
     def write_together(self: Any, operation: Any, argument: Any, *, undo: Any = None) -> Any:
         return self.write(lambda tx: operation(tx, [argument])[0])
 
-    _replace("dura.store.backend", "Backend.write_together", write_together)
+    _replace("dura.store.core.backend", "Backend.write_together", write_together)
 
 
 def _no_fusing() -> None:
@@ -128,15 +128,15 @@ def _a_row_at_a_time() -> None:
         rows = [values[at : at + width] for at in range(0, len(values), width)]
         return [tx.executemany(self._statements[1], rows)]
 
-    _replace("dura.store.transaction", "Insert.execute", execute)
+    _replace("dura.store.core.transaction", "Insert.execute", execute)
 
 
 def _check_due_at_every_claim() -> None:
-    _replace("dura.store.transaction", "_DUE_CHECK_SECONDS", 0.0)
+    _replace("dura.store.core.transaction", "_DUE_CHECK_SECONDS", 0.0)
 
 
 def _look_at_every_step() -> None:
-    _replace("dura.store.claim", "ClaimNotes.knows_unused", lambda self, step, version: False)
+    _replace("dura.store.operations.claim", "ClaimNotes.knows_unused", lambda self, step, version: False)
 
 
 def _look_at_first_steps() -> None:
@@ -163,7 +163,7 @@ def _random_ids() -> None:
 
 
 def _no_wakeups() -> None:
-    _replace("dura.store.work_signal", "WorkSignal.notify", lambda self, runs=1: None)
+    _replace("dura.store.core.work_signal", "WorkSignal.notify", lambda self, runs=1: None)
 
 
 def _triggers() -> None:

@@ -24,9 +24,9 @@ from hypothesis.internal.conjecture import providers
 from counts import Count, Counts, counter
 from dura import ClaimedTask, DurableEngine
 from dura.address import is_server
+from dura.store.core.transaction import WriteQueue, WriteRequest
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.sqlite.database import Database
-from dura.store.transaction import WriteQueue, WriteRequest
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

@@ -8,10 +8,10 @@ from typing import Any
 
 from conftest import ManualClock
 from dura import DurableEngine, EngineError, RetryStrategy
-from dura.store import attempts, children, definitions, events, history, operators
-from dura.store.checkpoints import Holder, Result, keep_all
-from dura.store.outcomes import Stored, of_group
-from dura.store.transaction import Transaction
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.outcomes import Stored, of_group
+from dura.store.operations import attempts, children, definitions, events, history, operators
+from dura.store.operations.checkpoints import Holder, Result, keep_all
 from dura.workers import takeover
 from model.limits import spawn_limited
 from scheduling import scheduled

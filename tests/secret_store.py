@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from conftest import started
 from dura import DurableEngine, WorkflowSuspended
-from dura.store.transitions import note_progress
+from dura.store.lifecycle.transitions import note_progress
 
 SECRET = "hunter2-qX7"
 

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
-from dura.store import attempts
-from dura.store.checkpoints import Holder
+from dura.store.operations import attempts
+from dura.store.operations.checkpoints import Holder
 from dura.testing import _on_thread, _run_async
 
 QUEUE = "stalled"

@@ -72,7 +72,13 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
         "run_workers(engine, handlers={'job': lambda engine, task: stop.set()}, worker_count=1, stop_event=stop)"
     )
     loaded = loaded_by(program)
-    layer = {"dura.values", "dura.forms", "dura.store.questions", "dura.workers.async_runs", "asyncio"}
+    layer = {
+        "dura.values",
+        "dura.forms",
+        "dura.store.operations.questions",
+        "dura.workers.async_runs",
+        "asyncio",
+    }
     assert not loaded & layer
     assert not {module for module in loaded if module.startswith("dura.app")}
 

@@ -23,7 +23,7 @@ from dura.cli.input import read_value
 from dura.display import printable
 from dura.records import Question
 from dura.shell import command
-from dura.store.marks import Mark
+from dura.store.core.marks import Mark
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.actions.shell_commands import commands

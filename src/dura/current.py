@@ -11,8 +11,8 @@ from contextvars import ContextVar
 from typing import Final, Protocol
 
 from dura.records import ClaimedTask
-from dura.store.claim import claim_notes
-from dura.store.spawn import NewTask
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.operations.claim import claim_notes
 
 
 class Pool(Protocol):

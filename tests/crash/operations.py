@@ -17,11 +17,11 @@ import pytest
 from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.reserved import POLL_EVENT
-from dura.store import schedules
-from dura.store.claim import ClaimRequest
-from dura.store.events import Wait, wait_for_any
-from dura.store.restart import restart
-from dura.store.transitions import Settlement
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.operations import schedules
+from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.events import Wait, wait_for_any
+from dura.store.operations.restart import restart
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from scheduling import scheduled
@@ -300,5 +300,5 @@ def seeded(operation: Operation, engine: DurableEngine, facts: Facts) -> object:
     random.seed(0)
     with pytest.MonkeyPatch.context() as patch:
         # A constant, not a seed: an operation may run twice before it is committed.
-        patch.setattr("dura.store.claim.token_step", lambda: 1)
+        patch.setattr("dura.store.operations.claim.token_step", lambda: 1)
         return operation.act(engine, facts)

@@ -10,7 +10,7 @@ import pytest
 
 from conftest import Address, ManualClock, at_once, claim, plain, rounds, rows, started, trace
 from dura import ClaimedTask, DurableEngine, InvalidValue, TaskNotFound
-from dura.store import retention
+from dura.store.upkeep import retention
 
 DAY = timedelta(days=1)
 

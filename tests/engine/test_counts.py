@@ -16,7 +16,7 @@ from conftest import Address, ManualClock, claim, plain, rows, started
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
 from dura.address import is_server
 from dura.monitor import Monitor
-from dura.store import counts, transaction
+from dura.store.core import counts, transaction
 from dura.store.sqlite.versions import statements
 
 

@@ -13,7 +13,7 @@ from conftest import Address, ManualClock, dump, rows, started
 from dura import ActionRefused, DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import Removable, StepCount, Want
-from dura.store import retention
+from dura.store.upkeep import retention
 
 WHO: dict[str, Any] = {"actor": "ann@web1", "reason": "stuck"}
 

@@ -13,7 +13,7 @@ import pytest
 
 from conftest import Address, rounds, rows
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.store import transaction
+from dura.store.core import transaction
 from engine.claimers import drain, spawn_once
 from threads import together
 

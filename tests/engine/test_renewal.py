@@ -14,8 +14,8 @@ import pytest
 
 from conftest import Address, ManualClock, claim, rows, started, trace
 from dura import ClaimedTask, DurableEngine, LeaseLost, process_task, run_workers
-from dura.store.checkpoints import Result, keep_all
-from dura.store.claim import claim_notes
+from dura.store.operations.checkpoints import Result, keep_all
+from dura.store.operations.claim import claim_notes
 
 LEASE = 10.0
 

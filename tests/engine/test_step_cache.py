@@ -14,8 +14,8 @@ import pytest
 from conftest import Address, ManualClock, claim, plain, rows, started, trace
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
 from dura.current import holding
-from dura.store import claim as claim_module
-from dura.store.transaction import claims_version
+from dura.store.core.transaction import claims_version
+from dura.store.operations import claim as claim_module
 
 
 @pytest.fixture

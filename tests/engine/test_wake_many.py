@@ -7,8 +7,8 @@ import pytest
 from conftest import Address, ManualClock, at_once, claim, plain, rows, started
 from dura import ClaimedTask, DurableEngine
 from dura.address import is_server
-from dura.store import events
-from dura.store.work_signal import WorkSignal
+from dura.store.core.work_signal import WorkSignal
+from dura.store.operations import events
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, NotStorable
-from dura.store.claim import ClaimRequest
-from dura.store.transitions import Settlement
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.operations.claim import ClaimRequest
 from interleavings.call import LEASE, Call, Moment, OtherwiseError, Reference, claims_by, either_way, one
 from interleavings.stage import Stage
 from model import outside, tasks

@@ -23,11 +23,13 @@ from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.current import CurrentClaim
 from dura.engine import maintenance
-from dura.store import backend, claim, counts, invariants, transaction, work_signal
+from dura.store.core import backend, counts, transaction, work_signal
+from dura.store.core.transaction import DueCheckTimer, WriteQueue, WriteRequest
+from dura.store.core.work_signal import WorkSignal, _Waiter
+from dura.store.operations import claim
 from dura.store.sqlite import database
 from dura.store.sqlite.database import Database
-from dura.store.transaction import DueCheckTimer, WriteQueue, WriteRequest
-from dura.store.work_signal import WorkSignal, _Waiter
+from dura.store.upkeep import invariants
 from interleavings.scheduler import Gate, Scheduler
 
 

@@ -17,7 +17,7 @@ from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 @pytest.fixture
 def stage(path: Address, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
     monkeypatch.setattr("dura.app.children.BATCH", 1)
-    monkeypatch.setattr("dura.store.cancelling._BATCH", 1)
+    monkeypatch.setattr("dura.store.operations.cancelling._BATCH", 1)
     stage = Stage(path, monkeypatch, largest_batch=64)
     yield stage
     stage.end()

@@ -22,7 +22,7 @@ import pytest
 import conftest
 from counts import Count
 from dura import DurableEngine, EngineError, StoreBusy
-from dura.store import claim, schedules
+from dura.store.operations import claim, schedules
 from interleavings import calls
 from interleavings.call import Call, Reference
 from interleavings.groups import GROUPS, Group
@@ -52,7 +52,7 @@ def stage(
 ) -> Iterator[Stage]:
     path = tmp_path_factory.mktemp("stage") / "store.db" if server is None else server.new_address()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.store.claim.token_step", lambda: 1)
+        patch.setattr("dura.store.operations.claim.token_step", lambda: 1)
         stage = Stage(path, patch, largest_batch=request.param)
         yield stage
         stage.end()

@@ -25,7 +25,7 @@ from dura.monitor import Monitor
 from dura.records import Condition, Want
 from dura.records.requests import Period
 from dura.states import State
-from dura.store import counts
+from dura.store.core import counts
 
 NOW = datetime(2026, 1, 1, 12, 30, tzinfo=UTC)
 

@@ -19,10 +19,10 @@ from hypothesis import strategies as st
 
 from conftest import queueing, wait_until
 from dura import ClaimedTask, EngineError
-from dura.store import claim as claim_module
-from dura.store import events as event_store
-from dura.store.claim import ClaimRequest
-from dura.store.transitions import Settlement
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.operations import claim as claim_module
+from dura.store.operations import events as event_store
+from dura.store.operations.claim import ClaimRequest
 from model import outside, steps, tasks
 from model.choices import VALUES, WANTED, callers, events, waits
 from model.outside import Operator

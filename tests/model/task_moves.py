@@ -13,7 +13,7 @@ from conftest import own_connection
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
 from dura.engine.tasks import new_task
 from dura.ids import new_ids
-from dura.store.spawn import spawn
+from dura.store.lifecycle.spawn import spawn
 from model import tasks
 from model.choices import SPAWNS, VALUES, WANTED, Who, callers
 from model.rows import Run, Task

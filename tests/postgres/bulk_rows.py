@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Final
 
 from dura import DurableEngine
-from dura.store import counts
+from dura.store.core import counts
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS
 from dura.store.postgres.server import Server
 

@@ -18,12 +18,12 @@ from typing import Any, Final, Self
 import psycopg
 
 from dura import DurableEngine
-from dura.store.damage import TABLES
+from dura.store.core.damage import TABLES
+from dura.store.core.schema_version import VERSION
 from dura.store.postgres.binding import Bound
 from dura.store.postgres.connection import Rows, ServerConnection
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
-from dura.store.schema_version import VERSION
 
 AS_NOBODY: Final[dict[str, Any]] = {"user": "nobody", "cwd": "/"} if os.geteuid() == 0 else {}
 """Arguments of `subprocess`: PostgreSQL refuses to run as root."""

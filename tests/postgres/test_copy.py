@@ -25,10 +25,10 @@ from cli.shop import Command, run_command, stock
 from conftest import TABLES, ManualClock, claim, dump, rows, started, wait_until
 from dura import ActionRefused, Context, Dura, DurableEngine, EventTimeout, LeaseLost, RetryAfter, StoreMoved
 from dura.address import is_server
-from dura.store.audit import Actor
-from dura.store.backend import Backend
 from dura.store.copying import Copy
-from dura.store.damage import columns_of
+from dura.store.core.audit import Actor
+from dura.store.core.backend import Backend
+from dura.store.core.damage import columns_of
 from dura.store.sqlite.versions import newest_schema
 from dura.workers.executor import run_handler
 from dura_tui.app import DuraApp

@@ -8,7 +8,7 @@ from typing import Final
 
 from conftest import rows
 from dura import DurableEngine
-from dura.store.damage import TABLES, columns_of
+from dura.store.core.damage import TABLES, columns_of
 from dura.store.postgres.dialect import SPELLINGS, translate
 from dura.store.sqlite.versions import newest_schema
 

@@ -13,10 +13,10 @@ import pytest
 
 from conftest import wait_until
 from dura import DurableEngine
+from dura.store.core.transaction import WriteQueue
 from dura.store.postgres import shield
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import ConnectionPool
-from dura.store.transaction import WriteQueue
 
 
 class TooSlowError(RuntimeError):

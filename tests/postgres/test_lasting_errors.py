@@ -10,7 +10,7 @@ import pytest
 
 from conftest import plain, rows, wait_until
 from dura import AsyncContext, Context, Dura, Step, StepFailed, StoreError, TaskFailed
-from dura.store import insisting
+from dura.store.operations import insisting
 from postgres.pools import pool, reaches, spawn
 
 LARGE = "x" * 100_000

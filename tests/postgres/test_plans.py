@@ -22,11 +22,11 @@ from conftest import TABLES, ManualClock, plain
 from dura import DurableEngine, Monitor
 from dura.filters import parse
 from dura.records import Want
-from dura.store.claim import ClaimRequest, Turn, take_turns
-from dura.store.outcomes import Stored
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.lifecycle.waking import wake_waiting
+from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from dura.store.queries.tasks import StepTotals
-from dura.store.transitions import Settlement
-from dura.store.waking import wake_waiting
 from every_call import everything
 from every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
 from model.families import QUESTIONS, Program

@@ -16,11 +16,11 @@ import pytest
 
 from conftest import ManualClock, claim, rows, started, wait_until
 from dura import ClaimedTask, DurableEngine, StoreBusy
-from dura.store import schedules
-from dura.store.claim import ClaimRequest
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.transitions import NO_LONGER_HELD, Settlement
+from dura.store.operations import schedules
+from dura.store.operations.claim import ClaimRequest
 from dura.store.postgres.transaction import ServerTransaction
-from dura.store.transaction import Transaction
-from dura.store.transitions import NO_LONGER_HELD, Settlement
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from postgres.pools import HOUR, spawn

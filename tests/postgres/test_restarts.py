@@ -14,7 +14,7 @@ import pytest
 
 from conftest import rows, wait_until
 from dura import DurableEngine
-from dura.store.holders import pool_number
+from dura.store.lifecycle.holders import pool_number
 from dura.store.postgres import sessions
 from postgres.pools import HOUR, machine, reaches, spawn
 from postgres.server import LocalServer, Standby

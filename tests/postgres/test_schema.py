@@ -25,8 +25,8 @@ from dura import (
     StoreNotFound,
     StoreTooNew,
 )
-from dura.store import schema_version
-from dura.store.damage import columns_of
+from dura.store.core import schema_version
+from dura.store.core.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
 from released.dumps import restore

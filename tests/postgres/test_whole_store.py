@@ -9,11 +9,12 @@ import pytest
 
 from conftest import plain
 from dura import Dura, DurableEngine
-from dura.store import counts, invariants
-from dura.store.audit import Actor
 from dura.store.copying import Copy
+from dura.store.core import counts
+from dura.store.core.audit import Actor
+from dura.store.core.statement import for_postgres
 from dura.store.postgres.connection import Rows, ServerConnection
-from dura.store.statement import for_postgres
+from dura.store.upkeep import invariants
 from postgres.server import LocalServer
 
 TIMEOUTS: Final = (

@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
 from released import checksums, dumps
 from released.world import FIXTURES
 

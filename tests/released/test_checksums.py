@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
 from released import checksums
 
 

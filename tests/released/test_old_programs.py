@@ -14,8 +14,8 @@ import pytest
 
 from conftest import Address, claim, plain, rows
 from dura import DurableEngine, StoreTooNew
-from dura.store import claim as claiming
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
+from dura.store.operations import claim as claiming
 from released.dumps import restore
 from released.world import World
 

@@ -15,7 +15,7 @@ import pytest
 from conftest import ManualClock, plain, rows, started
 from dura import DurableEngine, NotADuraStore
 from dura.monitor import Monitor
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
 
 LITESTREAM = """
     CREATE TABLE IF NOT EXISTS _litestream_seq (id INTEGER PRIMARY KEY, seq INTEGER);

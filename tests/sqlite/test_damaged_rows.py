@@ -17,7 +17,7 @@ from counts import Count
 from dura import ActionRefused, DamagedValue, DurableEngine, process_task, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store import checkpoints
+from dura.store.operations import checkpoints
 from engine import test_counts
 from engine.test_counts import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock

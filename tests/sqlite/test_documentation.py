@@ -20,7 +20,7 @@ from docs.test_reference_pages import MOVING, SCHEMA, text_of
 from dura import ClaimedTask, DurableEngine, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
 from dura.store.sqlite.schema import APPLICATION_ID
 from dura.store.sqlite.versions import COLUMNS_1_3_0
 

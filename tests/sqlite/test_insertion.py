@@ -11,9 +11,9 @@ import pytest
 
 from conftest import claim, rows, started
 from dura import ClaimedTask, DurableEngine
-from dura.store.checkpoints import Result, keep_all
-from dura.store.outcomes import Stored
-from dura.store.transaction import RetryIndividually
+from dura.store.core.transaction import RetryIndividually
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.operations.checkpoints import Result, keep_all
 
 
 def held(engine: DurableEngine, count: int) -> list[ClaimedTask]:
@@ -85,8 +85,8 @@ _LARGE_ONES = """
 import sys
 from pathlib import Path
 from dura import DurableEngine
-from dura.store.checkpoints import Result, keep_all
-from dura.store.outcomes import Stored
+from dura.store.operations.checkpoints import Result, keep_all
+from dura.store.lifecycle.outcomes import Stored
 
 def resident():
     found = next(line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("VmRSS"))

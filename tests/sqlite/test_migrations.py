@@ -16,7 +16,7 @@ from conftest import ManualClock, dump, plain, rows, started
 from dura import DurableEngine, StoreNeedsUpgrade, StoreTooNew
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store import schema_version
+from dura.store.core import schema_version
 from dura.store.sqlite import versions
 from hostile.entry_points import EVERYTHING
 from sqlite.conftest import RELEASE_1_3_0

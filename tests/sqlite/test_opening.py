@@ -25,7 +25,7 @@ from dura import (
     StoreTooNew,
 )
 from dura.monitor import Monitor
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
 from sqlite.openers import open_at
 
 

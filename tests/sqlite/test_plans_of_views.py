@@ -20,7 +20,7 @@ import stalled
 from conftest import ManualClock, started
 from dura import DurableEngine, WorkflowSuspended
 from dura.records import TaskQuery, Want
-from dura.store.connection import Row, Values
+from dura.store.core.connection import Row, Values
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks

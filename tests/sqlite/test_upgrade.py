@@ -19,7 +19,7 @@ import pytest
 
 from conftest import ManualClock, dump, plain, rows
 from dura import ActionRefused, DurableEngine, StoreNeedsUpgrade
-from dura.store.schema_version import VERSION
+from dura.store.core.schema_version import VERSION
 from sqlite.conftest import RELEASE_1_3_0, runs_of, task_of
 from sqlite.openers import open_at
 

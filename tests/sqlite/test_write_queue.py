@@ -18,9 +18,9 @@ import pytest
 from conftest import ManualClock, file_of, plain, rows, trace, wait_until
 from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
 from dura.clock import present
-from dura.store import backend, transaction
+from dura.store.core import backend, transaction
+from dura.store.core.transaction import Transaction, WriteRequest
 from dura.store.sqlite import database as database_module
-from dura.store.transaction import Transaction, WriteRequest
 
 
 class Caller:

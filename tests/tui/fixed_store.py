@@ -22,7 +22,7 @@ from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, i
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN
-from dura.store.transitions import note_progress
+from dura.store.lifecycle.transitions import note_progress
 from scheduling import scheduled
 from tui.harness import ask
 
@@ -82,7 +82,7 @@ def _same_every_time(clock: ManualClock) -> Iterator[None]:
         patch.setattr(ids, "time", _Moments(clock))
         patch.setattr(ids, "_last", 0)
         patch.setattr(ids, "_random", random.Random(7))
-        patch.setattr("dura.store.claim._random", random.Random(7))
+        patch.setattr("dura.store.operations.claim._random", random.Random(7))
         yield
     random.setstate(state)
 

@@ -12,7 +12,7 @@ from conftest import ManualClock, claim, plain, rows
 from dura import DurableEngine, RetryStrategy
 from dura.address import is_server
 from dura.clock import to_text
-from dura.store.counts import rebuild
+from dura.store.core.counts import rebuild
 from tui.harness import ask
 
 # Of each hundred tasks: name, queue, state, between how many seconds ago they moved last, and the errors of their failed attempts.

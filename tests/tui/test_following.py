@@ -10,7 +10,7 @@ from conftest import Address, ManualClock, claim
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.transitions import LONGEST_LOG, note_progress
+from dura.store.lifecycle.transitions import LONGEST_LOG, note_progress
 from dura_tui.views.detail import DetailView
 from dura_tui.widgets.live_table import LiveTable
 from tui.harness import fail_in_step, go_to, running, says, table, text, until, view

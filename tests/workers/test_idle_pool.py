@@ -11,7 +11,7 @@ import pytest
 
 from conftest import Address, at_once, wait_until
 from dura import ClaimedTask, DurableEngine, StoreBusy, run_workers
-from dura.store.claim import ClaimRequest
+from dura.store.operations.claim import ClaimRequest
 
 NEVER = 3600.0
 """Seconds between two polls: whoever is not woken does not come."""

@@ -10,7 +10,7 @@ import pytest
 
 from conftest import wait_until
 from dura import AsyncContext, Context, Dura, StoreMoved, run_worker
-from dura.store.marks import Mark, mark_of, set_mark
+from dura.store.core.marks import Mark, mark_of, set_mark
 
 PROGRAM = """
 import sys

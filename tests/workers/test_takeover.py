@@ -18,7 +18,7 @@ from dura.address import is_server
 from dura.clock import FOREVER
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.holders import LeaseHolder
+from dura.store.lifecycle.holders import LeaseHolder
 from dura.workers import takeover
 from workers.program import Ledger, Program
 

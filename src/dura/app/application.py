@@ -29,8 +29,8 @@ from dura.errors import InvalidValue, shown
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import OpenQuestion
-from dura.store.backend import lent_connection
-from dura.store.claim import DEFAULT_LEASE_SECONDS
+from dura.store.core.backend import lent_connection
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.values import as_payload
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from dura.app.limit import Limit
     from dura.app.transactions import Transaction, Writer
     from dura.health import Heartbeat
-    from dura.store import schedules
+    from dura.store.operations import schedules
     from dura.timing import Cron, Every
     from dura.workers.worker import WorkerOptions
 

@@ -16,8 +16,8 @@ from dura.app.attempt import Attempt, current_attempt
 from dura.app.retrying import Retry, step_failed
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
-from dura.store.events import Wait
-from dura.store.outcomes import Stored
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.operations.events import Wait
 from dura.workers.async_runs import Call
 
 R = TypeVar("R")

@@ -25,8 +25,8 @@ from dura.app.spawns import Spawn
 from dura.app.steps import StepCall
 from dura.log import logger_of
 from dura.states import OutcomeKind
-from dura.store.events import Wait
-from dura.store.outcomes import CANCELLED, Stored
+from dura.store.lifecycle.outcomes import CANCELLED, Stored
+from dura.store.operations.events import Wait
 from dura.workers.async_runs import Call
 
 R = TypeVar("R")

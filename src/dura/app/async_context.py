@@ -21,7 +21,7 @@ from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
-from dura.store.outcomes import Stored
+from dura.store.lifecycle.outcomes import Stored
 from dura.values import codec_of
 
 if TYPE_CHECKING:

@@ -22,9 +22,9 @@ from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
 from dura.reserved import POLL_EVENT, SLEEP_EVENT
-from dura.store.events import Look, Wait
-from dura.store.history import Entry
-from dura.store.outcomes import CANCELLED, TIMED_OUT, Stored
+from dura.store.lifecycle.outcomes import CANCELLED, TIMED_OUT, Stored
+from dura.store.operations.events import Look, Wait
+from dura.store.operations.history import Entry
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer
 

@@ -20,12 +20,12 @@ from dura.locks import Lock
 from dura.log import logger_of
 from dura.natives import native
 from dura.reserved import POLL_EVENT
-from dura.store import attempts, operators
-from dura.store.events import Wait
-from dura.store.history import Entry
-from dura.store.outcomes import Stored
-from dura.store.spawn import NewTask
-from dura.store.transaction import Transaction
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.operations import attempts, operators
+from dura.store.operations.events import Wait
+from dura.store.operations.history import Entry
 
 logger = logger_of("dura.app")
 

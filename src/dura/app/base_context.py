@@ -19,8 +19,8 @@ from dura.checks import check_name, check_step_name, seconds_of, timeout_of
 from dura.codec import decode, encode
 from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
-from dura.store.events import Wait
-from dura.store.outcomes import TIMED_OUT, Stored
+from dura.store.lifecycle.outcomes import TIMED_OUT, Stored
+from dura.store.operations.events import Wait
 from dura.values import codec_of, returns
 from dura.workers.journal import report
 
@@ -62,7 +62,7 @@ class BaseContext:
     @property
     def scheduled_for(self) -> datetime | None:
         """The due time for which a schedule has spawned this task, in UTC, however late it runs. None for other tasks."""
-        from dura.store.schedules import due_time
+        from dura.store.operations.schedules import due_time
 
         return self._run.engine.database.read(lambda connection: due_time(connection, self.task_id))
 

@@ -13,10 +13,10 @@ from dura.app.run import TaskRun
 from dura.app.skipping import SKIPPED
 from dura.codec import decode, encode
 from dura.errors import InvalidValue, TaskFailed, Unfit
-from dura.store import children
-from dura.store.children import BATCH, Group
-from dura.store.outcomes import Stored, failed_in
-from dura.store.spawn import NewTask
+from dura.store.lifecycle.outcomes import Stored, failed_in
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.operations import children
+from dura.store.operations.children import BATCH, Group
 from dura.values.lazy import LazyList
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
-from dura.store.events import Wait
-from dura.store.outcomes import TIMED_OUT, Stored
+from dura.store.lifecycle.outcomes import TIMED_OUT, Stored
+from dura.store.operations.events import Wait
 from dura.values import codec_of
 
 if TYPE_CHECKING:

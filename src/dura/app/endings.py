@@ -15,7 +15,7 @@ from dura.engine import DurableEngine
 from dura.errors import StoreError
 from dura.locks import Lock
 from dura.log import logger_of
-from dura.store.lookup import ended
+from dura.store.lifecycle.lookup import ended
 
 logger = logger_of("dura.app")
 

@@ -19,8 +19,8 @@ from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound,
 from dura.log import logger_of
 from dura.reserved import ENDED
 from dura.states import TERMINAL
-from dura.store.lookup import task_end
-from dura.store.outcomes import Stored, task_in
+from dura.store.lifecycle.lookup import task_end
+from dura.store.lifecycle.outcomes import Stored, task_in
 
 R = TypeVar("R")
 

@@ -23,7 +23,7 @@ from dura.engine import DurableEngine
 from dura.errors import InvalidValue, StepFailed, Unfit
 from dura.records import ClaimedTask
 from dura.retry import MOST_CRASHES
-from dura.store.definitions import Rules, fill_in
+from dura.store.operations.definitions import Rules, fill_in
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext

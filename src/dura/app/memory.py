@@ -8,7 +8,7 @@ from typing import Final
 
 from dura.app.steps import Undo
 from dura.states import OutcomeKind
-from dura.store.history import History, Owed
+from dura.store.operations.history import History, Owed
 
 _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 """Outcomes that say nothing about how far the function has come."""

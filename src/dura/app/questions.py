@@ -13,8 +13,8 @@ from dura.errors import Unfit
 from dura.forms import fit_answer, form_of
 from dura.ids import new_id
 from dura.reserved import ANSWER
-from dura.store.asked import asked_again, checksum
-from dura.store.events import Wait
+from dura.store.operations.asked import asked_again, checksum
+from dura.store.operations.events import Wait
 from dura.values import Codec, as_json, codec_of
 
 NO_DEFAULT: Final[Any] = object()

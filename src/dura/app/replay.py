@@ -9,8 +9,8 @@ from heapq import heappop, heappush
 from typing import Final
 
 from dura.states import OutcomeKind
-from dura.store.history import History
-from dura.store.outcomes import Stored
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.operations.history import History
 
 _UNORDERED: Final = frozenset({OutcomeKind.SPAWN, OutcomeKind.GROUP})
 """Spawns return before anything else is delivered, in every run."""

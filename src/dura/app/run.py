@@ -40,12 +40,12 @@ from dura.errors import (
 )
 from dura.log import logger_of
 from dura.states import OutcomeKind
-from dura.store.events import Look, Wait
-from dura.store.history import Entry, note_owed, note_unreached_waits
-from dura.store.insisting import may_last
-from dura.store.outcomes import FAILURES, Stored, failure_in
-from dura.store.transaction import Transaction
-from dura.store.transitions import NO_LONGER_HELD, Settlement
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.outcomes import FAILURES, Stored, failure_in
+from dura.store.lifecycle.transitions import NO_LONGER_HELD, Settlement
+from dura.store.operations.events import Look, Wait
+from dura.store.operations.history import Entry, note_owed, note_unreached_waits
+from dura.store.operations.insisting import may_last
 from dura.values import Codec
 from dura.workers.executor import describe
 

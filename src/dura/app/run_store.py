@@ -20,18 +20,19 @@ from dura.errors import LeaseLost, StoreError
 from dura.log import logger_of
 from dura.reserved import POLL_EVENT
 from dura.states import OutcomeKind
-from dura.store import attempts, checkpoints, children, events, history, lookup, outcomes, transitions
-from dura.store.checkpoints import Holder
-from dura.store.children import Group
-from dura.store.claim import CACHE_SECONDS
-from dura.store.connection import Connection
-from dura.store.history import Entry, History, Owed
-from dura.store.insisting import LastingError, Tries, is_outage
-from dura.store.outcomes import Stored
-from dura.store.restart import restart
-from dura.store.spawn import NewTask
-from dura.store.transaction import Transaction, claims_version
-from dura.store.transitions import require_held
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction, claims_version
+from dura.store.lifecycle import lookup, outcomes, transitions
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.lifecycle.transitions import require_held
+from dura.store.operations import attempts, checkpoints, children, events, history
+from dura.store.operations.checkpoints import Holder
+from dura.store.operations.children import Group
+from dura.store.operations.claim import CACHE_SECONDS
+from dura.store.operations.history import Entry, History, Owed
+from dura.store.operations.insisting import LastingError, Tries, is_outage
+from dura.store.operations.restart import restart
 
 R = TypeVar("R")
 

@@ -18,7 +18,7 @@ from dura.clock import from_text
 from dura.engine import DurableEngine
 from dura.errors import EngineError, StoreBusy
 from dura.log import logger_of
-from dura.store import schedules
+from dura.store.operations import schedules
 from dura.timing import Cron, next_times
 from dura.workers.journal import RunLog
 from dura.workers.takeover import PATIENCE

@@ -11,8 +11,8 @@ from typing import Any, Final, NoReturn
 
 from dura.app.memory import Memory
 from dura.app.steps import Undo
-from dura.store.history import Owed
-from dura.store.outcomes import Stored
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.operations.history import Owed
 
 SKIPPED: Final = Stored(None, kind="skipped")
 """The outcome of a skipped call. It is never stored."""

@@ -16,9 +16,9 @@ from dura.app.run_store import RunStore
 from dura.errors import InvalidValue, Unfit
 from dura.locks import Lock
 from dura.log import logger_of
-from dura.store.children import BATCH
-from dura.store.outcomes import Stored, child_in
-from dura.store.spawn import NewTask
+from dura.store.lifecycle.outcomes import Stored, child_in
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.operations.children import BATCH
 
 logger = logger_of("dura.app")
 

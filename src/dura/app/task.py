@@ -20,7 +20,7 @@ from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
 from dura.ids import new_ids
 from dura.retry import MOST_CRASHES
-from dura.store.spawn import NewTask, spawn
+from dura.store.lifecycle.spawn import NewTask, spawn
 
 F = ParamSpec("F")
 P = ParamSpec("P")

@@ -21,14 +21,14 @@ from dura.checks import check_text, check_unreserved_name
 from dura.codec import encode
 from dura.current import once
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
-from dura.store import checkpoints, events, history
-from dura.store.history import Entry
-from dura.store.insisting import may_last
-from dura.store.outcomes import Stored
-from dura.store.spawn import spawn
-from dura.store.sql_tokens import tokens
-from dura.store.transaction import Transaction as StoreTransaction
-from dura.store.transitions import NO_LONGER_HELD, require_held
+from dura.store.core.sql_tokens import tokens
+from dura.store.core.transaction import Transaction as StoreTransaction
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.spawn import spawn
+from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
+from dura.store.operations import checkpoints, events, history
+from dura.store.operations.history import Entry
+from dura.store.operations.insisting import may_last
 from dura.values import as_payload
 
 F = ParamSpec("F")

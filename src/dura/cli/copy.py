@@ -24,7 +24,7 @@ def _move(args: Namespace) -> Exit:
     from dura.engine import DurableEngine
     from dura.engine.base import actor_of
     from dura.store.copying import Copy
-    from dura.store.marks import mark_of, require_permission
+    from dura.store.core.marks import mark_of, require_permission
 
     if not (is_server(args.path) or is_server(args.target)):
         raise CommandFailed(

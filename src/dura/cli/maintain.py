@@ -19,7 +19,7 @@ from dura.monitor import Monitor
 from dura.records import Want
 from dura.shell import quoted_path
 from dura.states import TERMINAL
-from dura.store.invariants import COUNTERS
+from dura.store.upkeep.invariants import COUNTERS
 
 
 def cleanup(args: Namespace) -> Exit:

@@ -23,12 +23,12 @@ from dura.current import CurrentClaim, current
 from dura.errors import UNREADABLE, DamagedValue, InvalidValue, StoreError, raised_by_dura, shown
 from dura.log import logger_of
 from dura.records import BulkAction
-from dura.store.audit import Actor
-from dura.store.backend import Backend
-from dura.store.damage import unreadable
-from dura.store.damaged_runs import fail_damaged_runs, find_damaged_runs
+from dura.store.core.audit import Actor
+from dura.store.core.backend import Backend
+from dura.store.core.damage import unreadable
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.schema import prepare
+from dura.store.upkeep.damaged_runs import fail_damaged_runs, find_damaged_runs
 
 logger = logger_of("dura")
 

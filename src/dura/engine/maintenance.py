@@ -14,9 +14,10 @@ from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue, shown
 from dura.ids import new_id
 from dura.records import Finding
-from dura.store import audit, invariants, retention
-from dura.store.counts import rebuild, remove_zeros
-from dura.store.transaction import Transaction
+from dura.store.core import audit
+from dura.store.core.counts import rebuild, remove_zeros
+from dura.store.core.transaction import Transaction
+from dura.store.upkeep import invariants, retention
 
 _DEFAULT_RETENTION: Final = timedelta(days=30)
 

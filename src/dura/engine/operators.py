@@ -19,9 +19,10 @@ from dura.codec import encode
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue, shown
 from dura.records import BulkAction, Emitted, OpenQuestion, TaskRef
-from dura.store import audit, cancelling, events, operators
-from dura.store.cancelling import Seen
-from dura.store.transaction import Transaction
+from dura.store.core import audit
+from dura.store.core.transaction import Transaction
+from dura.store.operations import cancelling, events, operators
+from dura.store.operations.cancelling import Seen
 
 
 class OperatorCalls(OpenedStore):
@@ -95,7 +96,7 @@ class OperatorCalls(OpenedStore):
 
     def open_questions(self, task_id: str | None = None) -> list[OpenQuestion]:
         """The questions that a task asks people now; by default those of all tasks, the oldest first."""
-        from dura.store import questions  # Only loaded by programs that have questions.
+        from dura.store.operations import questions  # Only loaded by programs that have questions.
 
         if task_id is not None:
             check_text(task_id, "task_id")
@@ -128,7 +129,7 @@ class OperatorCalls(OpenedStore):
             ActionRefused: The task asks nothing, or something else by now, or the time for an answer is over.
             TaskNotFound: The task does not exist.
         """
-        from dura.store import questions
+        from dura.store.operations import questions
 
         check_text(task_id, "task_id")
         check_optional_name(step, "step")
@@ -356,7 +357,7 @@ class OperatorCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store import schedules
+        from dura.store.operations import schedules
 
         return self.database.write(
             partial(schedules.pause, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -376,7 +377,7 @@ class OperatorCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store import schedules
+        from dura.store.operations import schedules
 
         return self.database.write(
             partial(schedules.resume, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -396,7 +397,7 @@ class OperatorCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store import schedules
+        from dura.store.operations import schedules
 
         return self.database.write(
             partial(schedules.run_now, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -413,7 +414,7 @@ class OperatorCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store import schedules
+        from dura.store.operations import schedules
 
         self.database.write(
             partial(schedules.delete, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))

@@ -11,8 +11,9 @@ from dura.codec import decode, encode
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue
 from dura.records import BulkAction
-from dura.store import operators, state
-from dura.store.transaction import Transaction
+from dura.store.core import state
+from dura.store.core.transaction import Transaction
+from dura.store.operations import operators
 
 
 class StateCalls(OpenedStore):

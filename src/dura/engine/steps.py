@@ -22,13 +22,14 @@ from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, WorkflowSuspended
 from dura.notes import may_have_notes, without_notes
 from dura.reserved import SLEEP_EVENT
-from dura.store import checkpoints, events, outcomes
-from dura.store.checkpoints import Holder, Result, keep_all
-from dura.store.claim import ClaimNotes, claim_notes
-from dura.store.insisting import Tries, may_last
-from dura.store.outcomes import Stored
-from dura.store.transaction import claims_version
-from dura.store.transitions import next_renewal
+from dura.store.core.transaction import claims_version
+from dura.store.lifecycle import outcomes
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.transitions import next_renewal
+from dura.store.operations import checkpoints, events
+from dura.store.operations.checkpoints import Holder, Result, keep_all
+from dura.store.operations.claim import ClaimNotes, claim_notes
+from dura.store.operations.insisting import Tries, may_last
 
 T = TypeVar("T")
 

@@ -35,8 +35,13 @@ from dura.errors import (
 from dura.ids import new_ids
 from dura.records import ClaimedTask, FailureInfo, TaskInfo, TaskRef
 from dura.retry import RetryStrategy
-from dura.store import lookup, transitions
-from dura.store.claim import (
+from dura.store.core.counts import counts
+from dura.store.core.interrupts import start_clean_up
+from dura.store.core.transaction import Transaction, claims_version
+from dura.store.lifecycle import lookup, transitions
+from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.transitions import NO_LONGER_HELD, Claim, Settlement, require_held
+from dura.store.operations.claim import (
     DEFAULT_LEASE_SECONDS,
     ClaimRequest,
     Turn,
@@ -46,11 +51,6 @@ from dura.store.claim import (
     seconds_until_due,
     take_turns,
 )
-from dura.store.counts import counts
-from dura.store.interrupts import start_clean_up
-from dura.store.spawn import NewTask, spawn
-from dura.store.transaction import Transaction, claims_version
-from dura.store.transitions import NO_LONGER_HELD, Claim, Settlement, require_held
 
 
 class TaskCalls(OpenedStore):

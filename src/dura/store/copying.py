@@ -23,14 +23,14 @@ from dura.errors import ActionRefused, DamagedValue, NotStorable
 from dura.ids import new_id
 from dura.reserved import StateNamespace
 from dura.shell import quoted_path
-from dura.store import audit, counts, state
-from dura.store.backend import Backend
-from dura.store.connection import Connection, without_timeouts
-from dura.store.damage import TABLES, columns_of
-from dura.store.invariants import COUNTERS
-from dura.store.marks import Mark, locked_mark, mark_of, set_mark
+from dura.store.core import audit, counts, state
+from dura.store.core.backend import Backend
+from dura.store.core.connection import Connection, without_timeouts
+from dura.store.core.damage import TABLES, columns_of
+from dura.store.core.marks import Mark, locked_mark, mark_of, set_mark
+from dura.store.core.transaction import Transaction
 from dura.store.sqlite.versions import newest_schema
-from dura.store.transaction import Transaction
+from dura.store.upkeep.invariants import COUNTERS
 
 R = TypeVar("R")
 

@@ -15,8 +15,8 @@ from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
-from dura.store import transitions
-from dura.store.transaction import Transaction
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import transitions
 from dura.workers.takeover import PATIENCE
 
 logger = logger_of("dura.workers")

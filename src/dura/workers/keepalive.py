@@ -18,8 +18,8 @@ from dura.errors import StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
-from dura.store.claim import DEFAULT_LEASE_SECONDS
-from dura.store.transitions import NO_LONGER_HELD
+from dura.store.lifecycle.transitions import NO_LONGER_HELD
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 
 logger = logger_of("dura.workers")
 

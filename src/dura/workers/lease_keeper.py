@@ -12,9 +12,9 @@ from typing import Final
 
 from dura.engine import DurableEngine
 from dura.records import ClaimedTask
-from dura.store import transitions
-from dura.store.claim import claim_notes
-from dura.store.transaction import Transaction
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import transitions
+from dura.store.operations.claim import claim_notes
 from dura.workers.async_runs import AsyncRuns
 from dura.workers.takeover import PATIENCE
 from dura.workers.worker import Worker

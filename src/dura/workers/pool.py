@@ -12,8 +12,8 @@ from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
 from dura.health import Heartbeat
 from dura.log import logger_of
-from dura.store.claim import DEFAULT_LEASE_SECONDS
-from dura.store.interrupts import start_clean_up
+from dura.store.core.interrupts import start_clean_up
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
 from dura.workers.signals import SignalCounter

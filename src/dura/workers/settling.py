@@ -6,8 +6,8 @@ from dura.codec import encode
 from dura.engine import DurableEngine
 from dura.log import logger_of
 from dura.records import ClaimedTask
-from dura.store.insisting import LastingError, Tries
-from dura.store.transitions import Settlement
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.operations.insisting import LastingError, Tries
 
 logger = logger_of("dura.workers")
 

@@ -12,8 +12,8 @@ from typing import Final
 
 from dura.engine import DurableEngine
 from dura.log import logger_of
-from dura.store.backend import Backend
-from dura.store.holders import LeaseHolder, end_leases, holders, pool_number
+from dura.store.core.backend import Backend
+from dura.store.lifecycle.holders import LeaseHolder, end_leases, holders, pool_number
 
 logger = logger_of("dura.workers")
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
 from dura.records import ClaimedTask
-from dura.store.backend import PoolLock
+from dura.store.core.backend import PoolLock
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals

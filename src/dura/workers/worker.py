@@ -23,12 +23,12 @@ from dura.health import Heartbeat
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
-from dura.store.backend import PoolLock
-from dura.store.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
-from dura.store.interrupts import start_clean_up
-from dura.store.marks import mark_of
-from dura.store.transitions import Settlement
-from dura.store.work_signal import WorkSignal
+from dura.store.core.backend import PoolLock
+from dura.store.core.interrupts import start_clean_up
+from dura.store.core.marks import mark_of
+from dura.store.core.work_signal import WorkSignal
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.settling import Unsettled

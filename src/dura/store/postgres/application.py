@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg
 
-from dura.store.connection import Values
+from dura.store.core.connection import Values
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.placeholders import for_psycopg
 from dura.store.postgres.silence import bounded

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any
 
 from dura.records import Finding
-from dura.store.invariants import broken_rules
 from dura.store.postgres.connection import ServerConnection
+from dura.store.upkeep.invariants import broken_rules
 
 
 def findings(connection: ServerConnection) -> tuple[Finding, ...]:

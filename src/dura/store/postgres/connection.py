@@ -1,4 +1,4 @@
-"""A connection to the server, as shared operations expect it (see `store/connection.py`).
+"""A connection to the server, as shared operations expect it (see `store/core/connection.py`).
 
 Statements are collected, and sent together when somebody looks at a result, or with the commit. So an operation that changes 500 rows
 one by one needs one exchange with the server, not 500. They go through libpq's pipeline as unnamed statements with bound values,
@@ -21,12 +21,12 @@ from psycopg.adapt import AdaptersMap, Loader, Transformer
 from psycopg.pq.abc import PGresult
 
 from dura.errors import StoreError
-from dura.store.connection import Values
+from dura.store.core.connection import Values
+from dura.store.core.statement import for_postgres
 from dura.store.postgres.binding import Bound, bind
 from dura.store.postgres.dialect import translate
 from dura.store.postgres.draining import cancel_and_drain
 from dura.store.postgres.faults import Unreachable, commit_unknown, server_error, unreachable
-from dura.store.statement import for_postgres
 
 ANSWER_SECONDS: Final = 30.0
 """How long a server may take to answer, apart from waiting for locks."""
@@ -166,7 +166,7 @@ class ServerConnection:
 
     @contextmanager
     def without_timeouts(self) -> Iterator[None]:
-        """See `store/connection.py`. After an error, the rollback restores the settings."""
+        """See `store/core/connection.py`. After an error, the rollback restores the settings."""
         lifted = self.execute(_LIFT_TIMEOUTS)
         self.answer_seconds = LONG_ANSWER_SECONDS
         yield

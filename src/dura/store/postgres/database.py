@@ -1,6 +1,6 @@
 """Reading and writing a store on a server, from any number of threads.
 
-Threads share commits through the write queue, as with a file (see `store/transaction.py`). The leader makes one attempt for its batch,
+Threads share commits through the write queue, as with a file (see `store/core/transaction.py`). The leader makes one attempt for its batch,
 and waits for a lock only briefly. If that fails, each thread repeats its own operation outside the queue, with backoff, until the busy
 timeout. So a locked row delays only the callers that need it, and a restart of the server looks like a long wait.
 
@@ -29,12 +29,21 @@ from dura.errors import (
     TransactionError,
 )
 from dura.records import Finding
-from dura.store import schema_version
-from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update, lent_connection
-from dura.store.checkpoints import keep_all
-from dura.store.connection import Connection, without_timeouts
-from dura.store.damage import TABLES
-from dura.store.interrupts import start_clean_up
+from dura.store.core import schema_version
+from dura.store.core.backend import Backend, PoolLock, Watcher, forked_inside_update, lent_connection
+from dura.store.core.connection import Connection, without_timeouts
+from dura.store.core.damage import TABLES
+from dura.store.core.interrupts import start_clean_up
+from dura.store.core.transaction import (
+    Batch,
+    Transaction,
+    WriteQueue,
+    WriteRequest,
+    by_operation,
+    claims_version,
+)
+from dura.store.lifecycle.transitions import Settlement
+from dura.store.operations.checkpoints import keep_all
 from dura.store.postgres import application, checking, failover, hot_path, joining, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, on_main_thread, pool_of
@@ -52,8 +61,6 @@ from dura.store.postgres.permits import Permits
 from dura.store.postgres.server import IDENTITY, Server
 from dura.store.postgres.shield import Shield
 from dura.store.postgres.transaction import ServerTransaction
-from dura.store.transaction import Batch, Transaction, WriteQueue, WriteRequest, by_operation, claims_version
-from dura.store.transitions import Settlement
 
 R = TypeVar("R")
 

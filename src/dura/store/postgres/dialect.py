@@ -1,6 +1,6 @@
 """Replaces the words of shared statements that PostgreSQL spells differently. Functions that only SQLite has are in dialect.sql.
 
-No rule knows a table, a column or an index. Where more than a word differs, the statement says so (see `store/statement.py`).
+No rule knows a table, a column or an index. Where more than a word differs, the statement says so (see `store/core/statement.py`).
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from dura.log import logger_of
-from dura.store.connection import Connection
-from dura.store.transitions import Settlement
+from dura.store.core.connection import Connection
+from dura.store.lifecycle.transitions import Settlement
 
 logger = logger_of("dura")
 

@@ -16,11 +16,11 @@ from dura.errors import (
     StoreNotFound,
     from_callers_code,
 )
-from dura.store.backend import RefusedError
-from dura.store.damage import unreadable
-from dura.store.marks import Mark
+from dura.store.core.backend import RefusedError
+from dura.store.core.damage import unreadable
+from dura.store.core.marks import Mark
+from dura.store.core.schema_version import too_new
 from dura.store.postgres.permits import Permits
-from dura.store.schema_version import too_new
 
 
 class Conflict(StoreBusy):

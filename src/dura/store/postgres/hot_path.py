@@ -11,16 +11,16 @@ from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any, Final
 
-from dura.store import claim
-from dura.store.checkpoints import Result, keep_all
-from dura.store.claim import ClaimRequest, Outcome, Turn, take_turns
-from dura.store.outcomes import Stored
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.transitions import Claim, Settlement
+from dura.store.lifecycle.waking import LIMITED
+from dura.store.operations import claim
+from dura.store.operations.checkpoints import Result, keep_all
+from dura.store.operations.claim import ClaimRequest, Outcome, Turn, take_turns
 from dura.store.postgres import failover
 from dura.store.postgres.connection import Rows
 from dura.store.postgres.transaction import ServerTransaction
-from dura.store.transaction import Transaction
-from dura.store.transitions import Claim, Settlement
-from dura.store.waking import LIMITED
 
 Reply = Callable[[], Sequence[Any] | None]
 """Returns the result for each caller after the commit; None if the server has declined."""

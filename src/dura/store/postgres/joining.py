@@ -14,8 +14,8 @@ import psycopg
 from psycopg.pq import PipelineStatus, TransactionStatus
 
 from dura.errors import EngineError, InvalidValue, StoreError, TransactionError
-from dura.store import schema_version
-from dura.store.frameworks import driver_connection
+from dura.store.core import schema_version
+from dura.store.core.frameworks import driver_connection
 from dura.store.postgres import schema
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import ConnectionPool

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from dura.store.connection import Values
-from dura.store.sql_tokens import Token, tokens
+from dura.store.core.connection import Values
+from dura.store.core.sql_tokens import Token, tokens
 
 _BEFORE_A_VALUE: Final = frozenset({
     "all", "and", "asymmetric", "between", "both", "by", "case", "distinct", "else", "escape", "first", "for", "from", "groups",

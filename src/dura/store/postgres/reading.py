@@ -18,14 +18,14 @@ from dura.clock import Clock, system_clock
 from dura.errors import StoreError
 from dura.locks import RLock
 from dura.records import StoreServer
-from dura.store import schema_version
-from dura.store.connection import Row, Values
+from dura.store.core import schema_version
+from dura.store.core.connection import Row, Values
+from dura.store.core.statement import for_postgres
 from dura.store.postgres import schema, sessions
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import StatementCancelledError, reporting_damage
 from dura.store.postgres.server import Server
 from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
-from dura.store.statement import for_postgres
 
 R = TypeVar("R")
 

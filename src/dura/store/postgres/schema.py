@@ -11,9 +11,9 @@ from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
 from dura.log import logger_of
 from dura.reserved import StateNamespace
 from dura.shell import quoted_path
-from dura.store import schema_version
-from dura.store.connection import Connection
-from dura.store.damage import TABLES
+from dura.store.core import schema_version
+from dura.store.core.connection import Connection
+from dura.store.core.damage import TABLES
 from dura.store.postgres import search_path
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import Conflict

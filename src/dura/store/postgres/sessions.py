@@ -18,8 +18,8 @@ from typing import Final
 import psycopg
 
 from dura.errors import StoreBusy, StoreError
-from dura.store.connection import Connection
-from dura.store.holders import new_pool_number
+from dura.store.core.connection import Connection
+from dura.store.lifecycle.holders import new_pool_number
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import LONGEST_PAUSE
 from dura.store.postgres.permits import Permits, Shares, give_back

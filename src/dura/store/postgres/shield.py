@@ -10,7 +10,7 @@ from typing import Final
 
 from dura.errors import raised_by_dura
 from dura.locks import Lock
-from dura.store.interrupts import start_clean_up
+from dura.store.core.interrupts import start_clean_up
 
 _START_SECONDS: Final = 1.0
 """How long a new thread may take to begin."""

@@ -18,12 +18,12 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
 from dura.reserved import CHILDREN_ENDED
-from dura.store.connection import Values
+from dura.store.core.connection import Values
+from dura.store.core.transaction import DueCheckTimer, Transaction
 from dura.store.postgres import application
 from dura.store.postgres.connection import LONG_ANSWER_SECONDS, Rows, ServerConnection
 from dura.store.postgres.counters import ADD_TO_COUNTER
 from dura.store.postgres.faults import Conflict, check_indexable
-from dura.store.transaction import DueCheckTimer, Transaction
 
 _MOST_NAMES: Final = 2_000
 """An operation that needs more locks the whole store. By default, a server has room for about 10,000 locks in all."""

@@ -17,10 +17,10 @@ from dura.records import Condition, KnownWords
 from dura.records.steps import NOT_STEPS
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
-from dura.store.outcomes import FAILURES, has_kind
+from dura.store.lifecycle.outcomes import FAILURES, has_kind
+from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps, like
 from dura.store.queries.recent import failed_attempts
-from dura.store.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 
 _LONGEST_VALUE: Final = 1_000
 """Maximum length of a value, in characters."""

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
-from dura.store.connection import Row
-from dura.store.counts import MESSAGE
+from dura.store.core.connection import Row
+from dura.store.core.counts import MESSAGE
 from dura.store.queries.failures import NO_TYPE, attempts_with_tasks, group_key
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 

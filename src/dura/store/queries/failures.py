@@ -11,8 +11,8 @@ from contextlib import closing
 from typing import Any, Final
 
 from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, SeenTask
-from dura.store.connection import Row
-from dura.store.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
+from dura.store.core.connection import Row
+from dura.store.core.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
 from dura.store.queries.conditions import IS_STEP, NAMED_STEP, matches
 from dura.store.queries.read_transaction import (
     OutOfTimeError,

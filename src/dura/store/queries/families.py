@@ -6,9 +6,9 @@ from typing import Final
 
 from dura.records import Remaining
 from dura.reserved import ALL_EVENTS, ANSWER, ANY_EVENT, ENDED, WaitKind, wait_target
-from dura.store.connection import Row
+from dura.store.core.connection import Row
+from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.waking import IS_STEP_WAIT
 
 MOST_COUNTED: Final = 20_000
 """Maximum number of descendants that are counted, and of children from which those of a tree are chosen."""

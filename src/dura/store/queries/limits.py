@@ -6,8 +6,8 @@ from typing import Final
 
 from dura.records import KeyLimit
 from dura.reserved import LIMIT_EVENT, LIMIT_STEP
+from dura.store.core.statement import with_fragments
 from dura.store.queries.read_transaction import ReadTransaction, record
-from dura.store.statement import with_fragments
 
 _MOST_HOLDERS: Final = 10
 _MOST_COUNTED: Final = 10_000

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Collection
 from pathlib import Path
 
-from dura.store.holders import pool_number
+from dura.store.lifecycle.holders import pool_number
 from dura.store.queries.read_transaction import ReadTransaction
 
 

@@ -11,7 +11,7 @@ from dura.bounds import with_deep_stack
 from dura.clock import FOREVER
 from dura.records import Question
 from dura.reserved import ANSWER
-from dura.store.connection import Row
+from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, json_of, like, moment_of, shortened
 
 _MOST_READ: Final = 1_000

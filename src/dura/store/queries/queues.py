@@ -16,8 +16,8 @@ from dura.clock import add_seconds
 from dura.records import CountRow, PausedQueue, QueueLimit, QueueRow
 from dura.reserved import StateNamespace
 from dura.states import LIVE, TERMINAL, State
-from dura.store.connection import Row
-from dura.store.counts import COUNTERS, parse_key
+from dura.store.core.connection import Row
+from dura.store.core.counts import COUNTERS, parse_key
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
     OutOfTimeError,
@@ -181,7 +181,7 @@ def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[Qu
 
 
 def _moved(mark: str) -> str:
-    from dura.store.marks import Mark  # Only loaded for stores that take part in a copy.
+    from dura.store.core.marks import Mark  # Only loaded for stores that take part in a copy.
 
     return Mark.parse(mark).what
 

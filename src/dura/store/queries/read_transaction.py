@@ -19,7 +19,7 @@ from typing import Any, Final, TypeGuard, TypeVar, get_type_hints
 from dura.bounds import with_deep_stack
 from dura.clock import moment_or_never, to_text
 from dura.records import Progress, StoreServer
-from dura.store.connection import Row, Values
+from dura.store.core.connection import Row, Values
 
 PART_SECONDS: Final = 0.5
 """Time limit for all queries of one part together."""

@@ -16,7 +16,7 @@ from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
 from dura.reserved import StateNamespace
 from dura.states import State
-from dura.store.connection import Row
+from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 RATE_SECONDS: Final = 300.0

@@ -11,7 +11,7 @@ from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
 from dura.reserved import SLEEP_EVENT
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
-from dura.store.connection import Row
+from dura.store.core.connection import Row
 from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
 from dura.store.queries.questions import questions_of

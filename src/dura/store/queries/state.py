@@ -9,7 +9,7 @@ from typing import Any, Final
 from dura.errors import InvalidValue
 from dura.records import AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
-from dura.store.connection import Row
+from dura.store.core.connection import Row
 from dura.store.queries.conditions import glob
 from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,

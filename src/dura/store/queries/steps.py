@@ -12,7 +12,7 @@ from typing import Final
 
 from dura.records import AbandonedStep, RetryingTasks, StepRetry, TaskRow, Waiter
 from dura.states import TERMINAL
-from dura.store.connection import Row
+from dura.store.core.connection import Row
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 

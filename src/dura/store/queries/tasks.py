@@ -25,8 +25,11 @@ from dura.records import (
 )
 from dura.records.steps import NOT_STEPS
 from dura.states import TERMINAL, OutcomeKind, State
-from dura.store.connection import Row
-from dura.store.lookup import OLDEST_LIVE
+from dura.store.core.connection import Row
+from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.lookup import OLDEST_LIVE
+from dura.store.lifecycle.transitions import LONGEST_LOG
+from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
 from dura.store.queries.conditions import IS_STEP, LATEST_FAILURE, PARKED, STEPS_DONE
 from dura.store.queries.presence import presences
@@ -44,10 +47,7 @@ from dura.store.queries.read_transaction import (
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import awaited_event, loss_of
 from dura.store.queries.steps import RESUMES_AT, abandoned_steps, next_retries, retries_of
-from dura.store.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
-from dura.store.statement import with_fragments
-from dura.store.transitions import LONGEST_LOG
-from dura.store.waking import IS_STEP_WAIT
+from dura.store.upkeep.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
 
 _LONGEST_ID: Final = 1_000
 _LONGEST_ERROR: Final = 200

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from dura.errors import InvalidValue, StoreBusy, raised_by_dura
-from dura.store.frameworks import driver_connection
-from dura.store.schema_version import VERSION
+from dura.store.core.frameworks import driver_connection
+from dura.store.core.schema_version import VERSION
 from dura.store.sqlite.faults import translating_errors
 from dura.store.sqlite.versions import NEWER_OR_MARKED, refuse_write
 

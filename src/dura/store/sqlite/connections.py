@@ -17,12 +17,12 @@ from typing import Final
 
 from dura.errors import StoreError, StoreNotFound, raised_by_dura
 from dura.locks import RLock
-from dura.store import schema_version
-from dura.store.counts import has_triggers
+from dura.store.core import schema_version
+from dura.store.core.counts import has_triggers
+from dura.store.core.transaction import Transaction
 from dura.store.sqlite import forks, versions
 from dura.store.sqlite.faults import translating_errors
 from dura.store.sqlite.forks import opening_and_closing
-from dura.store.transaction import Transaction
 
 _JOURNAL_LIMIT: Final = 64 * 1024 * 1024
 """Bytes to which the write-ahead log is cut back once a checkpoint has emptied it."""

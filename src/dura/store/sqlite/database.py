@@ -30,17 +30,11 @@ from dura.errors import (
     raised_by_dura,
 )
 from dura.records import Finding
-from dura.store.backend import Backend, PoolLock, Watcher, forked_inside_update
-from dura.store.counts import has_triggers
-from dura.store.interrupts import start_clean_up
-from dura.store.schema_version import VERSION
-from dura.store.sqlite import liveness, upkeep
-from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
-from dura.store.sqlite.faults import translate_error, translating_errors
-from dura.store.sqlite.forks import opening_and_closing, owners
-from dura.store.sqlite.versions import NEWER_OR_MARKED, has_application_tables, refuse_write
-from dura.store.sqlite.wal import WriteAheadLog
-from dura.store.transaction import (
+from dura.store.core.backend import Backend, PoolLock, Watcher, forked_inside_update
+from dura.store.core.counts import has_triggers
+from dura.store.core.interrupts import start_clean_up
+from dura.store.core.schema_version import VERSION
+from dura.store.core.transaction import (
     Batch,
     RetryIndividually,
     Transaction,
@@ -49,6 +43,12 @@ from dura.store.transaction import (
     by_operation,
     claims_version,
 )
+from dura.store.sqlite import liveness, upkeep
+from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
+from dura.store.sqlite.faults import translate_error, translating_errors
+from dura.store.sqlite.forks import opening_and_closing, owners
+from dura.store.sqlite.versions import NEWER_OR_MARKED, has_application_tables, refuse_write
+from dura.store.sqlite.wal import WriteAheadLog
 
 R = TypeVar("R")
 

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import Any
 
-from dura.store.frameworks import is_a
+from dura.store.core.frameworks import is_a
 from dura.store.sqlite.borrowed import is_connected_to
 
 

@@ -25,7 +25,7 @@ from dura.errors import (
     from_callers_code,
 )
 from dura.shell import quoted_path
-from dura.store.damage import damaged_store, unreadable
+from dura.store.core.damage import damaged_store, unreadable
 
 _KINDS: Final[dict[int, type[StoreError]]] = {
     sqlite3.SQLITE_BUSY: StoreBusy,

@@ -18,7 +18,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
-from dura.store.holders import new_pool_number
+from dura.store.lifecycle.holders import new_pool_number
 
 _FLOCK: Final = "hhqqi0q"
 """`struct flock`: type, whence, start, length, process."""

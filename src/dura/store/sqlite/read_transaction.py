@@ -10,9 +10,9 @@ from typing import Any, Final, TypeVar
 
 from dura.clock import Clock
 from dura.errors import NotADuraStore
-from dura.store import schema_version
-from dura.store.connection import Row, Values
-from dura.store.counts import has_triggers
+from dura.store.core import schema_version
+from dura.store.core.connection import Row, Values
+from dura.store.core.counts import has_triggers
 from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
 from dura.store.sqlite import liveness, versions
 

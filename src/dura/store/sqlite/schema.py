@@ -17,15 +17,15 @@ from dura.errors import (
 )
 from dura.reserved import StateNamespace
 from dura.shell import quoted_path
-from dura.store import schema_version
-from dura.store.counts import has_triggers, rebuild
+from dura.store.core import schema_version
+from dura.store.core.counts import has_triggers, rebuild
+from dura.store.core.transaction import Transaction
 from dura.store.sqlite import versions
 from dura.store.sqlite.compat_1_3_0.upgrade import upgrade_1_3_0
 from dura.store.sqlite.connections import execute_when_free, use_wal
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.faults import folder_of, not_made, translating_errors
 from dura.store.sqlite.store_files import require_file, status
-from dura.store.transaction import Transaction
 
 APPLICATION_ID: Final = 0x64757261
 """`dura` in ASCII, in the header of every file that holds nothing but a store."""

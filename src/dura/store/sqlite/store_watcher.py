@@ -14,7 +14,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final, Self
 
-from dura.store.backend import Backend
+from dura.store.core.backend import Backend
 
 _FIRST_PAUSE: Final = 0.001
 _BUSY_PAUSE: Final = 0.025

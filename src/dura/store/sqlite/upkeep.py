@@ -5,9 +5,9 @@ from __future__ import annotations
 import sqlite3
 
 from dura.records import Finding
-from dura.store.invariants import broken_rules
 from dura.store.sqlite.connections import execute_when_free
 from dura.store.sqlite.wal import WriteAheadLog, has_reset_bug
+from dura.store.upkeep.invariants import broken_rules
 
 
 def findings(connection: sqlite3.Connection) -> tuple[Finding, ...]:

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 from dura.ids import new_id
 from dura.states import LIVE, State
-from dura.store.damage import any_text
-from dura.store.transaction import Transaction
+from dura.store.core.damage import any_text
+from dura.store.core.transaction import Transaction
 
 _DISAGREEING = """
     SELECT t.rowid, t.state FROM tasks t LEFT JOIN runs r ON r.run_id = t.last_attempt_run

@@ -6,10 +6,10 @@ import json
 from typing import Final
 
 from dura.reserved import StateNamespace
-from dura.store.damaged_runs import correct_types, corrected_values
+from dura.store.core.transaction import Transaction
 from dura.store.sqlite.compat_1_3_0.reconcile import reconcile
 from dura.store.sqlite.versions import COLUMNS_1_3_0, statements
-from dura.store.transaction import Transaction
+from dura.store.upkeep.damaged_runs import correct_types, corrected_values
 
 _NEW_COLUMNS: Final = (
     "ALTER TABLE tasks ADD COLUMN queue TEXT NOT NULL DEFAULT 'default'",

@@ -1,0 +1,95 @@
+"""The audit: which operator did what to which task, when and why. Entries are written in the transaction of the action.
+
+An action on many targets (a bulk action) has one entry, which each of its transactions updates. So it says how far the action came,
+whatever stopped it. Its targets are listed in `dura.audit.targets`, up to 200 to a row.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dura.ids import new_id
+from dura.records import ON_TASKS, BulkAction
+from dura.reserved import StateNamespace
+from dura.store.core.state import put
+from dura.store.core.transaction import Transaction
+
+_LISTED: Final = 200
+"""Targets in one row, which is rewritten for each."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Actor:
+    """Who acts, and why. Programs have neither and leave no entry."""
+
+    actor: str | None = None
+    reason: str | None = None
+    bulk: BulkAction | None = None
+    """The bulk action that this is a part of."""
+
+
+def record(
+    tx: Transaction, by: Actor, action: str, target: str, *, run_id: str | None = None,
+    before: str | None = None, after: str | None = None, entry_id: str | None = None,
+) -> None:  # fmt: skip
+    """Write an entry, if there is an actor. For a part of a bulk action, update the one entry of the action.
+
+    Args:
+        tx: The action's transaction.
+        by: Who and why.
+        action: For example `cancel`.
+        target: The task's id, the event's name, the namespace and key, or what was cleaned up.
+        run_id: The run that was acted upon.
+        before: Its state before.
+        after: Its state now.
+        entry_id: The entry to replace, if the action takes several transactions.
+    """
+    if by.bulk is not None:
+        _list_target(tx, by.bulk, target)
+        each = after if action in ON_TASKS else None
+        record_bulk(tx, replace(by.bulk, changed=by.bulk.changed + 1), action=action, each=each)
+        return
+    if by.actor is None:
+        return
+    entry = {
+        "at": tx.now, "actor": by.actor, "action": action, "target": target, "run_id": run_id,
+        "before": before, "after": after, "reason": by.reason,
+    }  # fmt: skip
+    put(tx, StateNamespace.AUDIT, [(entry_id or new_id(), json.dumps(entry))])
+
+
+def record_bulk(
+    tx: Transaction, bulk: BulkAction, *, action: str, each: str | None = None, ended: str | None = None
+) -> None:
+    """Write the one entry of a bulk action.
+
+    Args:
+        tx: The transaction of its latest part.
+        bulk: Who, why, and how far it is.
+        action: For example `cancel`.
+        each: The state of each target now.
+        ended: `done`, `stopped`, or what went wrong; None while it goes on.
+    """
+    counts = [f"changed {bulk.changed} of {bulk.total}"]
+    counts += [f"skipped {bulk.skipped}"] * bool(bulk.skipped) + [f"refused {bulk.refused}"] * bool(
+        bulk.refused
+    )
+    counts += [ended or "not finished"] * (ended != "done")
+    entry = {
+        "at": tx.now, "actor": bulk.actor, "action": action, "target": bulk.about, "run_id": None, "before": None,
+        "after": ", ".join(counts), "reason": bulk.reason, "total": bulk.total, "changed": bulk.changed,
+        "skipped": bulk.skipped, "refused": bulk.refused, "ended": ended, "each": each,
+    }  # fmt: skip
+    put(tx, StateNamespace.AUDIT, [(bulk.entry, json.dumps(entry))])
+
+
+def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:
+    key = f"{bulk.entry}:{bulk.changed // _LISTED:04}"
+    tx.execute(
+        "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, json_array(?), ?) "
+        "ON CONFLICT (namespace, key) DO UPDATE SET value = substr(state.value, 1, length(state.value) - 1) || ',' || json_quote(?) || ']', "
+        "updated_at = excluded.updated_at",
+        (StateNamespace.AUDIT_TARGETS, key, target, tx.now, target),
+    )

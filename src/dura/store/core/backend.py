@@ -1,0 +1,218 @@
+"""What the engine and its pools need of a database. `sqlite/database.py` and `postgres/database.py` implement it.
+
+Operations and queries are shared, and import neither of the two.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar
+from functools import partial
+from time import monotonic
+from typing import Final, Protocol, TypeVar
+
+from dura.address import without_password
+from dura.clock import Clock, present
+from dura.errors import StoreError, StoreMoved
+from dura.records import Finding
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
+from dura.store.core.work_signal import WorkSignal
+from dura.store.lifecycle.transitions import Settlement
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+lent_connection: Final[ContextVar[object]] = ContextVar("dura_lent_connection", default=None)
+"""A connection of the application, with which a store can be opened while there may be no room for another one."""
+
+
+class RefusedError(StoreError):
+    """The server works, and has refused a statement. It may do that again."""
+
+
+class Watcher(Protocol):
+    """Waits for commits of other connections."""
+
+    def wait(self, timeout: float) -> bool:
+        """Wait up to `timeout` seconds. Returns whether there may have been a commit since the last call."""
+
+
+class PoolLock(Protocol):
+    """A lock by which others can tell that a pool is alive."""
+
+    suffix: str
+    """The end of the ids of the pool's workers, which names the lock; empty if there is no lock."""
+
+    def release(self) -> None:
+        """Release the lock. It may be called again."""
+
+
+class Backend(ABC):
+    """Reads and writes one store, from any number of threads."""
+
+    may_lose_commits = False
+    """Whether a claim can outlive commits that came after it, as in a failover. Then claims note their steps."""
+
+    def __init__(self, address: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
+        self.address = address
+        """For opening the store again. It may have a password."""
+        self.path = without_password(address)
+        """The store's name in messages."""
+        self.now: Callable[[], str] = partial(present, clock)
+        """Returns the clock's time, in the store's format."""
+        self.work_signals: list[WorkSignal] = []
+        """Of the pools in this process. They are notified when a commit has made runs due."""
+        self.due_timer = DueCheckTimer()
+        self.busy_seconds = busy_timeout_ms / 1000
+        """The longest wait for a lock."""
+        self.ignores_mark = False
+        """Whether it writes to a store that `dura copy` has marked. Only that command does."""
+        self._queue = WriteQueue()
+        self._clock = clock
+        self._busy_timeout_ms = busy_timeout_ms
+        self._synchronous = synchronous
+        # The store may be a copy of one in which this process has made claims.
+        claims_version.value += 1
+
+    def write(
+        self, operation: Callable[[Transaction], R], *, alone: bool = False, patience: float = math.inf
+    ) -> R:
+        """Run an operation in a transaction and return its result once it is committed.
+
+        Args:
+            operation: It may run on another thread, and more than once, so it must not read context variables or call the user's
+                code, unless `alone`.
+            alone: Run it on this thread and its connection, in a transaction of its own.
+            patience: The longest wait for the lock, in seconds, if that is less than the busy timeout.
+
+        Raises:
+            StoreBusy: The lock was not free in time.
+            StoreError: The store cannot be written; the message says why. Nothing was changed.
+            CommitUnknown: The disk or the connection failed during the commit.
+            Exception: Whatever the operation raised; its changes are rolled back.
+        """
+        request: WriteRequest[R] = WriteRequest(operation, alone=alone)
+        request.give_up_at = monotonic() + patience
+        return self._serve(request)
+
+    def write_together(
+        self,
+        operation: Callable[[Transaction, Sequence[Q]], Sequence[R]],
+        argument: Q,
+        *,
+        undo: Callable[[R], object] | None = None,
+    ) -> R:
+        """`write`, for an operation that serves many callers at once.
+
+        Args:
+            operation: Is given the arguments of all callers and returns a result for each. If it raises, it is called for each alone.
+            argument: The caller's; not None.
+            undo: Called on another thread with the committed result if an interrupt keeps it from the caller.
+        """
+        return self._serve(WriteRequest(operation, argument, undo))
+
+    @abstractmethod
+    def _serve(self, request: WriteRequest[R]) -> R:
+        """Run the request in the thread's open transaction, or in a new one."""
+
+    def _after_commit(self, transaction: Transaction) -> None:
+        if transaction.invalidates_claims:
+            claims_version.value += 1
+        if transaction.checked_due:
+            self.due_timer.restart(transaction.now)
+        if transaction.workers_to_wake:
+            for signal in self.work_signals:
+                signal.notify(transaction.workers_to_wake)
+
+    @abstractmethod
+    def read(self, query: Callable[[Connection], R]) -> R:
+        """Run a query. It sees what the calling thread's open transaction has changed."""
+
+    @abstractmethod
+    def transaction(self) -> AbstractContextManager[Transaction]:
+        """A write transaction for the block, which the calling thread's reads and writes join."""
+
+    @abstractmethod
+    def in_transaction(self) -> bool:
+        """Whether the calling thread has an open transaction, which may still be rolled back."""
+
+    @abstractmethod
+    def require_open(self, transaction: Transaction, *, to_roll_back: bool = False) -> None:
+        """Raise `TransactionError` unless this is the calling thread's open transaction. `to_roll_back`: to a savepoint, after an error."""
+
+    @abstractmethod
+    def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
+        """Run an operation in the transaction of a connection of the application, which commits it."""
+
+    def reconnecting_until(self, stopped: Callable[[], bool]) -> AbstractContextManager[None]:  # noqa: ARG002
+        """Inside the block, this thread's calls wait for a server that is down or hangs only until `stopped`, and then raise."""
+        return nullcontext()
+
+    def keeping_leases(self) -> AbstractContextManager[None]:
+        """Inside the block, this thread's calls wait for no connection that tasks use."""
+        return nullcontext()
+
+    def checked(self, tx: Transaction, settlement: Settlement) -> Settlement:  # noqa: ARG002
+        """The settlement, or if one of its steps is lost, one that hands the run back."""
+        return settlement
+
+    def require_steps(self, connection: Connection, task_id: str, steps: Collection[str]) -> None:  # noqa: B027
+        """Raise `StoreError`, as for a broken connection, if one of the steps that a claim has stored is lost."""
+
+    def last_break(self) -> float:
+        """Changes whenever this process finds a connection broken."""
+        return 0.0
+
+    def storable_step(self, name: str) -> str:
+        """Return a step's name, or raise `NotStorable` before the step has an effect whose result could not be stored."""
+        return name
+
+    def was_disconnected(self, error: BaseException) -> bool:
+        """Whether the error comes from a broken connection to this store."""
+        return isinstance(error, StoreError) and error.disconnected and error.path == self.path
+
+    def was_unavailable(self, error: BaseException) -> bool:
+        """Whether the error comes from a broken connection to this store, or from a copy that has closed it."""
+        return self.was_disconnected(error) or (isinstance(error, StoreMoved) and error.path == self.path)
+
+    @abstractmethod
+    def watcher(self) -> AbstractContextManager[Watcher]:
+        """Notice commits, inside the block."""
+
+    @abstractmethod
+    def pool_lock(self) -> PoolLock:
+        """Take a lock that is held until it is released or this process ends."""
+
+    @abstractmethod
+    def living(self, numbers: Collection[str]) -> dict[str, bool]:
+        """Whether the lock of each of these pools is held. Empty if that cannot be known."""
+
+    @abstractmethod
+    def findings(self) -> tuple[Finding, ...]:
+        """What is wrong with the store. Reads all of it."""
+
+    def notes(self) -> tuple[str, ...]:
+        """Risks that an operator should know of, even if the store is sound."""
+        return ()
+
+    @abstractmethod
+    def compact(self) -> tuple[int, int]:
+        """Rewrite the store without its free space. Returns its size before and after, in bytes."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close connections that are not in use. The next call opens one again."""
+
+
+def forked_inside_update(path: str) -> StoreError:
+    """The error for a child process that returns from the function of `update_state`."""
+    return StoreError(
+        f"{path}: this process was forked inside the function of update_state, and the update is its "
+        "parent's to finish. Nothing was written here; end the child with os._exit.",
+        path=path,
+    )

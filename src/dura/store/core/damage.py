@@ -1,0 +1,167 @@
+"""Values that cannot be read, because they are not UTF-8, not JSON, not a time, or of the wrong type.
+
+Damaged pages contain them, and programs that write to the file themselves can leave them. `dura check` lists them all, and
+`damaged_runs` fails live runs that have one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from dura.clock import from_text
+from dura.codec import decode
+from dura.errors import UNREADABLE, DamagedValue, raised_by_dura
+from dura.reserved import StateNamespace
+from dura.retry import delay_seconds
+from dura.store.core.connection import Connection
+from dura.store.core.statement import Statement
+
+Stream = Callable[[str], Iterable[Any]]
+"""Yields the rows of a query without holding them all in memory."""
+
+TABLES: Final = ("tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts")
+
+_JSON: Final = frozenset({
+    "tasks.params", "tasks.completed_payload", "tasks.retry_strategy", "tasks.steps", "runs.result", "runs.failure_reason",
+    "checkpoints.state", "events.payload", "state.value", "tasks.first_params", "tasks.owed",
+})  # fmt: skip
+
+_KEYS: Final = frozenset({
+    "tasks.task_id", "runs.run_id", "checkpoints.task_id", "checkpoints.checkpoint_name", "events.event_name", "waits.task_id",
+    "waits.step_name", "state.namespace", "state.key", "step_attempts.task_id", "step_attempts.step_name",
+})  # fmt: skip
+"""Columns that identify a row to people."""
+
+_TYPES: Final[dict[type, str]] = {str: "text", bytes: "a BLOB", int: "a whole number", float: "a number"}
+
+_COLUMNS: Final = Statement(
+    sqlite="""SELECT name, type = 'INTEGER', "notnull" OR pk FROM pragma_table_info(?) ORDER BY cid""",
+    postgres="""
+        SELECT attname, atttypid = 'bigint'::regtype, attnotnull FROM pg_attribute
+        WHERE attrelid = ?::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum
+    """,
+)
+
+
+# --- text that is not UTF-8 -------------------------------------------------------------------------------------------
+
+
+class Undecodable(str):
+    """Text that is not UTF-8, with escapes in place of the bytes that cannot be read."""
+
+    __slots__ = ()
+
+
+def text_of(raw: bytes) -> str:
+    """Decode stored text, even if it is not UTF-8."""
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return Undecodable(raw.decode(errors="backslashreplace"))
+
+
+@contextmanager
+def any_text(connection: Connection) -> Iterator[None]:
+    """Let the connection read text that is not UTF-8 too."""
+    before = connection.text_factory
+    connection.text_factory = text_of
+    try:
+        yield
+    finally:
+        connection.text_factory = before
+
+
+def fetch(connection: Connection, sql: str, values: Sequence[Any] = ()) -> list[Any]:
+    """Return all rows of a query, even with text that is not UTF-8."""
+    with any_text(connection):
+        return connection.execute(sql, values).fetchall()
+
+
+# --- finding damaged values -------------------------------------------------------------------------------------------
+
+
+class Column(NamedTuple):
+    """A column of the schema."""
+
+    table: str
+    name: str
+    type: type
+    required: bool
+
+    @property
+    def path(self) -> str:
+        """The name in messages: `tasks.params`."""
+        return f"{self.table}.{self.name}"
+
+    def fault(self, value: Any) -> str | None:
+        """What is wrong with a value; None if it can be read. The value may be a secret, and is not repeated."""
+        if value is None:
+            return "is missing" if self.required else None
+        if type(value) is Undecodable:
+            return "is not UTF-8 text"
+        if (stored := type(value)) is not self.type:
+            return f"is {_TYPES[stored]} instead of {_TYPES[self.type]}"
+        try:
+            if self.name.endswith("_at"):
+                return None if from_text(value).tzinfo is not None else "is not a time"
+            decoded = decode(value) if self.path in _JSON else None
+        except raised_by_dura(*UNREADABLE) as error:
+            return "is not a time" if self.name.endswith("_at") else f"is not JSON ({error})"
+        if self.path == "tasks.steps" and not isinstance(decoded, list):
+            return "is not a list of steps"
+        if self.path == "tasks.retry_strategy" and not _is_strategy(decoded):
+            return "is not a retry strategy"
+        return None
+
+
+def _is_strategy(value: Any) -> bool:
+    try:
+        delay_seconds(value, 1)
+    except raised_by_dura(*UNREADABLE):
+        return False
+    return True
+
+
+def columns_of(connection: Connection, table: str) -> list[Column]:
+    """Return a table's columns in their order."""
+    return [
+        Column(table, name, int if is_integer else str, bool(required))
+        for name, is_integer, required in connection.execute(_COLUMNS, (table,))
+    ]
+
+
+def damaged(connection: Connection, stream: Stream, most: int) -> list[str]:
+    """Describe up to `most` damaged values, each with its column and row. Reads every row."""
+    return list(islice(_damaged(connection, stream), most))
+
+
+def _damaged(connection: Connection, stream: Stream) -> Iterator[str]:
+    for table in TABLES:
+        columns = columns_of(connection, table)
+        # Counters are compared with the tasks instead.
+        which = f"WHERE namespace != '{StateNamespace.COUNTS}'" if table == "state" else ""
+        for number, *row in stream(f"SELECT rowid, * FROM {table} {which}"):  # noqa: S608 - constants
+            for column, value in zip(columns, row, strict=True):
+                if fault := column.fault(value):
+                    key = [str(part) for each, part in zip(columns, row, strict=True) if each.path in _KEYS]
+                    yield f"{column.path} {fault}, in row {number} ({', '.join(key)})"
+
+
+# --- errors -----------------------------------------------------------------------------------------------------------
+
+
+def unreadable(error: Exception, path: str, what: str = "something in it") -> DamagedValue:
+    """Return the error for a stored value that cannot be read; `what` is for example `the result of step 'charge'`."""
+    return damaged_store(path, f"{what} cannot be read ({type(error).__name__}: {error})")
+
+
+def damaged_store(path: str, why: str) -> DamagedValue:
+    """Return the error for a file with a value that the schema forbids."""
+    return DamagedValue(
+        f"{path} seems to be damaged: {why}. Keep a copy, run `dura check` on it, and restore a backup. If the check finds "
+        "nothing, this is a bug in dura: please report it.",
+        path=path,
+    )

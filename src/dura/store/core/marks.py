@@ -1,0 +1,77 @@
+"""The mark that `dura copy` puts on its source and its target. A marked store refuses every write; see `copying`."""
+
+from __future__ import annotations
+
+import json
+from typing import Literal, NamedTuple
+
+from dura.errors import StoreMoved
+from dura.reserved import StateNamespace
+from dura.shell import quoted_path
+from dura.store.core import state
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+
+
+class Mark(NamedTuple):
+    """The part that a store has in a copy."""
+
+    copy_id: str
+    stage: Literal["leaving", "moved", "arriving"]
+    other: str
+    """The address of the other store, without its password."""
+
+    @classmethod
+    def parse(cls, stored: str) -> Mark:
+        """Read it from JSON."""
+        return cls(**json.loads(stored))
+
+    @property
+    def what(self) -> str:
+        """What has become of the store, for example `has moved to ADDRESS`."""
+        words = {
+            "leaving": "is being moved to",
+            "moved": "has moved to",
+            "arriving": "is an unfinished copy of",
+        }
+        return f"{words[self.stage]} {self.other}"
+
+    def refusal(self, path: str) -> StoreMoved:
+        """The error for a write to the store that has this mark."""
+        this, other = quoted_path(path), quoted_path(self.other)
+        advice = {
+            "leaving": "If the copy was interrupted, "
+            f"`dura copy {this} {other}` continues it, and `dura copy {this} --abort` calls it off.",
+            "moved": "Use that address.",
+            "arriving": f"If the copy was interrupted, `dura copy {other} {this}` finishes it.",
+        }
+        return StoreMoved(
+            f"{path} {self.what}. Nothing was written. {advice[self.stage]}",
+            path=path,
+            for_good=self.stage == "moved",
+        )
+
+
+def mark_of(connection: Connection) -> Mark | None:
+    """The store's mark, if it has one."""
+    stored = state.get(connection, StateNamespace.COPY, "mark")
+    return None if stored is None else Mark.parse(stored)
+
+
+def locked_mark(tx: Transaction) -> Mark | None:
+    """Wait for all other writers, and return the mark. Those that come later see what this transaction makes of it."""
+    tx.lock_store()
+    return mark_of(tx.connection)
+
+
+def set_mark(tx: Transaction, mark: Mark | None) -> None:
+    """Replace or remove the mark, after `locked_mark`."""
+    if mark is None:
+        state.delete(tx, StateNamespace.COPY, "mark")
+    else:
+        state.put(tx, StateNamespace.COPY, [("mark", json.dumps(mark._asdict()))])
+
+
+def require_permission(tx: Transaction) -> None:
+    """Raise `StoreError` if this user may not set a mark. Changes nothing."""
+    tx.execute("DELETE FROM state WHERE false")

@@ -1,0 +1,88 @@
+"""Ends the leases of workers whose process has died (see `Backend.living`), so that their runs can continue before the leases expire."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from dura.clock import add_seconds
+from dura.ids import new_id
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+
+_DIGITS: Final = 6
+"""Hexadecimal digits of a pool's number. If two pools had the same one, both would count as alive until both have ended."""
+
+_NUMBER: Final = re.compile(rf":[0-9]+:worker_[0-9]+~([0-9a-f]{{{_DIGITS}}})\Z")
+"""Finds the pool's number in a worker's id. A program is unlikely to choose an id of this form."""
+
+_MOST_DOUBLINGS: Final = 20
+"""Of a second: 12 days, more than any lease."""
+
+
+class LeaseHolder(NamedTuple):
+    """The worker that holds a running run, and the end of its lease."""
+
+    run_id: str
+    claim_token: int
+    worker_id: str
+    expires_at: str
+    reclaims: int
+
+    def end_if_dead(self, now: str) -> str:
+        """When the lease should end if the holder is found dead now.
+
+        That is at once the first time. Then the run waits for about 1 s, 3 s, 7 s and so on, up to the end of its lease, so that a task
+        that kills its process does not take down one process after another. Each run waits for up to half as long more or less: those
+        that died together come back at different times, and the innocent ones can finish.
+        """
+        wait = 2 ** min(self.reclaims, _MOST_DOUBLINGS) - 1
+        spread = 0.5 + crc32(self.run_id.encode(errors="replace")) / 2**32
+        return min(self.expires_at, add_seconds(now, wait * spread))
+
+
+def new_pool_number() -> str:
+    """A random number for a pool, in hexadecimal digits."""
+    return new_id()[-_DIGITS:]
+
+
+def pool_number(worker_id: str) -> str | None:
+    """The number of the worker's pool; None if its id has none."""
+    found = _NUMBER.search(worker_id)
+    return None if found is None else found[1]
+
+
+def holders(connection: Connection, after: str, limit: int) -> list[LeaseHolder]:
+    """The holders whose leases expire next after a time.
+
+    Worker ids without the number of a pool are left empty, because a damaged one would prevent all others from being read.
+    """
+    rows = connection.execute(
+        """
+        SELECT run_id, claim_token, CASE WHEN claimed_by LIKE '%:worker_%~______' THEN claimed_by ELSE '' END,
+               claim_expires_at, CAST(reclaims AS INTEGER)
+        FROM runs INDEXED BY runs_running
+        WHERE state = 'running' AND claim_expires_at > ? AND typeof(claim_expires_at) = 'text'
+        ORDER BY claim_expires_at LIMIT ?
+        """,
+        (after, limit),
+    )
+    return [LeaseHolder(*row) for row in rows]
+
+
+def end_leases(tx: Transaction, dead: Sequence[LeaseHolder]) -> list[LeaseHolder]:
+    """End the leases of dead holders, and return those that still held their runs."""
+    busy = tx.lock_free_runs([holder.run_id for holder in dead])
+    ended = []
+    for holder in dead:
+        ends = holder.end_if_dead(tx.now)
+        if holder.run_id not in busy and tx.changes(
+            "UPDATE runs SET claim_expires_at = ? WHERE run_id = ? AND +state = 'running' AND claim_token = ? "
+            "AND claimed_by = ? AND claim_expires_at > ?",
+            (ends, holder.run_id, holder.claim_token, holder.worker_id, ends),
+        ):
+            tx.workers_to_wake += 1
+            ended.append(holder)
+    return ended

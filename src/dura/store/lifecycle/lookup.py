@@ -1,0 +1,248 @@
+"""What the engine reads: one task, how many runs are ready, and the latest failures.
+
+The monitor has queries of its own (`queries`), which also read files of dura 1.3.0 and stop after a time limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import Any, Final
+
+from dura.codec import decode
+from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
+from dura.records import FailureInfo, TaskInfo
+from dura.reserved import StateNamespace
+from dura.retry import delay_seconds
+from dura.states import State
+from dura.store.core.connection import Connection
+from dura.store.core.counts import counts
+from dura.store.core.damage import fetch
+from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.outcomes import Stored, of_group_end, of_task
+
+_MOST_IDS: Final = 500
+"""In one statement."""
+
+OLDEST_LIVE: Final = with_fragments("""
+    WITH RECURSIVE names (name) AS (
+        SELECT min(task_name) FROM main.tasks INDEXED BY tasks_live WHERE @in_tasks_live
+        UNION ALL
+        SELECT (SELECT min(task_name) FROM main.tasks INDEXED BY tasks_live
+                WHERE @in_tasks_live AND task_name > names.name)
+        FROM names WHERE names.name IS NOT NULL
+    )
+    SELECT min((SELECT min(enqueue_at) FROM main.tasks INDEXED BY tasks_live
+                WHERE @in_tasks_live AND task_name = names.name))
+    FROM names WHERE names.name IS NOT NULL
+""")
+"""When the oldest live task was spawned; NULL if there is none. Jumps along the index from one name to the next."""
+
+
+def task_info(connection: Connection, task_id: str) -> TaskInfo:
+    """A task's state, with its result or its last failure."""
+    row = connection.execute(
+        """
+        SELECT t.state, t.attempts, t.completed_payload, r.failure_reason
+        FROM tasks t LEFT JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    state, attempts, result, reason = row
+    return TaskInfo(
+        task_id=task_id,
+        state=state,
+        attempts=attempts,
+        result=decode(result) if state == State.COMPLETED else None,
+        failure_reason=decode(reason) if state == State.FAILED else None,
+    )
+
+
+def task_end(connection: Connection, task_id: str) -> tuple[Stored | None, str | None, str]:
+    """How a task has ended, when, and its latest run.
+
+    The first two are None if it is alive.
+    """
+    row = connection.execute(
+        """
+        SELECT t.state, t.terminal_at, t.last_attempt_run, COALESCE(t.completed_payload, r.failure_reason, 'null')
+        FROM tasks t LEFT JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    state, terminal_at, run_id, value = row
+    if terminal_at is None:
+        return None, None, run_id
+    return of_task(state, value), terminal_at, run_id
+
+
+def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[str, StoreMoved | None]:
+    """Which of these tasks have ended or do not exist; and with an error, those that will end in the store that this one has moved to."""
+    found: dict[str, StoreMoved | None] = dict.fromkeys(task_ids)
+    for start in range(0, len(task_ids), _MOST_IDS):
+        some = task_ids[start : start + _MOST_IDS]
+        live = connection.execute(
+            f"""
+            SELECT task_id, (SELECT value FROM state WHERE namespace = '{StateNamespace.COPY}' AND key = 'mark'
+                             AND json_extract(value, '$.stage') = 'moved')
+            FROM tasks WHERE task_id IN ({", ".join("?" * len(some))}) AND +state IN ('pending', 'running', 'sleeping')
+            """,  # noqa: S608 - placeholders
+            some,
+        )
+        for task_id, mark in live.fetchall():
+            if mark is None:
+                del found[task_id]
+            else:
+                from dura.store.core.marks import Mark  # Most programs never need it.
+
+                found[task_id] = Mark.parse(mark).refusal(path)
+    return found
+
+
+def has_live_children(connection: Connection, parent_id: str, step: str) -> bool:
+    """Whether a task lives that a step of another one has spawned."""
+    return bool(
+        connection.execute(
+            """
+            SELECT EXISTS (SELECT 1 FROM tasks INDEXED BY tasks_children
+                           WHERE parent_id = ? AND terminal_at IS NULL AND parent_step = ?)
+            """,
+            (parent_id, step),
+        ).fetchone()[0]
+    )
+
+
+def group_members(
+    connection: Connection, parent_id: str, step: str, seen: Container[str] = ()
+) -> dict[str, str]:
+    """The states of the tasks that a step has spawned, by id, in the order of their items.
+
+    A task that a requeue has replaced gives its place to the new one, unless the parent has `seen` its failure.
+    """
+    rows = connection.execute(
+        with_fragments(
+            "SELECT task_id, state, ending FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND parent_step = ? ORDER BY @sorted_rowid"
+        ),
+        (parent_id, step),
+    ).fetchall()
+    states = {task_id: state for task_id, state, _ in rows}
+    replaced = {task_id: new for task_id, _, ending in rows if (new := replacement(ending)) in states}
+    replacements, members = set(replaced.values()), {}
+    for first in states:
+        if first not in replacements:
+            task_id = first
+            while task_id in replaced and task_id not in seen:
+                task_id = replaced.pop(task_id)
+            members[task_id] = states[task_id]
+    return members
+
+
+def replacement(ending: str | None) -> str:
+    """The id of the task that has replaced a child with this `ending`; empty if none has."""
+    try:
+        found = decode(ending)
+    except raised_by_dura(*UNREADABLE):
+        return ""
+    return str(found.get("replaced_by", "")) if isinstance(found, dict) else ""
+
+
+def failed_children(connection: Connection, parent_id: str, step: str) -> Stored:
+    """Which of the tasks that a step has spawned did not complete, in order. A task that waits for all of them gets this."""
+    members = group_members(connection, parent_id, step)
+    return of_group_end([task_id for task_id, state in members.items() if state != State.COMPLETED])
+
+
+def refuse_ending(connection: Connection, task_id: str) -> None:
+    """Raise TaskCancelledError if the task will end once its steps are undone."""
+    row = connection.execute("SELECT ending FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    if row is not None and row[0] is not None:
+        raise TaskCancelledError(f"task {task_id} is being cancelled")
+
+
+def restarts(connection: Connection, task_id: str) -> int:
+    """How often a task has restarted itself."""
+    row = connection.execute("SELECT restarts FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return 0 if row is None else int(row[0])
+
+
+def own_retry_delay(connection: Connection, task_id: str, failures: int) -> float | None:
+    """Seconds until the next attempt, if the task was spawned with a retry strategy."""
+    row = connection.execute("SELECT retry_strategy FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return None if row is None or row[0] is None else delay_seconds(decode(row[0]), failures)
+
+
+def is_restricted(connection: Connection, queue: str) -> bool:
+    """Whether a queue is paused or has a limit."""
+    found = connection.execute(
+        f"SELECT 1 FROM state WHERE namespace IN ('{StateNamespace.PAUSED}', '{StateNamespace.CONCURRENCY}') AND key = ?",  # noqa: S608 - constants
+        (queue,),
+    )
+    return bool(found.fetchall())
+
+
+def failed_attempts(connection: Connection, task_id: str) -> int:
+    """How many runs of a task failed outside of its steps, since it last ended or restarted itself.
+
+    Those with a `retry_after` do not count: they were told when to come back.
+    """
+    rows = connection.execute(
+        """
+        SELECT r.state,
+               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.step') IS NULL
+                   AND json_extract(r.failure_reason, '$.retry_after') IS NULL,
+               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND CAST(json_extract(r.failure_reason, '$.final') AS BOOLEAN)
+        FROM runs r WHERE r.task_id = ? ORDER BY r.attempt DESC
+        """,
+        (task_id,),
+    )
+    failed = 0
+    for state, matches, final in rows:
+        if state in (State.CANCELLED, State.COMPLETED) or final:
+            break
+        failed += state == State.FAILED and matches
+    return failed
+
+
+def ready_runs(connection: Connection, now: str) -> int:
+    """Runs claimable now: what is pending, and sleepers that are due."""
+    pending = sum(count for _, _, state, count in counts(connection) if state == State.PENDING)
+    due = connection.execute(
+        "SELECT COUNT(*) FROM runs INDEXED BY runs_sleeping WHERE state = 'sleeping' AND available_at <= ?",
+        (now,),
+    ).fetchone()[0]
+    return pending + due  # type: ignore[no-any-return]
+
+
+def recent_failures(connection: Connection, limit: int) -> list[FailureInfo]:
+    """The latest failed attempts, newest first. A reason that cannot be read is the text that is stored."""
+    rows = fetch(
+        connection,
+        """
+        SELECT r.run_id, r.task_id, t.task_name, r.attempt, r.failed_at, r.failure_reason
+        FROM runs r INDEXED BY runs_failed JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'failed' AND r.failed_at IS NOT NULL ORDER BY r.failed_at DESC, r.rowid DESC LIMIT ?
+        """,
+        (limit,),
+    )
+    return [
+        FailureInfo(
+            run_id=run_id,
+            task_id=task_id,
+            task_name=name,
+            attempt=attempt,
+            failed_at=failed_at,
+            failure_reason=_reason(reason),
+            reason_text=reason,
+        )
+        for run_id, task_id, name, attempt, failed_at, reason in rows
+    ]
+
+
+def _reason(text: str) -> Any:
+    try:
+        return decode(text)
+    except raised_by_dura(*UNREADABLE):
+        return text

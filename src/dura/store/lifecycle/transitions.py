@@ -1,0 +1,476 @@
+"""The states of runs and tasks, and the check that the caller may change them.
+
+| From | By | To |
+| --- | --- | --- |
+| pending | `start` | running |
+| running | `complete` | completed |
+| running | `fail` | failed; a new attempt is pending or sleeping, if there is to be one |
+| running | `put_to_sleep`, `defer` | sleeping |
+| running, sleeping | `make_pending`, `give_back` | pending |
+| pending, running, sleeping | `cancel` | cancelled |
+
+A task always has the state of its latest run, so each function changes both. It also counts the transition, and how many idle
+workers the commit should wake.
+
+A claim is live while its run is running and has the claim's token. A call with another token changes nothing and raises an error
+(`require_held`). A call without a token only needs a running run, as in dura 1.3.0.
+
+Four modules change states without these functions: `spawn` inserts rows, `retention` removes them, `limits` lets tasks wait
+for their places, and `damaged_runs` fails runs that cannot be read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from dura.clock import FOREVER, add_seconds
+from dura.codec import decode
+from dura.errors import (
+    InvalidRunState,
+    LeaseLost,
+    TaskCancelledError,
+    TaskNotFound,
+    raised_by_dura,
+)
+from dura.ids import new_id
+from dura.records import ClaimedTask
+from dura.retry import deferral_seconds, next_delay
+from dura.states import SleepCause, State
+from dura.store.core.connection import Connection
+from dura.store.core.counts import count_failure
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import RetryIndividually, Transaction
+from dura.store.lifecycle.waking import (
+    LIMITED,
+    RUN_COLUMNS,
+    Run,
+    apply_limit,
+    end_waits,
+    make_pending,
+    tell_linked,
+    wake_those_that_await,
+)
+
+_UNREADABLE_STRATEGY_DELAY: Final = 30.0
+"""Seconds before the next attempt of a task whose stored strategy cannot be read."""
+
+_RENEWAL_PART: Final = 0.1
+"""The part of a lease that passes before it is renewed, which spares quick steps a write to the index of leases."""
+
+LONGEST_LOG: Final = 20_000
+"""Characters that are kept of what a run has logged."""
+
+NO_LONGER_HELD: Final = (InvalidRunState, TaskNotFound, TaskCancelledError)
+"""What a call on a run raises when it was taken back, settled, cancelled or removed meanwhile."""
+
+
+_CANCELLED_SINCE: Final = "CAST(json_extract(ending, '$.claim') AS INTEGER) IS (SELECT claim_token FROM runs WHERE run_id = last_attempt_run)"
+"""Whether a task with an `ending` was cancelled during its run's current claim, which therefore has not undone anything."""
+
+_RUN: Final = f"""
+    SELECT {RUN_COLUMNS}, r.state, r.claim_token FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?
+"""  # noqa: S608 - constants
+
+
+class Claim(NamedTuple):
+    """A claim that was made: the run as it is now, and the worker that holds it."""
+
+    run_row: int
+    task_row: int
+    """Their rowids."""
+    run_id: str
+    task_id: str
+    attempt: int
+    name: str
+    params: str
+    """JSON, which the caller decodes outside the transaction, so that a damaged value stops no other claim."""
+    claim_token: int
+    queue: str
+    reclaims: int
+    deferrals: int
+    fresh: bool
+    """Whether none of the task's steps has finished, has failed or waits."""
+    deadline_at: str
+    """When the task fails, whatever it does; empty: never."""
+    ending: str
+    """How the task will end, once this run has undone its steps; empty: it is an ordinary run."""
+    linked: int
+    """See `waking.Run`."""
+    undoes: int
+    by_name: int
+    worker_id: str
+    lease_seconds: float
+    expires_at: str
+
+
+class Settlement(NamedTuple):
+    """How a handler ended: with a result, or with a reason for its failure."""
+
+    run_id: str
+    task_id: str
+    queue: str
+    name: str
+    token: int | None
+    linked: int
+    """Whether the end of the task concerns others (see `waking.Run`)."""
+    result: str | None = None
+    """JSON; None: the attempt failed."""
+    reason: str = "null"
+    """JSON: why it failed."""
+    retryable: bool = True
+    delay: float | None = None
+    """Seconds until the next attempt, in place of the task's own strategy. None: that applies."""
+    undone: bool = False
+    """Whether the handler has nothing left to undo, so that the task can end."""
+    interrupted: bool = False
+    """Whether the handler only has to resume later, after `delay`. Like a crash, that is no failure: the run keeps its attempt."""
+    steps: Collection[str] = ()
+    """The steps that the claim has stored, where a failover can lose commits (see `failover`)."""
+
+    @classmethod
+    def of(cls, task: ClaimedTask, **how: Any) -> Settlement:
+        """That of a claimed run."""
+        return cls(task.run_id, task.task_id, task.queue, task.name, task.claim_token, task.linked, **how)
+
+
+def require_held(tx: Transaction, run_id: str, token: int | None) -> Run:
+    """The run, if the caller holds it. `token` is the caller's; None for a call without one.
+
+    Raises:
+        TaskNotFound: The run does not exist.
+        TaskCancelledError: Its task was cancelled.
+        LeaseLost: The caller's claim is no longer live.
+        InvalidRunState: The run is not running (a call without a token).
+    """
+    tx.lock_runs([run_id])
+    row = tx.execute(_RUN, (run_id,)).fetchone()
+    if row is None:
+        raise TaskNotFound(
+            f"run {run_id or '(empty)'} does not exist: its task was never spawned in this store, or cleanup removed it"
+        )
+    *run, state, claim_token = row
+    check_claim(run_id, state, claim_token, token)
+    return Run(*run)
+
+
+def check_claim(run_id: str, state: str, row_token: int, token: int | None) -> None:
+    """Raise unless the caller's token holds the run, which has `state` and `row_token`."""
+    if state == State.CANCELLED:
+        raise TaskCancelledError(f"run {run_id} was cancelled; its handler should stop")
+    if token is not None and (state != State.RUNNING or row_token != token):
+        raise LeaseLost(
+            f"the claim on run {run_id} is no longer live: the run is {state}"
+            f"{' under another claim' if state == State.RUNNING else ''}. Its lease ran out or it was settled."
+        )
+    if state != State.RUNNING:
+        raise InvalidRunState(f"run {run_id} is {state}, not running")
+
+
+def start(tx: Transaction, claims: Sequence[Claim]) -> None:
+    """Pending runs become running, held by these claims."""
+    runs, tasks = [], []
+    for claim in claims:
+        runs.append((claim.worker_id, claim.expires_at, claim.claim_token, tx.now, claim.run_row))
+        tasks.append((tx.now, claim.task_row))
+        tx.count_transition(claim.queue, claim.name, State.PENDING, State.RUNNING)
+    tx.executemany(
+        """
+        UPDATE runs SET state = 'running', claimed_by = ?, claim_expires_at = ?, claim_token = ?,
+                        started_at = COALESCE(started_at, ?)
+        WHERE rowid = ?
+        """,
+        runs,
+    )
+    tx.executemany(
+        "UPDATE tasks SET state = 'running', first_started_at = COALESCE(first_started_at, ?) WHERE rowid = ?",
+        tasks,
+    )
+
+
+def renew_lease(tx: Transaction, run_id: str, token: int, seconds: float) -> str:
+    """Let the lease of a live claim end `seconds` from now, if at least a tenth of it has passed.
+
+    Returns:
+        When the lease has to be renewed again; an empty text if the claim is no longer live.
+    """
+    tx.lock_runs([run_id])
+    row = tx.execute(
+        "SELECT claim_expires_at FROM runs WHERE run_id = ? AND +state = 'running' AND claim_token = ?",
+        (run_id, token),
+    ).fetchone()
+    if row is None:
+        return ""
+    expires_at: str = row[0]
+    if expires_at < add_seconds(tx.now, (1 - _RENEWAL_PART) * seconds):
+        expires_at = add_seconds(tx.now, seconds)
+        tx.execute("UPDATE runs SET claim_expires_at = ? WHERE run_id = ?", (expires_at, run_id))
+    return next_renewal(expires_at, seconds)
+
+
+def live_claims(connection: Connection) -> dict[str, tuple[int, int]]:
+    """The running runs, with their tokens, and 1 for those whose tasks are to end once their steps are undone."""
+    rows = connection.execute(
+        """
+        SELECT r.run_id, r.claim_token, t.ending IS NOT NULL
+        FROM runs r INDEXED BY runs_running JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'running'
+        """
+    )
+    return {run_id: (token, ending) for run_id, token, ending in rows}
+
+
+@lru_cache(16)  # Claims that are made together expire together.
+def next_renewal(expires_at: str, seconds: float) -> str:
+    """When a lease of this length that ends at `expires_at` has to be renewed."""
+    return add_seconds(expires_at, (_RENEWAL_PART - 1) * seconds)
+
+
+def complete(tx: Transaction, run_id: str, token: int | None, result: str) -> None:
+    """The caller's run becomes completed, with a result (JSON), and its task too."""
+    run = require_held(tx, run_id, token)
+    complete_all(tx, [Settlement(run.run_id, run.task_id, run.queue, run.name, None, run.linked, result)])
+
+
+def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
+    """Running runs become completed, and their tasks too. The caller has locked them.
+
+    Raises:
+        RetryIndividually: One of several is not held by its caller.
+        EngineError: The only one is not held by its caller, and why. Nothing was changed.
+    """
+    runs, tasks, waits = [], [], []
+    for done in settlements:
+        runs.append((tx.now, done.result, done.run_id, done.token))
+        tasks.append((done.result, tx.now, done.task_id))
+        waits.append((done.task_id,))
+    completed = tx.executemany(
+        """
+        UPDATE runs SET state = 'completed', completed_at = ?, result = ?, claim_expires_at = NULL
+        WHERE run_id = ? AND +state = 'running' AND claim_token = COALESCE(?, claim_token)
+        """,
+        runs,
+    ).rowcount
+    if completed < len(settlements):
+        if len(settlements) > 1:
+            raise RetryIndividually
+        require_held(tx, settlements[0].run_id, settlements[0].token)
+    ended = tx.executemany(_COMPLETE_TASK, tasks).rowcount
+    if ended < len(settlements):
+        if len(settlements) > 1:
+            raise RetryIndividually
+        _return_cancelled(tx, settlements[0].run_id)
+        return
+    if tx.executemany("DELETE FROM waits WHERE task_id = ?", waits).rowcount:
+        for done in settlements:
+            wake_those_that_await(tx, done.task_id)
+    for done in settlements:
+        tx.count_transition(done.queue, done.name, State.RUNNING, State.COMPLETED)
+        if done.linked:
+            tell_linked(tx, done.task_id)
+
+
+_COMPLETE_TASK: Final = f"""
+    UPDATE tasks SET state = 'completed', completed_payload = ?, terminal_at = ?
+    WHERE task_id = ? AND (ending IS NULL OR NOT {_CANCELLED_SINCE})
+"""  # noqa: S608 - constants
+
+
+def _return_cancelled(tx: Transaction, run_id: str) -> None:
+    """Make a completed run pending again: its task was cancelled while it ran, and its steps have to be undone."""
+    tx.execute(
+        "UPDATE runs SET state = 'pending', completed_at = NULL, result = NULL WHERE run_id = ?", (run_id,)
+    )
+    run = Run(*tx.execute(_RUN, (run_id,)).fetchone()[: len(Run._fields)])
+    make_pending(tx, run, State.RUNNING, available_at=tx.now)
+
+
+def fail(
+    tx: Transaction,
+    run: Run,
+    reason: str,
+    *,
+    retryable: bool,
+    delay: float | None = None,
+    undone: bool = False,
+) -> None:
+    """A running run becomes failed, with a reason (JSON). Its task gets a new attempt if it may, or fails too.
+
+    `delay` and `undone`: see `Settlement`. A task that may have something to undo does not fail yet: the run is due again, to do that.
+    The same happens if the task was cancelled while it ran.
+    """
+    strategy, max_attempts, undoes, deadline, ends, cancelled_since = tx.execute(
+        with_fragments(
+            "SELECT @strategy_bytes, max_attempts, undoes, deadline_at, ending IS NOT NULL, "  # noqa: S608 - constants
+            f"ending IS NOT NULL AND {_CANCELLED_SINCE} FROM tasks WHERE task_id = ?"
+        ),
+        (run.task_id,),
+    ).fetchone()
+    if cancelled_since:
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+        return
+    if max_attempts is not None and run.attempt >= max_attempts and not ends:
+        delay = None
+    elif delay is None and retryable and (max_attempts is None or run.attempt < max_attempts):
+        try:
+            delay = next_delay(decode(strategy), run.attempt, max_attempts)
+        except raised_by_dura(ValueError, RecursionError):
+            delay = _UNREADABLE_STRATEGY_DELAY
+    if delay is None and undoes and not undone and not ends:
+        undo_first(tx, run, State.RUNNING, State.FAILED, reason)
+        return
+    tx.execute(
+        "UPDATE runs SET state = 'failed', failed_at = ?, failure_reason = ?, claim_expires_at = NULL WHERE run_id = ?",
+        (tx.now, reason, run.run_id),
+    )
+    if delay is not None:
+        available_at = add_seconds(tx.now, delay) if delay > 0 else tx.now
+        if deadline is not None and not ends:
+            available_at = min(available_at, max(deadline, tx.now))
+        add_attempt(tx, run, State.RUNNING, available_at)
+    else:
+        tx.execute(
+            "UPDATE tasks SET state = 'failed', terminal_at = ?, last_attempt_run = ? WHERE task_id = ?",
+            (tx.now, run.run_id, run.task_id),
+        )
+        end_waits(tx, run)
+        tx.count_transition(run.queue, run.name, State.RUNNING, State.FAILED)
+    count_failure(tx, run.run_id)
+
+
+def fail_settled(tx: Transaction, run: Run, settlement: Settlement) -> None:
+    """A running run becomes failed, as its settlement says; or resumes later, if it was only interrupted."""
+    if settlement.interrupted:
+        _pause(tx, run, settlement.delay)
+        return
+    fail(
+        tx, run, settlement.reason,
+        retryable=settlement.retryable, delay=settlement.delay, undone=settlement.undone,
+    )  # fmt: skip
+
+
+def _pause(tx: Transaction, run: Run, seconds: float | None) -> None:
+    """A running run resumes after some seconds, or when its task has to end. None: it keeps its position in the queue."""
+    if seconds is None:
+        make_pending(tx, run, State.RUNNING)
+        return
+    deadline, cancelled_since = tx.execute(
+        f"SELECT CASE WHEN ending IS NULL THEN deadline_at END, ending IS NOT NULL AND {_CANCELLED_SINCE} FROM tasks WHERE task_id = ?",  # noqa: S608 - constants
+        (run.task_id,),
+    ).fetchone()
+    until = min(add_seconds(tx.now, seconds), deadline or FOREVER)
+    if cancelled_since or until <= tx.now:
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+    else:
+        put_to_sleep(tx, run, SleepCause.BACKOFF, until)
+
+
+def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> str:
+    """Add the attempt after `run`, which has ended. `before` is the task's state until now. Returns the new run's id."""
+    run_id, sleeps = new_id(), available_at > tx.now
+    state = State.SLEEPING if sleeps else State.PENDING
+    tx.execute(
+        """
+        INSERT INTO runs (run_id, task_id, attempt, state, available_at, priority, queue, sleep_cause)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+        """,
+        (run_id, run.task_id, run.attempt + 1, state, available_at, run.priority, run.queue,
+         SleepCause.BACKOFF if sleeps else None),
+    )  # fmt: skip
+    tx.execute(
+        "UPDATE tasks SET state = ?, attempts = ?, max_attempts = max(max_attempts, attempts + 1), last_attempt_run = ?, terminal_at = NULL WHERE task_id = ?",
+        (state, run.attempt + 1, run_id, run.task_id),
+    )
+    tx.execute("UPDATE waits SET run_id = ? WHERE task_id = ?", (run_id, run.task_id))
+    tx.count_transition(run.queue, run.name, before, state)
+    tx.workers_to_wake += 1
+    if run.linked == LIMITED and not sleeps:
+        apply_limit(tx, run.task_id)
+    return run_id
+
+
+def give_back(tx: Transaction, run_id: str, token: int | None) -> None:
+    """End the caller's claim as if it had never been made: the run is due now, with the same attempt."""
+    make_pending(tx, require_held(tx, run_id, token), State.RUNNING, available_at=tx.now)
+
+
+def note_unreached(tx: Transaction, run_id: str, token: int, steps: str | None) -> None:
+    """Note which finished steps a run's function no longer calls (JSON)."""
+    tx.execute("UPDATE runs SET unreached = ? WHERE run_id = ? AND claim_token = ?", (steps, run_id, token))
+
+
+def note_progress(tx: Transaction, run_id: str, progress: str | None, lines: str) -> None:
+    """Note how far a run is (JSON), and add lines to its log, which keeps the last ones."""
+    tx.lock_runs([run_id])
+    tx.execute(
+        "UPDATE runs SET progress = COALESCE(:progress, progress), log = CASE WHEN :lines = '' THEN log "
+        "ELSE substr(COALESCE(log, '') || :lines, max(length(COALESCE(log, '') || :lines) - :longest, 0) + 1) END WHERE run_id = :run",
+        {"progress": progress, "lines": lines.replace("\0", "\ufffd"), "longest": LONGEST_LOG, "run": run_id},
+    )
+
+
+def put_to_sleep(
+    tx: Transaction, run: Run, cause: SleepCause, until: str, *, wake_event: str | None = None
+) -> None:
+    """A running run becomes sleeping, until a time (`FOREVER`: none) or an event."""
+    tx.execute(
+        "UPDATE runs SET state = 'sleeping', sleep_cause = ?, wake_event = ?, available_at = ?, claimed_by = NULL, "
+        "claim_expires_at = NULL WHERE run_id = ?",
+        (cause, wake_event, until, run.run_id),
+    )
+    tx.execute("UPDATE tasks SET state = 'sleeping' WHERE task_id = ?", (run.task_id,))
+    tx.count_transition(run.queue, run.name, State.RUNNING, State.SLEEPING)
+    tx.workers_to_wake += until != FOREVER
+
+
+def defer(tx: Transaction, run_id: str, token: int | None, unfit: str | None = None) -> float:
+    """Leave the caller's run to workers that have a handler for it. Returns for how many seconds.
+
+    `unfit` says why the caller's handler cannot run it.
+    """
+    run = require_held(tx, run_id, token)
+    delay = deferral_seconds(run.deferrals)
+    put_to_sleep(tx, run, SleepCause.DEFERRED, add_seconds(tx.now, delay))
+    tx.execute("UPDATE runs SET deferrals = deferrals + 1, unfit = ? WHERE run_id = ?", (unfit, run_id))
+    return delay
+
+
+def cancel(tx: Transaction, run: Run, before: str) -> None:
+    """A live task becomes cancelled, with its latest run."""
+    tx.execute(
+        "UPDATE tasks SET state = 'cancelled', terminal_at = ? WHERE task_id = ?", (tx.now, run.task_id)
+    )
+    tx.execute(
+        "UPDATE runs SET state = 'cancelled', claim_expires_at = NULL, sleep_cause = NULL, wake_event = NULL "
+        "WHERE task_id = ? AND state IN ('pending', 'running', 'sleeping')",
+        (run.task_id,),
+    )
+    end_waits(tx, run)
+    tx.count_transition(run.queue, run.name, before, State.CANCELLED)
+
+
+def undo_first(tx: Transaction, run: Run, before: str, ends_as: State, reason: str) -> None:
+    """A live task gets a last run, in which its handler undoes what it has done. Then it ends, as `ends_as` and with this reason (JSON).
+
+    A running run that is to be cancelled stays with its worker, which notices at its next step, so that the result of the present one is
+    stored and can be undone. Its claim is noted: however it ends, another one follows.
+    """
+    stays = before == State.RUNNING and ends_as == State.CANCELLED
+    claim = tx.execute(_RUN, (run.run_id,)).fetchone()[-1] if stays else "null"
+    ending = f'{{"state":"{ends_as}","reason":{reason},"claim":{claim}}}'
+    tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (ending, run.task_id))
+    tx.invalidates_claims = True
+    if not stays and before != State.PENDING:
+        make_pending(tx, run, State(before), available_at=tx.now)
+
+
+def end_undone(tx: Transaction, run: Run, reason: str | None) -> None:
+    """A task whose steps were undone ends: it becomes failed, with a reason (JSON), or cancelled."""
+    tx.execute(
+        "UPDATE tasks SET ending = substr(ending, 1, length(ending) - 1) || ? WHERE task_id = ?",
+        (',"undone":true}', run.task_id),
+    )
+    if reason is None:
+        cancel(tx, run, State.RUNNING)
+    else:
+        fail(tx, run, reason, retryable=False, undone=True)

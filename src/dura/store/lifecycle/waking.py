@@ -1,0 +1,173 @@
+"""Making runs pending, and waking those that sleep when what they wait for has happened: an event, or the end of other tasks.
+
+A run that waits for one thing sleeps on its event. One that waits for several sleeps on `ANY_EVENT` if each of them wakes it, or on
+`ALL_EVENTS` if only the last one does. Then every outcome is stored when it comes, so nobody has to look again for those that came before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED, LIMIT_STEP
+from dura.states import State
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
+from dura.store.lifecycle.outcomes import REMOVED, Stored, write
+
+SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
+"""What a run with several waits sleeps on, as SQL."""
+
+IS_STEP_WAIT: Final = f"(step_name != '{AWAITED}' AND step_name != '{LIMIT_STEP}')"
+"""Whether a row of `waits` is a step's own wait, as SQL."""
+
+ALL_ROWS: Final = 2**63 - 1
+
+
+class Run(NamedTuple):
+    """A task's latest run, as far as transitions need to know it."""
+
+    run_id: str
+    task_id: str
+    attempt: int
+    priority: int
+    queue: str
+    deferrals: int
+    name: str
+    """The task's."""
+    linked: int
+    """Whether the end of the task concerns others: the one that spawned it (1), or also those that share its limit (`LIMITED`)."""
+
+    def check_types(self) -> None:
+        """Raise TypeError for values of a wrong type, which a damaged row may hold."""
+        if tuple(map(type, self)) != (str, str, int, int, str, int, str, int):
+            raise TypeError("a run, or its task, holds a value of a wrong type")
+
+
+LIMITED: Final = 2
+
+LINKED: Final = (
+    f"CASE WHEN t.limit_key IS NOT NULL THEN {LIMITED} WHEN t.parent_id IS NOT NULL THEN 1 ELSE 0 END"
+)
+"""`Run.linked` as SQL about the task `t`."""
+
+RUN_COLUMNS: Final = (
+    f"r.run_id, r.task_id, r.attempt, r.priority, r.queue, r.deferrals, t.task_name, {LINKED}"
+)
+"""The fields of `Run`, for a query of `runs r` and `tasks t`."""
+
+
+def make_pending(tx: Transaction, run: Run, before: State, *, available_at: str | None = None) -> None:
+    """A running or sleeping run becomes pending. It is due since `available_at`, by default as it was."""
+    tx.execute(
+        "UPDATE runs SET state = 'pending', available_at = COALESCE(?, available_at), sleep_cause = NULL, wake_event = NULL, "
+        "claimed_by = NULL, claim_expires_at = NULL WHERE run_id = ?",
+        (available_at, run.run_id),
+    )
+    tx.execute("UPDATE tasks SET state = 'pending' WHERE task_id = ?", (run.task_id,))
+    tx.count_transition(run.queue, run.name, before, State.PENDING)
+    tx.workers_to_wake += 1
+    if run.linked == LIMITED:
+        apply_limit(tx, run.task_id)
+
+
+def apply_limit(tx: Transaction, task_id: str) -> None:
+    """Let a task that has a limit, and has just become pending, sleep unless there is a place for it."""
+    from dura.store.lifecycle.limits import take_place  # Only loaded by programs that have limits.
+
+    take_place(tx, task_id)
+
+
+class Woken(NamedTuple):
+    """What `wake_waiting` did."""
+
+    tasks: tuple[str, ...]
+    """Ids of the tasks that it made pending."""
+    last_row: int | None
+    """Where to continue, if there may be more waits."""
+
+
+def wake_waiting(
+    tx: Transaction,
+    event: str,
+    outcome: Callable[[], Stored],
+    at: str,
+    *,
+    after: int = 0,
+    most: int = ALL_ROWS,
+) -> Woken:
+    """Wake the runs that wait for something that has happened, unless their deadlines were before.
+
+    Args:
+        tx: The transaction.
+        event: What they wait for.
+        outcome: Returns the outcome of the steps that wait for it.
+        at: When it happened.
+        after: Only waits after this row.
+        most: Only so many waits.
+    """
+    waits = tx.locked_rows(
+        with_fragments(
+            f"""
+        SELECT w.rowid, w.step_name, r.wake_event = '{ALL_EVENTS}',
+               r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS})
+               AND (w.timeout_at IS NULL OR w.timeout_at >= ?), {RUN_COLUMNS}
+        FROM waits w INDEXED BY waits_event_name CROSS JOIN runs r ON r.run_id = w.run_id
+        CROSS JOIN tasks t ON t.task_id = w.task_id
+        WHERE @of_event AND w.rowid > ? ORDER BY @wait_order LIMIT ?
+        """  # noqa: S608 - constants
+        ),
+        (at, event, after, most),
+        task=5,
+    )
+    woken: dict[str, None] = {}
+    for _, step, needs_all, sleeps_on_it, *columns in waits:
+        run = Run(*columns)
+        # A task may wait for one event in two steps; it is woken once.
+        if (
+            sleeps_on_it
+            and run.task_id not in woken
+            and (not needs_all or _is_last(tx, run, step, outcome()))
+        ):
+            make_pending(tx, run, State.SLEEPING, available_at=tx.now)
+            woken[run.task_id] = None
+    return Woken(tuple(woken), waits[-1][0] if len(waits) == most else None)
+
+
+def _is_last(tx: Transaction, run: Run, step: str, outcome: Stored) -> bool:
+    """Store the outcome of one of the steps that a run waits for together. Returns whether it was the last one."""
+    write(tx, run.task_id, step, outcome, run.run_id)
+    tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
+    others = f"SELECT 1 FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} LIMIT 1"  # noqa: S608 - a constant
+    return tx.execute(others, (run.task_id,)).fetchone() is None
+
+
+def end_waits(tx: Transaction, run: Run) -> None:
+    """Remove the waits of a task that has ended, and wake the tasks that wait for its end."""
+    if tx.changes("DELETE FROM waits WHERE task_id = ?", (run.task_id,)):
+        wake_those_that_await(tx, run.task_id)
+    if run.linked:
+        tell_linked(tx, run.task_id)
+
+
+def wake_those_that_await(tx: Transaction, task_id: str) -> None:
+    """Wake the runs that wait for the end of a task."""
+    wake_waiting(tx, f"{ENDED}{task_id}", lambda: task_end(tx.connection, task_id)[0] or REMOVED, tx.now)
+
+
+def tell_linked(tx: Transaction, task_id: str) -> None:
+    """Pass on the place of a task that has ended, and wake its parent if that waits for no other task any more."""
+    parent, step, limit_key = tx.execute(
+        "SELECT parent_id, parent_step, limit_key FROM tasks WHERE task_id = ?", (task_id,)
+    ).fetchone()
+    if limit_key is not None:
+        from dura.store.lifecycle.limits import free_place
+
+        free_place(tx, task_id, limit_key)
+    if parent is None:
+        return
+    # Otherwise each of the last two children could see the other one alive.
+    tx.lock_name(event := f"{CHILDREN_ENDED}{parent}/{step}")
+    if not has_live_children(tx.connection, parent, step):
+        wake_waiting(tx, event, lambda: failed_children(tx.connection, parent, step), tx.now)

@@ -1,0 +1,75 @@
+"""The attempts of each step: how many have failed, when the next one is due, and whether an abandoned one still executes.
+
+A failure is stored when it happens, so it counts whatever else ends the run. A step that succeeds at once has no row.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from dura.clock import add_seconds
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.transitions import require_held
+from dura.store.operations.checkpoints import Holder
+
+
+class Attempts(NamedTuple):
+    """A row of `step_attempts`, without its key and its reason."""
+
+    failures: int = 0
+    pauses: int = 0
+    due_at: str | None = None
+    abandoned: int = 0
+    abandoned_at: str | None = None
+    abandoned_by: str | None = None
+
+
+def postpone(
+    tx: Transaction, holder: Holder, step: str, counted: Attempts, delay: float, reason: str | None
+) -> Attempts:
+    """Store a step's counts, and let it be due after `delay` seconds. Repeating the call counts nothing twice."""
+    run = require_held(tx, holder.run_id, holder.token)
+    due_at = add_seconds(tx.now, delay) if delay > 0 else None
+    tx.execute(
+        """
+        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason) VALUES (?, ?, ?, ?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason
+        """,
+        (run.task_id, step, counted.failures, counted.pauses, due_at, reason),
+    )
+    return counted._replace(due_at=due_at)
+
+
+def abandon(tx: Transaction, holder: Holder, step: str) -> None:
+    """Record that a call of a step goes on although nobody waits for it any more."""
+    require_held(tx, holder.run_id, holder.token)
+    tx.execute(
+        """
+        INSERT INTO step_attempts (task_id, step_name, abandoned, abandoned_at, abandoned_by)
+        SELECT task_id, ?, 1, ?, claimed_by FROM runs WHERE run_id = ?
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            abandoned = step_attempts.abandoned + 1, abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by
+        """,
+        (step, tx.now, holder.run_id),
+    )
+
+
+def note_return(tx: Transaction, task_id: str, step: str) -> bool:
+    """Record that an abandoned call has returned. Returns False if a requeue or a restart has forgotten it."""
+    return bool(
+        tx.changes(
+            "UPDATE step_attempts SET abandoned = abandoned - 1 WHERE task_id = ? AND step_name = ? AND abandoned > 0",
+            (task_id, step),
+        )
+    )
+
+
+def make_due(tx: Transaction, task_id: str) -> None:
+    """End the pauses of a task's steps."""
+    tx.execute("UPDATE step_attempts SET due_at = NULL WHERE task_id = ?", (task_id,))
+
+
+def reset(tx: Transaction, task_id: str) -> None:
+    """Give each step of a task all its attempts again."""
+    tx.execute("DELETE FROM step_attempts WHERE task_id = ?", (task_id,))

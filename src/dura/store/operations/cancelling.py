@@ -1,0 +1,199 @@
+"""Cancelling tasks, and with them those that they have spawned.
+
+The first tasks of a family are cancelled in the transaction that cancels the parent. If there are more, or if these have spawned others,
+a row in the state namespace `dura.cancels` names the parents, and further transactions go on. If the process dies, the next claims do.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from dura.errors import ActionRefused, TaskNotFound
+from dura.reserved import StateNamespace
+from dura.states import TERMINAL, State
+from dura.store.core.audit import Actor, record
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.transitions import cancel as cancel_run
+from dura.store.lifecycle.transitions import undo_first
+from dura.store.lifecycle.waking import RUN_COLUMNS, Run
+
+_BATCH: Final = 200
+"""Tasks that one transaction cancels with their parent."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Seen:
+    """What was on the operator's screen; None: not compared."""
+
+    run_id: str | None = None
+    claim_token: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Task:
+    """A task and its latest run."""
+
+    state: str
+    claim_token: int
+    sleep_cause: str | None
+    wake_event: str | None
+    undoes: bool
+    """Whether its handler may have to undo steps before the task ends."""
+    ending: str | None
+    """JSON: how it ends, or ended, after it was undone."""
+    deadline_at: str | None
+    run: Run
+
+    def check(self, seen: Seen, action: str) -> None:
+        """Refuse if the latest run or its claim is not the one that was seen."""
+        run = self.run
+        if seen.run_id is not None and seen.run_id != run.run_id:
+            why = f"it has moved on to attempt {run.attempt} (run {run.run_id}), which is {self.state}. Look again."
+            raise self.refused(action, why)
+        if seen.claim_token is not None and seen.claim_token != self.claim_token:
+            what = other_claim(self.claim_token, seen.claim_token)
+            raise self.refused(action, f"run {run.run_id} {what} and is {self.state}. Look again.")
+
+    def refused(self, action: str, why: str) -> ActionRefused:
+        """The error for an action that does not fit the task."""
+        return ActionRefused(f"cannot {action} task {self.run.task_id}: {why}", present=self.state)
+
+
+def other_claim(token: int, seen: int) -> str:
+    """How a run's claim differs from the one that was seen."""
+    if token < seen:
+        return f"knows no claim with the token {seen}, as if the store had been replaced by a backup since"
+    return f"has been claimed {'again ' if seen else ''}since"
+
+
+def find_task(tx: Transaction, task_id: str) -> Task:
+    """The task.
+
+    Raises:
+        TaskNotFound: It does not exist.
+    """
+    tx.lock_tasks([task_id])
+    row = tx.execute(
+        f"""
+        SELECT t.state, r.claim_token, r.sleep_cause, r.wake_event, t.undoes, t.ending, t.deadline_at, {RUN_COLUMNS}
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,  # noqa: S608 - constants
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    state, token, sleep_cause, wake_event, undoes, ending, deadline_at, *run = row
+    return Task(state, token, sleep_cause, wake_event, bool(undoes), ending, deadline_at, Run(*run))
+
+
+def cancel(
+    tx: Transaction, task_id: str, seen: Seen, by: Actor, *, undo: bool = True, children: bool = True
+) -> bool:
+    """Cancel the task. One that is terminal already is refused if something was seen; else nothing happens.
+
+    A task that may have something to undo gets a last run for that first, unless `undo` is False. The tasks that it has spawned are
+    cancelled too, unless `children` is False. Returns whether there were any; `continue_cancelling` cancels the rest of them.
+    """
+    task = find_task(tx, task_id)
+    task.check(seen, "cancel")
+    if task.state not in TERMINAL:
+        after = _cancel(tx, task, undo=undo)
+        had_children = children and _cancel_children(tx, task_id, undo=undo)
+        if had_children:
+            after += ", with the tasks that it has spawned"
+        record(tx, by, "cancel", task_id, run_id=task.run.run_id, before=task.state, after=after)
+        return had_children
+    elif seen != Seen():
+        raise task.refused("cancel", f"it is already {task.state}")
+    return False
+
+
+def _cancel(tx: Transaction, task: Task, *, undo: bool) -> str:
+    """Cancel a live task, or let it undo its steps first. Returns what becomes of it."""
+    if not undo or not _may_undo(tx, task):
+        cancel_run(tx, task.run, task.state)
+        return "cancelled"
+    if task.ending is None:
+        undo_first(tx, task.run, task.state, State.CANCELLED, "null")
+    return "undoing its steps, then cancelled"
+
+
+def _live_children(tx: Transaction, parent_id: str, most: int, *, undo: bool) -> list[str]:
+    """Children that have to be cancelled. With `undo`, those that are undoing their steps already go on."""
+    rows = tx.locked_rows(
+        f"""
+        SELECT task_id FROM tasks INDEXED BY tasks_children
+        WHERE parent_id = ? AND terminal_at IS NULL {"AND ending IS NULL" if undo else ""} LIMIT ?
+        """,  # noqa: S608 - constants
+        (parent_id, most),
+        task=0,
+    )
+    return [task_id for (task_id,) in rows]
+
+
+def _cancel_children(tx: Transaction, parent_id: str, *, undo: bool) -> bool:
+    """Cancel the first tasks that a task has spawned, and note if more are to follow. Returns whether there were any."""
+    live = _live_children(tx, parent_id, _BATCH, undo=undo)
+    for task_id in live:
+        _cancel(tx, find_task(tx, task_id), undo=undo)
+        if _live_children(tx, task_id, 1, undo=undo):
+            _note(tx, task_id, undo=undo)
+    if len(live) == _BATCH:
+        _note(tx, parent_id, undo=undo)
+    return bool(live)
+
+
+def _note(tx: Transaction, parent_id: str, *, undo: bool) -> None:
+    tx.execute(
+        "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING",
+        (StateNamespace.CANCELS, parent_id, "true" if undo else "false", tx.now),
+    )
+
+
+def continue_cancelling(tx: Transaction) -> bool:
+    """Cancel more children of one of the tasks that were noted. Returns whether there was one."""
+    row = tx.execute(
+        "SELECT rowid, key, value FROM state WHERE namespace = ? LIMIT 1", (StateNamespace.CANCELS,)
+    ).fetchone()
+    if row is None:
+        return False
+    note, parent_id, undo = row
+    tx.execute("DELETE FROM state WHERE rowid = ?", (note,))
+    _cancel_children(tx, parent_id, undo=undo == "true")
+    return True
+
+
+def _may_undo(tx: Transaction, task: Task) -> bool:
+    """Whether the task's handler may have done something that it can undo: it has begun.
+
+    A worker that left the run to others has claimed it, but not begun.
+    """
+    if not task.undoes or task.state == State.RUNNING:
+        return task.undoes
+    begun = tx.execute(
+        """
+        SELECT first_started_at IS NOT NULL AND (? = 0 OR attempts > 1
+            OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id)
+            OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id))
+        FROM tasks t WHERE task_id = ?
+        """,
+        (task.run.deferrals, task.run.task_id),
+    )
+    return bool(begun.fetchone()[0])
+
+
+def cancel_duplicates(tx: Transaction, name: str) -> tuple[str | None, int]:
+    """Cancel all live tasks of the name but the oldest. Returns its id and how many were cancelled."""
+    live = tx.locked_rows(
+        with_fragments("""
+        SELECT task_id FROM tasks INDEXED BY tasks_live
+        WHERE task_name = ? AND @in_tasks_live ORDER BY enqueue_at, rowid
+        """),
+        (name,),
+        task=0,
+    )
+    for (task_id,) in live[1:]:
+        cancel(tx, task_id, Seen(), Actor())
+    return (live[0][0], len(live) - 1) if live else (None, 0)

@@ -1,0 +1,149 @@
+"""Tasks that a step of another one spawns: one, or a group with many.
+
+A step that spawns a group has its outcome as soon as the first tasks exist: the name of the group, and how many tasks it will have. The
+others follow in transactions of their own. After a crash, the next run counts them and goes on.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Container, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from dura.reserved import CHILDREN_ENDED
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import group_members, refuse_ending
+from dura.store.lifecycle.outcomes import Stored, group_in, of_group, of_spawn, write
+from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.transitions import require_held
+from dura.store.operations import checkpoints
+from dura.store.operations.checkpoints import Holder
+from dura.store.operations.history import outcomes_of
+
+BATCH: Final = 500
+"""Tasks that one transaction spawns. That takes about five milliseconds."""
+
+
+class Group(NamedTuple):
+    """The tasks that a step has spawned, or will."""
+
+    parent_id: str
+    step: str
+    """As in their `parent_step`."""
+    size: int
+
+    @classmethod
+    def read(cls, parent_id: str, step: str, stored: Stored) -> Group:
+        """The group in the outcome of a step.
+
+        Raises:
+            Unfit: The step has done something else.
+        """
+        return cls(parent_id, *group_in(step, stored))
+
+    @property
+    def event(self) -> str:
+        """What a run waits for that waits for the end of all of them."""
+        return f"{CHILDREN_ENDED}{self.parent_id}/{self.step}"
+
+
+def spawn_children(
+    tx: Transaction, holder: Holder, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+) -> dict[str, Stored]:
+    """Spawn tasks as steps of another one, given by the names of these steps, each with its former name. Returns their outcomes.
+
+    A step in progress finishes even if its task is to be cancelled, so it may still spawn.
+    """
+    parent_id = require_held(tx, holder.run_id, holder.token).task_id
+    if not (in_step or holder.undoing):
+        refuse_ending(tx.connection, parent_id)
+    known = outcomes_of(tx.connection, parent_id, new)
+    missing = [
+        each._replace(parent_id=parent_id, parent_step=step)
+        for step, (each, _) in new.items()
+        if step not in known
+    ]
+    for each in missing:
+        if each.idempotency_key is not None:
+            # Cleanup must not remove a task that has the key before it sees this step's outcome.
+            tx.locked_rows(
+                "SELECT task_id FROM tasks WHERE idempotency_key = ?", (each.idempotency_key,), task=0
+            )
+    [refs] = spawn(tx, [missing])
+    for each, ref in zip(missing, refs, strict=True):
+        known[each.parent_step] = outcome = of_spawn(ref.task_id, in_step=in_step)
+        write(tx, parent_id, each.parent_step, outcome, holder.run_id, new[each.parent_step][1])
+    return known
+
+
+def begin_group(
+    tx: Transaction, parent_id: str, step: str, holder: Holder, size: int, first: Sequence[NewTask]
+) -> Stored:
+    """Spawn the first tasks of a group. Returns the step's outcome (see `Group.read`)."""
+    run = require_held(tx, holder.run_id, holder.token)
+    known = checkpoints.look(tx.connection, parent_id, step, holder)
+    if known is None:
+        # A task that was requeued from scratch, or that restarts itself, has spawned others in this step before.
+        group = Group(parent_id, step, size)
+        if members(tx.connection, group):
+            group = group._replace(step=f"{step} (attempt {run.attempt})")
+        _add(tx, group, first)
+        known = of_group(group.step, size)
+        write(tx, parent_id, step, known, holder.run_id)
+    return known
+
+
+def continue_group(tx: Transaction, group: Group, holder: Holder, more: Sequence[NewTask]) -> None:
+    """Spawn more tasks of a group. Only the run that holds the parent does so, so none is spawned twice."""
+    require_held(tx, holder.run_id, holder.token)
+    refuse_ending(tx.connection, group.parent_id)
+    _add(tx, group, more)
+
+
+def _add(tx: Transaction, group: Group, new: Sequence[NewTask]) -> None:
+    spawn(tx, [[each._replace(parent_id=group.parent_id, parent_step=group.step) for each in new]])
+
+
+def members(connection: Connection, group: Group, failed: Container[str] = ()) -> list[str]:
+    """The ids of the tasks that a group has so far, in order. `failed`: those whose failure the parent has seen."""
+    return list(group_members(connection, group.parent_id, group.step, failed))
+
+
+def first_params(connection: Connection, group: Group) -> list[str]:
+    """The params (JSON) with which the tasks of a group were spawned, in order."""
+    rows = connection.execute(
+        """
+        SELECT COALESCE(t.first_params, t.params)
+        FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
+        """,
+        (json.dumps(members(connection, group)),),
+    )
+    return [params for (params,) in rows]
+
+
+def results(connection: Connection, task_ids: Sequence[str]) -> list[str]:
+    """The results (JSON) of completed tasks."""
+    rows = connection.execute(
+        """
+        SELECT t.completed_payload FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
+        """,
+        (json.dumps(task_ids),),
+    )
+    return [result for (result,) in rows]
+
+
+def failures(connection: Connection, task_ids: Sequence[str]) -> list[tuple[str, str, str]]:
+    """The state of tasks that did not complete, and the reason of their last failure (JSON): name, state, reason.
+
+    Somebody may have requeued them since.
+    """
+    return connection.execute(
+        """
+        SELECT t.task_name, t.state, COALESCE((
+            SELECT r.failure_reason FROM runs r WHERE r.task_id = t.task_id AND +r.state = 'failed' ORDER BY r.attempt DESC LIMIT 1
+        ), 'null')
+        FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
+        """,
+        (json.dumps(task_ids),),
+    ).fetchall()

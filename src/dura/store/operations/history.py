@@ -1,0 +1,177 @@
+"""A task's history: what its earlier runs have recorded. A run reads it once, and appends to it.
+
+Outcomes are in the order of their rowids. That is the order in which an async function sees them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from dura.codec import decode
+from dura.errors import LeaseLost, TaskNotFound
+from dura.states import OutcomeKind
+from dura.store.core.connection import Connection
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.outcomes import Stored, forget, write
+from dura.store.lifecycle.transitions import fail, require_held
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations.attempts import Attempts
+from dura.store.operations.checkpoints import Holder, check_holder
+
+
+class Owed(NamedTuple):
+    """The undo steps that a task's function had registered when a run ended."""
+
+    steps: Sequence[str] = ()
+    after: str | None = None
+    """The latest outcome at that time. If others follow it, the function may have registered more."""
+    open: Sequence[str] = ()
+    """Some of the calls that the function was waiting for."""
+    hung: bool = False
+    """Whether the function hung between two steps after that."""
+
+
+@dataclass(slots=True)
+class History:
+    """What a task's earlier runs have recorded. Steps are known by their names."""
+
+    outcomes: dict[str, Stored] = field(default_factory=dict)
+    """In their order."""
+    step_spawns: dict[str, Stored] = field(default_factory=dict)
+    """The outcomes of spawns inside steps."""
+    former_names: dict[str, str] = field(default_factory=dict)
+    """What steps with `was=` were called before."""
+    later_names: dict[str, str] = field(default_factory=dict)
+    """The reverse."""
+    child_params: dict[str, str] = field(default_factory=dict)
+    """The params (JSON) that spawns have given their tasks."""
+    attempts: dict[str, Attempts] = field(default_factory=dict)
+    waits: dict[str, bool] = field(default_factory=dict)
+    """The steps that wait, and whether the last run was parked without getting to them."""
+    unreached: Sequence[str] = ()
+    """Finished steps that the function did not call when this run was last claimed."""
+    owed: Owed | None = None
+
+
+def read_history(connection: Connection, task_id: str, run_id: str) -> History:
+    """Read the history of the task whose run the caller holds."""
+    row = connection.execute(
+        "SELECT r.unreached, t.owed FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
+        (run_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    history = History(unreached=decode(row[0]) or (), owed=row[1] and Owed(**decode(row[1])))
+    outcomes = connection.execute(
+        with_fragments("""
+        SELECT checkpoint_name, state, kind, was, (SELECT COALESCE(first_params, params) FROM tasks t WHERE t.task_id = child_id)
+        FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid
+        """),
+        (task_id,),
+    )
+    for step, value, kind, was, params in outcomes.fetchall():
+        (history.step_spawns if kind == OutcomeKind.STEP_SPAWN else history.outcomes)[step] = Stored(
+            value, "", kind
+        )
+        if was is not None:
+            history.former_names[step], history.later_names[was] = was, step
+        if params is not None:
+            history.child_params[step] = params
+    attempts = connection.execute(
+        f"SELECT step_name, {', '.join(Attempts._fields)} FROM step_attempts WHERE task_id = ?",  # noqa: S608 - constants
+        (task_id,),
+    )
+    history.attempts = {step: Attempts(*rest) for step, *rest in attempts.fetchall()}
+    waits = connection.execute(
+        f"SELECT step_name, unreached FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}",  # noqa: S608 - constants
+        (task_id,),
+    )
+    history.waits = {step: bool(unreached) for step, unreached in waits.fetchall()}
+    return history
+
+
+class Entry(NamedTuple):
+    """An outcome to append."""
+
+    step: str
+    outcome: Stored | None
+    """None only ends the step's wait."""
+    was: str | None = None
+
+
+def append(
+    tx: Transaction, task_id: str, holder: Holder, entries: Sequence[Entry]
+) -> dict[str, Stored] | LeaseLost:
+    """Store outcomes in this order, and end the waits of their steps. Returns and raises as `keep_all`.
+
+    If the holder of an earlier claim has stored a result meanwhile, that one counts, but moves to where this run sees it.
+    """
+    tx.lock_tasks([task_id])
+    lost = check_holder(tx, task_id, entries[0].step, holder)
+    known = outcomes_of(tx.connection, task_id, [entry.step for entry in entries])
+    if lost:
+        # Results are worth keeping, since their steps have had their effects. The rest is for the next holder to decide.
+        entries = [
+            each for each in entries if each.outcome and not each.outcome.kind and each.step not in known
+        ]
+    stored = {}
+    for step, outcome, was in entries:
+        tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
+        if outcome is not None:
+            stored[step] = outcome
+            if step in known:
+                forget(tx, task_id, step)
+                if known[step].kind != OutcomeKind.CANCELLED:
+                    stored[step] = known[step]
+            write(tx, task_id, step, stored[step], holder.run_id, was)
+    tx.invalidates_claims |= bool(lost)
+    return lost or stored
+
+
+def outcomes_of(connection: Connection, task_id: str, steps: Collection[str]) -> dict[str, Stored]:
+    """The outcomes that these steps have, in their order."""
+    rows: list[Any] = connection.execute(
+        """
+        SELECT c.rowid, c.checkpoint_name, c.state, c.kind
+        FROM json_each(?) one CROSS JOIN checkpoints c ON c.task_id = ? AND c.checkpoint_name = one.value
+        """,
+        (json.dumps(list(steps)), task_id),
+    ).fetchall()
+    return {step: Stored(value, kind=kind) for _, step, value, kind in sorted(rows)}
+
+
+def note_owed(tx: Transaction, task_id: str, owed: Owed) -> None:
+    """Store which undo steps a task owes."""
+    tx.execute("UPDATE tasks SET owed = ? WHERE task_id = ?", (json.dumps(owed._asdict()), task_id))
+
+
+def fail_intact(tx: Transaction, holder: Holder, reason: str) -> None:
+    """Fail a task as if it had had no run for undoing, because it turned out to owe nothing."""
+    run = require_held(tx, holder.run_id, holder.token)
+    tx.execute("UPDATE tasks SET ending = NULL WHERE task_id = ?", (run.task_id,))
+    fail(tx, run, reason, retryable=False, undone=True)
+
+
+def note_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) -> None:
+    """Store whether a parked function has left these waits behind, as changed code does.
+
+    Such a wait keeps its deadline and its answer, in case the function gets there later. An open question is withdrawn, since its answer
+    would wake nobody; the function asks again if it gets there.
+    """
+    for step, unreached in waits.items():
+        tx.execute(
+            "UPDATE waits SET unreached = NULLIF(?, 0) WHERE task_id = ? AND step_name = ?",
+            (int(unreached), task_id, step),
+        )
+    if any(waits.values()):
+        tx.execute(
+            """
+            DELETE FROM waits WHERE task_id = ? AND unreached = 1 AND question IS NOT NULL AND (timeout_at IS NULL OR timeout_at > ?)
+            AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = waits.event_name)
+            """,
+            (task_id, tx.now),
+        )

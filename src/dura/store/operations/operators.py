@@ -1,0 +1,320 @@
+"""What operators do to tasks and state. Each action writes its audit entry in the same transaction.
+
+A call can say what its operator saw. It is refused if that has changed since, so that an action on a screen applies to what the
+screen showed, or to nothing.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+from typing import Any, Final
+
+from dura.clock import add_seconds, moment_or_never
+from dura.errors import ActionRefused
+from dura.ids import new_id
+from dura.records import TaskRef
+from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
+from dura.reserved import LIMIT_EVENT, StateNamespace
+from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
+from dura.store.core.audit import Actor, record
+from dura.store.core.counts import count_failure, uncount_failure
+from dura.store.core.state import delete, lock_key, put
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import replacement, task_info
+from dura.store.lifecycle.outcomes import has_kind, write
+from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.transitions import add_attempt, require_held
+from dura.store.lifecycle.waking import Run, make_pending
+from dura.store.operations import attempts
+from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
+from dura.store.operations.due import count_reclaim
+from dura.store.operations.history import Entry
+
+_MOST_WOKEN: Final = 1_000
+"""Idle workers that wake when a queue is resumed."""
+
+
+def extend(tx: Transaction, run_id: str, token: int | None, seconds: float, seen: Seen, by: Actor) -> str:
+    """Let the run's lease end `seconds` from now, if that is later than it ends already. Returns when it ends."""
+    tx.lock_runs([run_id])
+    if seen.claim_token is not None:
+        _check_lease(tx, run_id, seen.claim_token)
+    run = require_held(tx, run_id, token)
+    (before,) = tx.execute("SELECT claim_expires_at FROM runs WHERE run_id = ?", (run_id,)).fetchone()
+    expires_at: str = max(before, add_seconds(tx.now, seconds))
+    if expires_at > before:
+        tx.execute("UPDATE runs SET claim_expires_at = ? WHERE run_id = ?", (expires_at, run_id))
+        record(tx, by, "extend", run.task_id, run_id=run_id, before=State.RUNNING, after=expires_at)
+    return expires_at
+
+
+def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
+    """Refuse if the run is not held by the claim that was seen. `require_held` reports a run that does not exist."""
+    row = tx.execute("SELECT state, claim_token FROM runs WHERE run_id = ?", (run_id,)).fetchone()
+    if row is None or row == (State.RUNNING, seen):
+        return
+    state, token = row
+    what = f"it {other_claim(token, seen)}" if token != seen else "its claim has ended"
+    raise ActionRefused(
+        f"cannot extend the lease of run {run_id}: {what}, and it is {state}. Look again.", present=state
+    )
+
+
+def requeue(
+    tx: Transaction, task_id: str, seen: Seen, by: Actor, *, keep_checkpoints: bool, from_step: str | None
+) -> TaskRef:
+    """Give a failed or cancelled task one more attempt, due now. A task whose steps were undone is replaced by a new one."""
+    task = find_task(tx, task_id)
+    task.check(seen, "requeue")
+    if task.state not in (State.FAILED, State.CANCELLED):
+        why = f"it is {task.state}, and only failed or cancelled tasks can be requeued"
+        raise task.refused("requeue", why)
+    tx.lock_siblings(task_id)
+    after: str = State.PENDING
+    if task.ending is not None:
+        if from_step is not None:
+            why = "its steps were undone, so it can only begin from scratch. Leave out the step"
+            raise task.refused("requeue", why)
+        if json.loads(task.ending).get("undone"):
+            return _replace(tx, task, by)
+        _resume_undoing(tx, task)
+        after += ", to undo the rest of its steps"
+    elif from_step is not None:
+        _drop_steps_from(tx, task_id, from_step)
+        after += f", from step {from_step!r}"
+    elif not keep_checkpoints:
+        tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (task_id,))
+        after += ", from scratch"
+    elif task.undoes:
+        _drop_last_failures(tx, task.run)
+    if task.ending is None:
+        tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
+    tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))
+    attempts.reset(tx, task_id)
+    attempt = task.run.attempt + 1
+    if task.deadline_at is not None:
+        # It may have passed, and would end the new attempt at once.
+        tx.execute("UPDATE tasks SET deadline_at = NULL WHERE task_id = ?", (task_id,))
+    if task.state == State.FAILED:
+        uncount_failure(tx, task.run.run_id)
+    run_id = add_attempt(tx, task.run, task.state, tx.now)
+    if task.state == State.FAILED:
+        count_failure(tx, task.run.run_id)
+    record(tx, by, "requeue", task_id, run_id=run_id, before=task.state, after=after)
+    return TaskRef(task_id=task_id, run_id=run_id, attempt=attempt, created=False)
+
+
+def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
+    """Spawn a task with the parameters and the key of one whose steps were undone.
+
+    It has an id of its own. Handlers give ids to other services as idempotency keys, and the old one stands for what was undone: a bank
+    would return the refunded charge instead of making a new one.
+    """
+    task_id, run = task.run.task_id, task.run
+    if other := replacement(task.ending):
+        raise task.refused("requeue", f"task {other} has taken its place. Requeue that one")
+    columns = (
+        "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
+        "parent_id, parent_step, limit_key, limit_count"
+    )
+    values = tx.execute(f"SELECT {columns} FROM tasks WHERE task_id = ?", (task_id,)).fetchone()  # noqa: S608 - constants
+    tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
+    new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority)
+    [[ref]] = spawn(tx, [[new]])
+    tx.execute(
+        "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "
+        "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",
+        (task_id, ref.task_id),
+    )
+    if new.parent_id is not None:
+        ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}
+        tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
+    after = f"task {ref.task_id}, from scratch, since the steps were undone"
+    record(tx, by, "requeue", task_id, run_id=ref.run_id, before=task.state, after=after)
+    return ref
+
+
+def _resume_undoing(tx: Transaction, task: Task) -> None:
+    """Allow the step that the failure has named as necessary for undoing, and delete the stored failures of undo steps.
+
+    Those of other steps stay, since the function needs them to get back to where it was.
+    """
+    task_id = task.run.task_id
+    tx.execute("DELETE FROM checkpoints WHERE task_id = ? AND kind = ?", (task_id, OutcomeKind.UNDO_FAILURE))
+    if (needed := _reason(tx, task).get("needs")) is not None:
+        ending = json.loads(task.ending or "{}")
+        ending["may_run"] = [*ending.get("may_run", ()), needed]
+        tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
+
+
+def _reason(tx: Transaction, task: Task) -> dict[str, Any]:
+    reason = task_info(tx.connection, task.run.task_id).failure_reason
+    return reason if isinstance(reason, dict) else {}
+
+
+def note_late_return(tx: Transaction, task_id: str, row: str, late: Entry) -> None:
+    """Record that an abandoned step has returned, and requeue its task if it has failed only because it could not wait for that.
+
+    `row` is the step's name in `step_attempts`.
+    """
+    task = find_task(tx, task_id)
+    if not attempts.note_return(tx, task_id, row):
+        return
+    if late.outcome is not None:
+        write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was)
+    others = tx.execute(
+        "SELECT 1 FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
+    ).fetchall()
+    if not others and "unknown" in _reason(tx, task):
+        requeue(tx, task_id, Seen(), Actor(), keep_checkpoints=True, from_step=None)
+
+
+def _drop_last_failures(tx: Transaction, run: Run) -> None:
+    """Delete the stored failures that ended the task: of steps, of other tasks, timeouts, and the calls that were cancelled for them.
+
+    A failure that was followed by a success stays, because the function has handled it, for example by cancelling a flight when there was
+    no hotel. The result of another task is no such success: `gather` stores results in the order in which the tasks end.
+    """
+    tx.execute(
+        f"""
+        WITH ends AS (
+            SELECT rowid, checkpoint_name AS step, {has_kind(NEUTRAL)} AS neutral, {has_kind(DROPPED_BY_REQUEUE)} AS failed
+            FROM checkpoints WHERE task_id = :task
+        )
+        DELETE FROM checkpoints WHERE task_id = :task AND rowid IN (
+            SELECT rowid FROM ends WHERE failed AND (
+                rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT neutral), 0)
+                OR step = (SELECT json_extract(failure_reason, '$.step') FROM runs WHERE run_id = :run)))
+        """,  # noqa: S608 - constants
+        {"task": run.task_id, "run": run.run_id},
+    )
+
+
+def _drop_steps_from(tx: Transaction, task_id: str, step: str) -> None:
+    """Forget the results of a step and of those that finished after it."""
+    first = tx.execute(
+        "SELECT rowid FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?", (task_id, step)
+    ).fetchone()
+    if first is None:
+        finished = tx.execute(
+            with_fragments(
+                "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid LIMIT 20"
+            ),
+            (task_id,),
+        ).fetchall()
+        raise ActionRefused(
+            f"cannot requeue task {task_id} from step {step!r}: it has not finished that step. "
+            f"Finished: {', '.join(repr(name) for (name,) in finished) or 'none'}."
+        )
+    tx.execute("DELETE FROM checkpoints WHERE task_id = ? AND rowid >= ?", (task_id, first[0]))
+
+
+def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
+    """Make a delayed, backed-off or deferred task due now."""
+    task = find_task(tx, task_id)
+    task.check(seen, "wake")
+    if task.state != State.SLEEPING:
+        raise task.refused("wake", f"it is {task.state}, not sleeping")
+    if task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
+        waits = task.sleep_cause == SleepCause.EVENT
+        what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
+        if (task.wake_event or "").startswith(LIMIT_EVENT):
+            what = "waits until a task that shares its limit has ended"
+        raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
+    run = task.run
+    attempts.make_due(tx, task_id)
+    make_pending(tx, run, State.SLEEPING, available_at=tx.now)
+    record(tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING)
+    return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def release(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
+    """End the lease of a running task now, so that another worker takes it over. Its present worker cannot store anything more."""
+    task = find_task(tx, task_id)
+    task.check(seen, "release")
+    if task.state != State.RUNNING:
+        raise task.refused("release", f"it is {task.state}, not running")
+    run = task.run
+    count_reclaim(tx, run)
+    make_pending(tx, run, State.RUNNING)
+    tx.invalidates_claims = True
+    record(tx, by, "release", task_id, run_id=run.run_id, before=State.RUNNING, after=State.PENDING)
+    return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def pause(tx: Transaction, queue: str, by: Actor) -> bool:
+    """Pause a queue, so that no worker claims its runs. Returns False if it is paused already."""
+    paused = {"at": tx.now, "by": by.actor, "reason": by.reason}
+    changed = tx.changes(
+        "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, ?, ?) ON CONFLICT (namespace, key) DO NOTHING",
+        (StateNamespace.PAUSED, queue, json.dumps(paused), tx.now),
+    )
+    if changed:
+        record(tx, by, "pause", queue, before="claimed by workers", after="paused")
+    return bool(changed)
+
+
+def resume(tx: Transaction, queue: str, by: Actor) -> bool:
+    """Resume a paused queue. Returns False if it is not paused."""
+    if not tx.changes("DELETE FROM state WHERE namespace = ? AND key = ?", (StateNamespace.PAUSED, queue)):
+        return False
+    pending = "SELECT 1 FROM runs INDEXED BY runs_pending WHERE state = 'pending' AND queue = ? LIMIT ?"
+    tx.workers_to_wake += len(tx.execute(pending, (queue, _MOST_WOKEN)).fetchall())
+    record(tx, by, "resume", queue, before="paused", after="claimed by workers")
+    return True
+
+
+def limit_queue(tx: Transaction, queue: str, concurrency: int | None) -> None:
+    """Set how many tasks of a queue may run at once; None: any number."""
+    if concurrency is None:
+        delete(tx, StateNamespace.CONCURRENCY, queue)
+    else:
+        put(tx, StateNamespace.CONCURRENCY, [(queue, str(concurrency))])
+    tx.workers_to_wake += 1
+
+
+def change_state(
+    tx: Transaction, namespace: str, key: str, value: str | None, seen_at: datetime | None, by: Actor
+) -> bool:
+    """Set a key to a value (JSON), or delete it if that is None. Returns False if there was nothing to delete."""
+    lock_key(tx, namespace, key)
+    before = None
+    if by.actor is not None or seen_at is not None:  # Programs need not read the value first.
+        before = _seen_value(tx, namespace, key, seen_at, "set" if value is not None else "delete")
+    target = f"{namespace}/{key}"
+    if value is not None:
+        put(tx, namespace, [(key, value)])
+        record(tx, by, "set", target, before=before, after=_shortened(value, 500))
+        return True
+    existed = delete(tx, namespace, key)
+    if existed:
+        record(tx, by, "delete", target, before=before, after="deleted")
+    return existed
+
+
+def _seen_value(
+    tx: Transaction, namespace: str, key: str, seen_at: datetime | None, action: str
+) -> str | None:
+    """The present value for the audit. Refuse if it was written or deleted since `seen_at`."""
+    row = tx.execute(
+        "SELECT value, updated_at FROM state WHERE namespace = ? AND key = ?", (namespace, key)
+    ).fetchone()
+    refusal = f"cannot {action} {namespace}/{key}"
+    if row is None:
+        if seen_at is not None:
+            raise ActionRefused(f"{refusal}: the key has been deleted since. Look again.", present="deleted")
+        return None
+    value, written_at = row
+    if seen_at is not None and moment_or_never(written_at) != seen_at:
+        # The value may be a secret, and the message may be logged: so the value is in an attribute.
+        present = _shortened(value, 200)
+        raise ActionRefused(
+            f"{refusal}: it was written again since, at {written_at}. Look again.", present=present
+        )
+    return _shortened(value, 500)
+
+
+def _shortened(value: str, length: int) -> str:
+    return value if len(value) <= length else f"{value[:length]}…"

@@ -1,0 +1,59 @@
+"""Beginning a task anew, for tasks that live for months: without its steps, which each run would have to read again."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.clock import add_seconds, seconds_between
+from dura.states import State
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import refuse_ending
+from dura.store.lifecycle.transitions import add_attempt, require_held
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations import attempts
+
+_KEPT_RUNS: Final = 20
+"""Runs of a task that stay as history."""
+
+
+def restart(
+    tx: Transaction, run_id: str, token: int, params: str | None, limit_key: str | None = None
+) -> None:
+    """Complete the caller's run and let the next one begin without steps.
+
+    `params` (JSON) and `limit_key` replace those of the task, unless they are None.
+
+    The task's age begins anew too, since events are kept as long as a task lives that is as old as they are.
+    """
+    run = require_held(tx, run_id, token)
+    refuse_ending(tx.connection, run.task_id)
+    spawned_at, deadline = tx.execute(
+        "SELECT enqueue_at, deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)
+    ).fetchone()
+    if deadline is not None:
+        deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
+    tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
+    attempts.reset(tx, run.task_id)
+    tx.execute(f"DELETE FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (run.task_id,))  # noqa: S608 - a constant
+    tx.execute(
+        "UPDATE runs SET state = 'completed', completed_at = ?, result = 'null', claim_expires_at = NULL WHERE run_id = ?",
+        (tx.now, run_id),
+    )
+    tx.execute(
+        "DELETE FROM runs WHERE task_id = ? AND attempt <= ? AND state = 'completed'",
+        (run.task_id, run.attempt - _KEPT_RUNS),
+    )
+    tx.execute(
+        """
+        UPDATE tasks SET first_params = CASE WHEN parent_id IS NOT NULL THEN COALESCE(first_params, params) END,
+            params = COALESCE(?, params), enqueue_at = ?, first_started_at = NULL, deadline_at = ?, restarts = restarts + 1, owed = NULL,
+            max_attempts = max_attempts + 1
+        WHERE task_id = ?
+        """,
+        (params, tx.now, deadline, run.task_id),
+    )
+    if limit_key is not None:
+        from dura.store.lifecycle.limits import change_key  # Only loaded by programs that have limits.
+
+        change_key(tx, run.task_id, limit_key)
+    add_attempt(tx, run, State.RUNNING, tx.now)

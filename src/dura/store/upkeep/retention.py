@@ -1,0 +1,217 @@
+"""Removing old tasks and events in short transactions, so that other writers hardly notice.
+
+The pages that they occupied are returned to the file system a few at a time. VACUUM is never used, because it rewrites the whole
+file while it holds the write lock.
+
+A task stays as long as another one may read its result, or would spawn it again: until that one has completed, or is removed and cannot be
+requeued any more.
+
+A task is removed together with its runs, checkpoints and waits. If there are very many, the task itself is removed first, so that
+nobody can requeue half of it. A row in the state namespace `dura.removals` names it until the rest is gone too.
+
+An event is removed if no wait names it, and it is older than the retention and than every live task, which might still ask for it.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final, NamedTuple
+
+from dura.clock import add_seconds
+from dura.reserved import ENDED, StateNamespace
+from dura.states import TERMINAL
+from dura.store.core.connection import Connection
+from dura.store.core.counts import uncount_failures_of
+from dura.store.core.damage import any_text
+from dura.store.core.state import get, lock_key, put
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import OLDEST_LIVE
+
+HISTORY_SECONDS: Final = 8 * 86_400.0
+"""How long these numbers are kept."""
+
+BATCH: Final = 100
+"""Tasks, events, rows or pages that one transaction removes. That takes one or two milliseconds."""
+
+PAUSE: Final = 0.003
+"""Seconds between two transactions. Other processes poll for the write lock, and would otherwise seldom find it free."""
+
+_BELONGINGS: Final = ("checkpoints", "step_attempts", "runs")
+
+_CHOSEN: Final = "SELECT t.task_id FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)"
+_NOTED: Final = "SELECT key AS task_id FROM state WHERE rowid = ?"
+"""Queries for task ids: by the rowids of tasks, and by that of a row in `dura.removals`. So ids that are not UTF-8 work too."""
+
+_MOST_BELONGINGS: Final = 1_000
+"""Rows of each table that are removed in one transaction with their tasks."""
+
+
+class Place(NamedTuple):
+    """How far a cleanup has looked at the tasks that have ended, which it does by state and then by time."""
+
+    state: int = 0
+    """Index in `_STATES`."""
+    ended_at: str = ""
+    row: int = 0
+
+
+START: Final = Place()
+
+_STATES: Final = tuple(TERMINAL)
+
+_IS_CHILD_OR_AWAITED: Final = f"""
+    (SELECT 1 FROM tasks p WHERE p.task_id = {{parent}} AND p.state != 'completed' AND p.enqueue_at <= t.enqueue_at) IS NOT NULL
+    OR (SELECT 1 FROM waits w WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL
+"""  # noqa: S608 - a constant
+
+IS_KEPT_IN_VERSION_7: Final = _IS_CHILD_OR_AWAITED.format(parent="t.parent_id")
+"""`IS_KEPT` for a store without `kept_for` and the index `checkpoints_child`."""
+
+IS_KEPT: Final = f"""(
+    {_IS_CHILD_OR_AWAITED.format(parent="COALESCE(t.parent_id, t.kept_for)")}
+    OR (SELECT 1 FROM checkpoints c WHERE c.child_id = t.task_id
+        AND (SELECT p.state FROM tasks p WHERE p.task_id = c.task_id) != 'completed' LIMIT 1) IS NOT NULL
+)"""  # noqa: S608 - a constant
+"""Whether another task needs the task `t`: it has spawned it since it began or restarted, has found it by its key, or waits for it."""
+
+
+def remove_tasks(
+    tx: Transaction, most: int, *, cutoff: str, after: Place = START
+) -> tuple[int, Place | None]:
+    """Look at up to `most` tasks that ended before `cutoff`, the oldest first, and remove them unless their parent may need them.
+
+    Returns:
+        How many were removed, and where to continue; None if there are no more.
+    """
+    ended, place = _ended(tx, cutoff, most, after)
+    if not ended:
+        return 0, place
+    chosen = json.dumps(ended)
+    if cutoff > add_seconds(tx.now, -HISTORY_SECONDS):
+        _keep_history(tx, chosen)
+    uncount_failures_of(tx, chosen)
+    tx.execute(f"DELETE FROM waits WHERE task_id IN ({_CHOSEN})", (chosen,))  # noqa: S608 - constants
+    for table in _BELONGINGS:
+        if _remove_of(tx, table, _CHOSEN, chosen, _MOST_BELONGINGS) == _MOST_BELONGINGS:
+            _note_rest(tx, table, chosen)
+    with any_text(tx.connection):
+        # Count what was removed, not what was found: a damaged index can name rows that do not exist.
+        removed = tx.execute(
+            f"DELETE FROM tasks WHERE task_id IN ({_CHOSEN}) RETURNING queue, task_name, state",  # noqa: S608 - constants
+            (chosen,),
+        ).fetchall()
+    for queue, name, state in removed:
+        # For a name that is not UTF-8 the counter is unknown. `dura check --repair` corrects it.
+        if type(queue) is type(name) is str:
+            tx.count_transition(queue, name, state, None)
+    return len(removed), place
+
+
+def _keep_history(tx: Transaction, chosen: str) -> None:
+    """Add the tasks that are removed to the hourly numbers that charts show, and forget hours that are too old for them."""
+    hours: dict[str, list[int]] = {}
+    completed = """
+        SELECT substr(t.terminal_at, 1, 13), count(*) FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)
+        WHERE t.state = 'completed' GROUP BY 1
+    """
+    failed = f"""
+        SELECT substr(r.failed_at, 1, 13), count(*) FROM ({_CHOSEN}) pick CROSS JOIN runs r ON r.task_id = pick.task_id
+        WHERE +r.state = 'failed' GROUP BY 1
+    """  # noqa: S608 - constants
+    for place, query in enumerate((completed, failed)):
+        for hour, count in tx.execute(query, (chosen,)):
+            hours.setdefault(hour, [0, 0])[place] += count
+    lock_key(tx, StateNamespace.HISTORY)
+    for hour, counts in hours.items():
+        before = json.loads(get(tx.connection, StateNamespace.HISTORY, hour) or "[0, 0]")
+        put(tx, StateNamespace.HISTORY, [(hour, f"[{before[0] + counts[0]},{before[1] + counts[1]}]")])
+    oldest = add_seconds(tx.now, -HISTORY_SECONDS)
+    tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (StateNamespace.HISTORY, oldest))
+
+
+def _ended(tx: Transaction, cutoff: str, most: int, place: Place) -> tuple[list[int], Place | None]:
+    """Rowids of tasks that ended before `cutoff` and nobody needs, the oldest first, and where to continue."""
+    ended: list[int] = []
+    for number in range(place.state, len(_STATES)):
+        start = place if number == place.state else Place(number)
+        found = tx.locked_rows(
+            f"""
+            SELECT t.rowid, t.terminal_at, {IS_KEPT} FROM tasks t INDEXED BY tasks_terminal
+            WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled') AND t.terminal_at < ?
+            AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
+            """,  # noqa: S608 - constants
+            (_STATES[number], cutoff, start.ended_at, start.row, most),
+            task=0,
+        )
+        ended += [row for row, _, is_kept in found if not is_kept]
+        most -= len(found)
+        if not most:
+            return ended, Place(number, found[-1][1], found[-1][0])
+    return ended, None
+
+
+def _remove_of(tx: Transaction, table: str, tasks: str, chosen: str | int, most: int) -> int:
+    """Remove up to `most` rows that belong to the tasks that a query finds. `chosen` is its parameter."""
+    return tx.changes(
+        f"""
+        DELETE FROM {table} WHERE rowid IN (
+            SELECT own.rowid FROM ({tasks}) pick CROSS JOIN {table} own ON own.task_id = pick.task_id LIMIT ?)
+        """,  # noqa: S608 - constants
+        (chosen, most),
+    )
+
+
+def _note_rest(tx: Transaction, table: str, chosen: str) -> None:
+    """Note the tasks that still have rows in the table."""
+    tx.execute(
+        f"""
+        INSERT INTO state (namespace, key, value, updated_at)
+        SELECT '{StateNamespace.REMOVALS}', pick.task_id, 'true', ? FROM ({_CHOSEN}) pick
+        WHERE EXISTS (SELECT 1 FROM {table} own WHERE own.task_id = pick.task_id)
+        ON CONFLICT (namespace, key) DO NOTHING
+        """,  # noqa: S608 - constants
+        (tx.now, chosen),
+    )
+
+
+def remove_rest(tx: Transaction, most: int) -> int:
+    """Remove up to `most` rows that belong to a task in `dura.removals`, and its note at the end. Returns how many."""
+    row = tx.execute(
+        f"SELECT rowid FROM state WHERE namespace = '{StateNamespace.REMOVALS}' LIMIT 1"  # noqa: S608 - constants
+    ).fetchone()
+    if row is None:
+        return 0
+    removed = 0
+    for table in _BELONGINGS:
+        removed += _remove_of(tx, table, _NOTED, row[0], most - removed)
+    if removed < most:
+        removed += tx.changes("DELETE FROM state WHERE rowid = ?", row)
+    return removed
+
+
+def events_unneeded_before(connection: Connection, cutoff: str) -> str:
+    """The time before which events can be removed: `cutoff`, or when the oldest live task was spawned.
+
+    It is read without the write lock. A task that is requeued meanwhile is treated like one that is requeued afterwards.
+    """
+    row = connection.execute(OLDEST_LIVE).fetchone()
+    return cutoff if row[0] is None else min(cutoff, row[0])
+
+
+def remove_events(tx: Transaction, most: int, *, before: str) -> int:
+    """Remove up to `most` events that were emitted before a time and that no wait names. Returns how many."""
+    return tx.changes(
+        f"""
+        DELETE FROM events WHERE event_name IN (
+            SELECT event_name FROM events INDEXED BY events_emitted WHERE emitted_at < ?
+            AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.event_name = events.event_name)
+            AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = '{StateNamespace.WAKES}' AND s.key = events.event_name)
+            ORDER BY emitted_at LIMIT ?)
+        """,  # noqa: S608 - constants
+        (before, most),
+    )
+
+
+def free_pages(tx: Transaction, most: int) -> int:
+    """The last part of a cleanup; see `Transaction.free_pages`."""
+    return tx.free_pages(most)
