@@ -71,7 +71,7 @@ def _replace_everywhere(module: str, name: str, value: Any) -> None:
 
 
 def _no_group_commit() -> None:
-    _replace("dura.store.core.transaction", "_LARGEST_BATCH", 1)
+    _replace("dura.store.core.write_queue", "_LARGEST_BATCH", 1)
 
 
 def _no_merging() -> None:

@@ -24,7 +24,7 @@ from hypothesis.internal.conjecture import providers
 from counts import Count, Counts, counter
 from dura import ClaimedTask, DurableEngine
 from dura.address import is_server
-from dura.store.core.transaction import WriteQueue, WriteRequest
+from dura.store.core.write_queue import WriteQueue, WriteRequest
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.sqlite.database import Database
 

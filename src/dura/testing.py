@@ -36,7 +36,7 @@ from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout
 from dura.records import ClaimedTask
 from dura.states import TERMINAL
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations.claim import claim_notes
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler

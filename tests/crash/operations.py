@@ -17,7 +17,7 @@ import pytest
 from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.reserved import POLL_EVENT
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations import schedules
 from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.events import Wait, wait_for_any

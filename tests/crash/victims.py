@@ -31,7 +31,7 @@ from conftest import plain
 from crash.operations import OPERATIONS, seeded
 from dura import DurableEngine, EngineError
 from dura.address import is_server
-from dura.store.core.transaction import WriteRequest
+from dura.store.core.write_queue import WriteRequest
 
 _plain_connect: Final = sqlite3.connect
 _NO_LIMIT: Final = 2**30

@@ -13,7 +13,7 @@ import pytest
 
 from conftest import Address, rounds, rows
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.store.core import transaction
+from dura.store.core import write_queue
 from engine.claimers import drain, spawn_once
 from threads import together
 
@@ -21,7 +21,7 @@ from threads import together
 @pytest.fixture(params=[64, 1], ids=["in batches", "each alone"])
 def batches(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether one commit may serve several threads."""
-    monkeypatch.setattr(transaction, "_LARGEST_BATCH", request.param)
+    monkeypatch.setattr(write_queue, "_LARGEST_BATCH", request.param)
 
 
 @pytest.mark.usefixtures("batches")

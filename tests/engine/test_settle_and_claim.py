@@ -9,7 +9,7 @@ import pytest
 
 from conftest import Address, ManualClock, claim, dump, plain, refusing, rows, started
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, TaskNotFound
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations.claim import ClaimRequest
 
 NEXT = ClaimRequest(worker_id="w1", lease_seconds=60, queues=None, max_priority=None)

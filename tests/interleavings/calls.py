@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, NotStorable
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations.claim import ClaimRequest
 from interleavings.call import LEASE, Call, Moment, OtherwiseError, Reference, claims_by, either_way, one
 from interleavings.stage import Stage

@@ -23,9 +23,10 @@ from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.current import CurrentClaim
 from dura.engine import maintenance
-from dura.store.core import backend, counts, transaction, work_signal
-from dura.store.core.transaction import DueCheckTimer, WriteQueue, WriteRequest
+from dura.store.core import backend, counts, transaction, work_signal, write_queue
+from dura.store.core.transaction import DueCheckTimer
 from dura.store.core.work_signal import WorkSignal, _Waiter
+from dura.store.core.write_queue import WriteQueue, WriteRequest
 from dura.store.operations import claim
 from dura.store.sqlite import database
 from dura.store.sqlite.database import Database
@@ -65,7 +66,7 @@ class Stage:
         self._hurries = False
         self._seconds = self._waited = 0.0
         self._empty = self.keep()
-        monkeypatch.setattr(transaction, "_LARGEST_BATCH", largest_batch)
+        monkeypatch.setattr(write_queue, "_LARGEST_BATCH", largest_batch)
         self._put_yield_points(monkeypatch)
         self._stop_watches(monkeypatch)
 

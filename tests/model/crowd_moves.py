@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from conftest import queueing, wait_until
 from dura import ClaimedTask, EngineError
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations import claim as claim_module
 from dura.store.operations import events as event_store
 from dura.store.operations.claim import ClaimRequest

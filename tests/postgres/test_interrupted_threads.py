@@ -13,7 +13,7 @@ import pytest
 
 from conftest import wait_until
 from dura import DurableEngine
-from dura.store.core.transaction import WriteQueue
+from dura.store.core.write_queue import WriteQueue
 from dura.store.postgres import shield
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import ConnectionPool

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from conftest import claim, rows, wait_until
 from dura import DurableEngine
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from model.families import PARTS, Program
 

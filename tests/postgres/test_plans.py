@@ -22,8 +22,8 @@ from conftest import TABLES, ManualClock, plain
 from dura import DurableEngine, Monitor
 from dura.filters import parse
 from dura.records import Want
+from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.outcomes import Stored
-from dura.store.lifecycle.transitions import Settlement
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from dura.store.queries.tasks import StepTotals

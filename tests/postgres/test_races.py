@@ -16,8 +16,9 @@ import pytest
 
 from conftest import ManualClock, claim, rows, started, wait_until
 from dura import ClaimedTask, DurableEngine, StoreBusy
+from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.transitions import NO_LONGER_HELD, Settlement
+from dura.store.lifecycle.transitions import NO_LONGER_HELD
 from dura.store.operations import schedules
 from dura.store.operations.claim import ClaimRequest
 from dura.store.postgres.transaction import ServerTransaction

@@ -19,7 +19,8 @@ from conftest import ManualClock, file_of, plain, rows, trace, wait_until
 from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
 from dura.clock import present
 from dura.store.core import backend, transaction
-from dura.store.core.transaction import Transaction, WriteRequest
+from dura.store.core.transaction import Transaction
+from dura.store.core.write_queue import WriteRequest
 from dura.store.sqlite import database as database_module
 
 

@@ -20,7 +20,7 @@ from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import StepFailed
 from dura.records import ClaimedTask
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.workers.async_runs import Call
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from dura.codec import encode
 from dura.errors import GiveUp, StepFailed
 from dura.records import ClaimedTask
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.workers.executor import describe, users_part
 
 

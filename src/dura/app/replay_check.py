@@ -26,7 +26,7 @@ from dura.app.run import current_run
 from dura.app.steps import StepCall, Undo, watching_calls
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.values import as_json
 
 Line = tuple[str, int]

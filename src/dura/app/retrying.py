@@ -10,8 +10,8 @@ from dura.app.steps import ATTEMPTS, StepCall
 from dura.display import printable
 from dura.errors import GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, TaskFailed, Unfit
 from dura.log import logger_of
+from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.outcomes import Stored, of_failure
-from dura.store.lifecycle.transitions import Settlement
 from dura.store.operations.attempts import Attempts
 from dura.workers.executor import describe
 

@@ -40,9 +40,10 @@ from dura.errors import (
 )
 from dura.log import logger_of
 from dura.states import OutcomeKind
+from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.outcomes import FAILURES, Stored, failure_in
-from dura.store.lifecycle.transitions import NO_LONGER_HELD, Settlement
+from dura.store.lifecycle.transitions import NO_LONGER_HELD
 from dura.store.operations.events import Look, Wait
 from dura.store.operations.history import Entry, note_owed, note_unreached_waits
 from dura.store.operations.insisting import may_last

@@ -16,8 +16,8 @@ from dura.clock import add_seconds
 from dura.codec import encode
 from dura.errors import DeadlineExceeded, StepFailed
 from dura.log import logger_of
+from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.holders import pool_number
-from dura.store.lifecycle.transitions import Settlement
 
 logger = logger_of("dura.app")
 

@@ -37,10 +37,11 @@ from dura.records import ClaimedTask, FailureInfo, TaskInfo, TaskRef
 from dura.retry import RetryStrategy
 from dura.store.core.counts import counts
 from dura.store.core.interrupts import start_clean_up
+from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, transitions
 from dura.store.lifecycle.spawn import NewTask, spawn
-from dura.store.lifecycle.transitions import NO_LONGER_HELD, Claim, Settlement, require_held
+from dura.store.lifecycle.transitions import NO_LONGER_HELD, Claim, require_held
 from dura.store.operations.claim import (
     DEFAULT_LEASE_SECONDS,
     ClaimRequest,

@@ -24,7 +24,7 @@ from dura.errors import StoreError, StoreMoved
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations.insisting import is_final, may_last
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import GIVE_BACK_SECONDS, failed, give_back_runs, report_lost

@@ -29,9 +29,10 @@ from dura.engine import DurableEngine
 from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy, StoreError, WorkflowSuspended
 from dura.log import logger_of
 from dura.records import ClaimedTask
+from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
-from dura.store.lifecycle.transitions import NO_LONGER_HELD, Settlement
+from dura.store.lifecycle.transitions import NO_LONGER_HELD
 from dura.store.operations.insisting import is_outage
 from dura.workers.journal import write_journals
 

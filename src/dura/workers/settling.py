@@ -6,7 +6,7 @@ from dura.codec import encode
 from dura.engine import DurableEngine
 from dura.log import logger_of
 from dura.records import ClaimedTask
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 from dura.store.operations.insisting import LastingError, Tries
 
 logger = logger_of("dura.workers")

@@ -26,8 +26,8 @@ from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
 from dura.store.core.interrupts import start_clean_up
 from dura.store.core.marks import mark_of
+from dura.store.core.settlement import Settlement
 from dura.store.core.work_signal import WorkSignal
-from dura.store.lifecycle.transitions import Settlement
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
 from dura.workers.gil_backoff import GilBackoff

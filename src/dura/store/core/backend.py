@@ -19,9 +19,10 @@ from dura.clock import Clock, present
 from dura.errors import StoreError, StoreMoved
 from dura.records import Finding
 from dura.store.core.connection import Connection
-from dura.store.core.transaction import DueCheckTimer, Transaction, WriteQueue, WriteRequest, claims_version
+from dura.store.core.settlement import Settlement
+from dura.store.core.transaction import DueCheckTimer, Transaction, claims_version
 from dura.store.core.work_signal import WorkSignal
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.write_queue import WriteQueue, WriteRequest
 
 Q = TypeVar("Q")
 R = TypeVar("R")

@@ -21,9 +21,9 @@ for their places, and `damaged_runs` fails runs that cannot be read.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
 from dura.codec import decode
@@ -35,11 +35,11 @@ from dura.errors import (
     raised_by_dura,
 )
 from dura.ids import new_id
-from dura.records import ClaimedTask
 from dura.retry import deferral_seconds, next_delay
 from dura.states import SleepCause, State
 from dura.store.core.connection import Connection
 from dura.store.core.counts import count_failure
+from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import RetryIndividually, Transaction
 from dura.store.lifecycle.waking import (
@@ -103,36 +103,6 @@ class Claim(NamedTuple):
     worker_id: str
     lease_seconds: float
     expires_at: str
-
-
-class Settlement(NamedTuple):
-    """How a handler ended: with a result, or with a reason for its failure."""
-
-    run_id: str
-    task_id: str
-    queue: str
-    name: str
-    token: int | None
-    linked: int
-    """Whether the end of the task concerns others (see `waking.Run`)."""
-    result: str | None = None
-    """JSON; None: the attempt failed."""
-    reason: str = "null"
-    """JSON: why it failed."""
-    retryable: bool = True
-    delay: float | None = None
-    """Seconds until the next attempt, in place of the task's own strategy. None: that applies."""
-    undone: bool = False
-    """Whether the handler has nothing left to undo, so that the task can end."""
-    interrupted: bool = False
-    """Whether the handler only has to resume later, after `delay`. Like a crash, that is no failure: the run keeps its attempt."""
-    steps: Collection[str] = ()
-    """The steps that the claim has stored, where a failover can lose commits (see `failover`)."""
-
-    @classmethod
-    def of(cls, task: ClaimedTask, **how: Any) -> Settlement:
-        """That of a claimed run."""
-        return cls(task.run_id, task.task_id, task.queue, task.name, task.claim_token, task.linked, **how)
 
 
 def require_held(tx: Transaction, run_id: str, token: int | None) -> Run:

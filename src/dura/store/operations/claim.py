@@ -35,12 +35,12 @@ from dura.reserved import StateNamespace
 from dura.retry import MOST_CRASHES
 from dura.states import State
 from dura.store.core.connection import Connection
+from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import (
     NO_LONGER_HELD,
     Claim,
-    Settlement,
     complete_all,
     fail_settled,
     require_held,

@@ -1,6 +1,6 @@
 """Reading and writing a store on a server, from any number of threads.
 
-Threads share commits through the write queue, as with a file (see `store/core/transaction.py`). The leader makes one attempt for its batch,
+Threads share commits through the write queue, as with a file (see `store/core/write_queue.py`). The leader makes one attempt for its batch,
 and waits for a lock only briefly. If that fails, each thread repeats its own operation outside the queue, with backoff, until the busy
 timeout. So a locked row delays only the callers that need it, and a restart of the server looks like a long wait.
 
@@ -34,15 +34,9 @@ from dura.store.core.backend import Backend, PoolLock, Watcher, forked_inside_up
 from dura.store.core.connection import Connection, without_timeouts
 from dura.store.core.damage import TABLES
 from dura.store.core.interrupts import start_clean_up
-from dura.store.core.transaction import (
-    Batch,
-    Transaction,
-    WriteQueue,
-    WriteRequest,
-    by_operation,
-    claims_version,
-)
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
+from dura.store.core.transaction import Transaction, claims_version
+from dura.store.core.write_queue import Batch, WriteQueue, WriteRequest, by_operation
 from dura.store.operations.checkpoints import keep_all
 from dura.store.postgres import application, checking, failover, hot_path, joining, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection

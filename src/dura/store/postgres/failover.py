@@ -12,7 +12,7 @@ from typing import Final
 
 from dura.log import logger_of
 from dura.store.core.connection import Connection
-from dura.store.lifecycle.transitions import Settlement
+from dura.store.core.settlement import Settlement
 
 logger = logger_of("dura")
 

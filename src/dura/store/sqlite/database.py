@@ -34,15 +34,8 @@ from dura.store.core.backend import Backend, PoolLock, Watcher, forked_inside_up
 from dura.store.core.counts import has_triggers
 from dura.store.core.interrupts import start_clean_up
 from dura.store.core.schema_version import VERSION
-from dura.store.core.transaction import (
-    Batch,
-    RetryIndividually,
-    Transaction,
-    WriteQueue,
-    WriteRequest,
-    by_operation,
-    claims_version,
-)
+from dura.store.core.transaction import RetryIndividually, Transaction, claims_version
+from dura.store.core.write_queue import Batch, WriteQueue, WriteRequest, by_operation
 from dura.store.sqlite import liveness, upkeep
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
 from dura.store.sqlite.faults import translate_error, translating_errors

@@ -1,0 +1,222 @@
+"""The queue in which the operations of a process wait for a write transaction.
+
+A commit takes as long for many operations as for one. So the first thread in the queue, the leader, runs its own operation and those
+of the threads behind it, its followers, in one transaction (a group commit).
+
+Ctrl-C may interrupt the main thread after any call. So whatever changes for a whole batch changes by one assignment
+(`Batch.committed`, `Batch.over`, `WriteRequest.finished`), and what follows from it, such as waking others, can be repeated by any
+thread. CONTRIBUTING.md has the rules for code that holds a lock.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from itertools import filterfalse
+from time import monotonic
+from typing import Any, Final, Generic, TypeVar
+
+from dura.locks import Lock
+
+R = TypeVar("R")
+
+_LARGEST_BATCH: Final = 64
+"""Operations in one transaction."""
+
+_LOOK_SECONDS: Final = 1.0
+"""How often a follower checks whether it was served or has to lead, in case nobody wakes it."""
+
+
+class Batch:
+    """Write requests that are served by one transaction."""
+
+    __slots__ = ("committed", "committing", "error", "leader", "over", "requests", "slot")
+
+    def __init__(self, leader: WriteRequest[Any], slot: Any) -> None:
+        self.leader = leader
+        self.slot = slot
+        """Of the connection that the leader writes with."""
+        self.requests = [leader]
+        self.committing = False
+        """Whether COMMIT has begun and not failed."""
+        self.committed = False
+        self.error: Exception | None = None
+        """Why it is unknown whether the transaction was committed."""
+        self.over = False
+        """Whether the leader is done with it. Unless it was committed, its followers are back in the queue."""
+        leader.batch = self
+
+    def end(self) -> None:
+        """Let the followers continue. This may be repeated."""
+        self.over = True
+        for follower in self.requests[1:]:
+            follower.wake()
+        # Requests know their batch. What they hold must not wait for the garbage collector.
+        self.requests = []
+
+    def fail(self, error: Exception) -> None:
+        """Give all callers the same error."""
+        self.error = error
+        for request in self.requests:
+            request.error = error
+
+    def dissolve(self) -> None:
+        """End the batch without a commit, and give each request a transaction of its own."""
+        for request in self.requests:
+            request.own_transaction = True
+        self.end()
+
+
+class WriteRequest(Generic[R]):
+    """An operation to run in a transaction, and its outcome."""
+
+    __slots__ = (
+        "alone", "argument", "batch", "error", "finished", "give_up_at", "operation", "own_transaction", "result", "timed_out",
+        "together", "undo", "woken",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        operation: Callable[..., Any],
+        argument: Any = None,
+        undo: Callable[[R], object] | None = None,
+        *,
+        alone: bool = False,
+    ) -> None:
+        self.operation = operation
+        self.argument = argument
+        self.together = argument is not None
+        """Whether one call of the operation serves many requests, and is given their arguments."""
+        self.alone = alone
+        """Whether it runs on its caller's thread and connection."""
+        self.own_transaction = alone
+        """Whether it needs a transaction of its own."""
+        self.give_up_at = math.inf
+        """When its caller stops waiting for the lock, on the monotonic clock, if that is before the busy timeout."""
+        self.undo = undo
+        """Called with the committed result if an interrupt keeps it from the caller."""
+        self.batch: Batch | None = None
+        self.finished = False
+        """Whether its caller has stopped waiting, whatever the reason."""
+        self.timed_out = False
+        """Whether it left the queue because the wait was too long. Its operation was not run."""
+        self.result: R | None = None
+        self.error: Exception | None = None
+        self.woken = Lock()
+        """Released to wake the caller."""
+        self.woken.acquire()
+
+    def served(self) -> bool:
+        """Whether a leader has run the operation and committed it, or does not know whether it was committed."""
+        batch = self.batch
+        return batch is not None and (batch.committed or batch.error is not None)
+
+    def taken(self) -> bool:
+        """Whether a leader is running the operation, or will."""
+        batch = self.batch
+        return batch is not None and not batch.over
+
+    def gone(self) -> bool:
+        """Whether the request no longer belongs in the queue. A leader stays first until its batch is over."""
+        # In this order: a caller that has been served sets `finished` first, and then forgets its batch.
+        batch = self.batch
+        if batch is not None and batch.over and (batch.committed or batch.error is not None):
+            return True
+        return self.finished
+
+    def wake(self) -> None:
+        """Wake the caller. Several threads may do so at once."""
+        try:
+            self.woken.release()
+        except RuntimeError:
+            return  # It is awake already.
+
+
+class WriteQueue:
+    """The write requests of one process to one file, first come, first served. The first one leads."""
+
+    def __init__(self) -> None:
+        self._mutex = Lock()
+        self.requests: list[WriteRequest[Any]] = []
+
+    def __len__(self) -> int:
+        return sum(not request.gone() for request in self.requests)
+
+    def join(self, request: WriteRequest[Any]) -> bool:
+        """Add a request at the end. Returns whether it leads already."""
+        with self._mutex:
+            self.requests.append(request)
+            return self.requests[0] is request
+
+    def wait(self, request: WriteRequest[Any], timeout: float, hopeless: Callable[[], bool] = bool) -> bool:
+        """Wait until the request leads. Returns False if a leader has served it, or if it has timed out.
+
+        `timeout` is the longest wait for the operation to begin, in seconds. One that a leader is running will end soon.
+        `hopeless` is asked once a second; if it is true, the request times out early.
+        """
+        deadline = monotonic() + timeout
+        while True:
+            woken = request.woken.acquire(timeout=min(max(deadline - monotonic(), 0), _LOOK_SECONDS))
+            if request.served():
+                return False
+            late = monotonic() >= deadline or (not woken and hopeless())
+            with self._mutex:
+                self._drop_gone()
+                if self.requests[:1] == [request]:
+                    return True
+                if late and not request.taken() and not request.served():
+                    request.finished = request.timed_out = True
+                    self._drop_gone()
+                    return False
+            if late:
+                deadline = monotonic() + _LOOK_SECONDS
+
+    def take_followers(self, batch: Batch) -> list[WriteRequest[Any]]:
+        """Add the requests behind the leader to its batch, up to the first that needs a transaction of its own.
+
+        Returns those added. The leader must run them all, or dissolve the batch.
+        """
+        with self._mutex:
+            return self._take(batch)
+
+    def leave(self, request: WriteRequest[Any]) -> None:
+        """Remove a leader and those that it has served, and wake the next one."""
+        request.finished = True
+        with self._mutex:
+            if self.requests == [request]:
+                self.requests = []
+                return
+            self._drop_gone()
+            if self.requests:
+                self.requests[0].wake()
+
+    def withdraw(self, request: WriteRequest[Any]) -> None:
+        """Remove the request of an interrupted caller, once no leader runs it. Call it on a thread that nothing interrupts."""
+        while request.taken():
+            request.woken.acquire(timeout=_LOOK_SECONDS)
+        self.leave(request)
+
+    # These are called with the mutex held. They have loops, which may not stand in a `with` block.
+
+    def _take(self, batch: Batch) -> list[WriteRequest[Any]]:
+        taken: list[WriteRequest[Any]] = []
+        for request in self.requests:
+            if request.batch is batch or request.gone():
+                continue
+            if request.own_transaction or len(batch.requests) >= _LARGEST_BATCH:
+                break
+            request.batch = batch
+            batch.requests.append(request)
+            taken.append(request)
+        return taken
+
+    def _drop_gone(self) -> None:
+        self.requests = list(filterfalse(WriteRequest.gone, self.requests))
+
+
+def by_operation(requests: Sequence[WriteRequest[Any]]) -> list[list[WriteRequest[Any]]]:
+    """Group the requests that one call of their operation can serve."""
+    groups: dict[object, list[WriteRequest[Any]]] = {}
+    for request in requests:
+        groups.setdefault(request.operation if request.together else request, []).append(request)
+    return list(groups.values())
