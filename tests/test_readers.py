@@ -14,9 +14,9 @@ from pydantic import TypeAdapter
 from dura.clock import to_text
 from dura.display import number
 from dura.durations import duration, parse_duration
-from dura.lists.text import ago, at
 from dura.moments import parse_date, parse_moment, parse_pause, parse_time_of_day
 from dura.numbers import AmbiguousError, parse_integer, parse_number
+from dura.presentation.text import ago, at
 
 DAY = 86_400
 NOW = datetime(2026, 12, 25, 11, 36, 6, tzinfo=UTC)

@@ -15,8 +15,8 @@ from functools import partial
 from typing import Final
 
 from dura.durations import parse_duration
-from dura.lists.summary import failures_per_minute
 from dura.numbers import AmbiguousError, parse_integer, parse_number
+from dura.presentation.summary import failures_per_minute
 from dura.records import Snapshot
 from dura_tui import format as fmt
 

@@ -158,7 +158,7 @@ def _print_config() -> int:
 
 def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
     """Print each of the stores. One that cannot be read does not keep the others from being printed."""
-    from dura.lists.documents import written
+    from dura.presentation.documents import written
     from dura_tui import once
 
     if isinstance(sys.stdout, TextIOWrapper):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.cells import cell_len, set_cell_size
 
 from dura.display import number, plural, printable, printable_lines, short_id, size
-from dura.lists.text import (
+from dura.presentation.text import (
     ago,
     at,
     bar,

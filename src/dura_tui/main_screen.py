@@ -17,7 +17,7 @@ from textual.widgets import Static
 from dura.address import short_name
 from dura.checks import absolute
 from dura.errors import InvalidFilter
-from dura.lists import summary
+from dura.presentation import summary
 from dura.records import Snapshot, Want
 from dura_tui import dialogs, saved, views
 from dura_tui import format as fmt

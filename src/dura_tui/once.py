@@ -6,20 +6,20 @@ from dataclasses import replace
 from typing import Any, Final
 
 from dura.filters import parse
-from dura.lists.audit import AUDIT
-from dura.lists.documents import status_document
-from dura.lists.events import EVENTS
-from dura.lists.failures import FAILED_ATTEMPTS, FAILURE_GROUPS
-from dura.lists.printing import Page
-from dura.lists.queues import COUNTS, QUEUES
-from dura.lists.runs import APPROVALS, LEASES, SLEEPING
-from dura.lists.schedules import SCHEDULES
-from dura.lists.state import NAMESPACES
-from dura.lists.summary import summary
-from dura.lists.table import Table, together, want_all
-from dura.lists.tasks import AGE_ORDERS, TASKS
-from dura.lists.verdict import with_verdict
-from dura.lists.workers import WORKERS
+from dura.presentation.documents import status_document
+from dura.presentation.lists.audit import AUDIT
+from dura.presentation.lists.events import EVENTS
+from dura.presentation.lists.failures import FAILED_ATTEMPTS, FAILURE_GROUPS
+from dura.presentation.lists.queues import COUNTS, QUEUES
+from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
+from dura.presentation.lists.schedules import SCHEDULES
+from dura.presentation.lists.state import NAMESPACES
+from dura.presentation.lists.tasks import AGE_ORDERS, TASKS
+from dura.presentation.lists.workers import WORKERS
+from dura.presentation.printing import Page
+from dura.presentation.summary import summary
+from dura.presentation.table import Table, together, want_all
+from dura.presentation.verdict import with_verdict
 from dura.records import TASK_SORTS, Snapshot, Want
 from dura_tui.bookmark import InvalidBookmark
 from dura_tui.view_filters import VIEW_FILTERS

@@ -15,7 +15,7 @@ from textual.message import Message
 
 from dura.address import is_server, short_name, without_password
 from dura.clock import Clock
-from dura.lists.verdict import Problem, problems, with_verdict
+from dura.presentation.verdict import Problem, problems, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.actions.operators import Operator
 from dura_tui.alerts import Alarms

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol, Self
 
 from dura.errors import StoreBusy, StoreError
-from dura.lists.changes import AUDIT
-from dura.lists.verdict import with_verdict
 from dura.monitor import Monitor
+from dura.presentation.changes import AUDIT
+from dura.presentation.verdict import with_verdict
 from dura.records import Snapshot, Want
 from dura.redaction import Redaction
 

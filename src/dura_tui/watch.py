@@ -20,15 +20,15 @@ from rich.text import Text
 
 from dura.display import plural, printable
 from dura.errors import StoreBusy
-from dura.lists import cells
-from dura.lists.cells import FAINT, Cell, cell
-from dura.lists.detail import summary
-from dura.lists.journal import added, latest_log, log_lines, progress_line
-from dura.lists.printing import to_text
-from dura.lists.steps import failure_of_step, outcome, retry_wait
-from dura.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
-from dura.lists.text import at, awaited, failure, took, who_lost, whole_duration
 from dura.monitor import Monitor
+from dura.presentation import cells
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.detail import summary
+from dura.presentation.journal import added, latest_log, log_lines, progress_line
+from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
+from dura.presentation.printing import to_text
+from dura.presentation.steps import failure_of_step, outcome, retry_wait
+from dura.presentation.text import at, awaited, failure, took, who_lost, whole_duration
 from dura.records import AttemptRow, Progress, TaskDetail, Want
 from dura.states import TERMINAL, State
 from dura_tui.format import clip

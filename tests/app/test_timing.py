@@ -19,7 +19,7 @@ from cronsim import CronSim
 
 from conftest import Address, ManualClock, rows
 from dura import Cron, DurableEngine, Every, InvalidValue, Monitor
-from dura.lists.schedules import when
+from dura.presentation.lists.schedules import when
 from dura.records import Want
 from scheduling import scheduled
 

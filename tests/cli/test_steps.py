@@ -12,8 +12,8 @@ from cli.shop import Command
 from conftest import ManualClock
 from dura import Context, DurableEngine, GiveUp, Monitor, RetryAfter, Step
 from dura.clock import system_clock
-from dura.lists.cells import plain
-from dura.lists.verdict import problems, with_verdict
+from dura.presentation.cells import plain
+from dura.presentation.verdict import problems, with_verdict
 from dura.records import TaskDetail, Want
 from dura_tui.watch import happenings
 

@@ -11,7 +11,7 @@ import pytest
 
 from cli.shop import Command, Shop
 from conftest import plain
-from dura.lists.cells import plain as text_of
+from dura.presentation.cells import plain as text_of
 from dura_tui.cli import main as tui_main
 from dura_tui.widgets.text_view import json_view
 

@@ -8,7 +8,7 @@ import pytest
 
 from conftest import ManualClock, rows
 from dura import DurableEngine, Monitor
-from dura.lists.detail import facts
+from dura.presentation.detail import facts
 from dura.records import Want
 from released.dumps import restore
 

@@ -12,8 +12,8 @@ from conftest import Address, plain
 from dura.clock import to_text
 from dura.display import plural, size
 from dura.durations import duration
-from dura.lists.cells import GLYPHS
-from dura.lists.text import NOTHING, ago, at_least, compact, countdown, rate
+from dura.presentation.cells import GLYPHS
+from dura.presentation.text import NOTHING, ago, at_least, compact, countdown, rate
 from dura.states import TERMINAL, State
 
 ORDER: Final = (

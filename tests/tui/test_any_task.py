@@ -21,8 +21,8 @@ from rich.style import Style
 
 from conftest import Address, ManualClock, plain
 from dura import DurableEngine
-from dura.lists import cells
-from dura.lists.detail import facts, summary
+from dura.presentation import cells
+from dura.presentation.detail import facts, summary
 from dura.records import (
     AuditQuery,
     AuditRow,

@@ -9,7 +9,7 @@ from rich.color import Color, ColorSystem
 
 from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
-from dura.lists import cells
+from dura.presentation import cells
 from dura.states import State
 from dura_tui.config import THEMES
 from dura_tui.keys import VIEW_KEYS

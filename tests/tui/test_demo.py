@@ -10,8 +10,8 @@ import pytest
 
 from conftest import wait_until
 from dura import DurableEngine
-from dura.lists.verdict import problems
 from dura.monitor import Monitor
+from dura.presentation.verdict import problems
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import SleepCause
 from dura_tui.demo import DemoStore

@@ -13,8 +13,8 @@ from textual.events import Resize
 from textual.geometry import Region, Size
 from textual.pilot import Pilot
 
-from dura.lists.cells import cell
-from dura.lists.table import Column
+from dura.presentation.cells import cell
+from dura.presentation.table import Column
 from dura_tui.widgets.live_table import GHOST_SECONDS, LiveTable, Row
 from tui.settling import settled
 

@@ -13,7 +13,7 @@ import pytest
 from conftest import TABLES, Address, ManualClock, plain, rows
 from dura import DurableEngine
 from dura.address import is_server
-from dura.lists.text import compact
+from dura.presentation.text import compact
 from tui import in_sql
 from tui.harness import Screen, running, says, text, until, view
 from tui.in_sql import FAILED, Lines, Store

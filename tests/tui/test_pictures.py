@@ -17,7 +17,7 @@ import pytest
 from textual.widgets import Input, TextArea
 
 from conftest import dump
-from dura.lists import cells
+from dura.presentation import cells
 from dura_tui.app import DuraApp
 from dura_tui.config import Settings
 from dura_tui.keys import VIEW_KEYS

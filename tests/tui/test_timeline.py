@@ -9,7 +9,7 @@ import pytest
 
 from conftest import Address, ManualClock, claim
 from dura import DurableEngine
-from dura.lists import cells
+from dura.presentation import cells
 from dura.records import AttemptRow, CheckpointRow, Loss, TaskDetail, TaskRow, Waiter
 from dura_tui.views import timeline
 from tui.harness import Shop, fill, go_to, running, says, table, text, until, view

@@ -21,10 +21,10 @@ from dura.cli.output import abandon_result, ask, complain, is_terminal, note, sa
 from dura.cli.show import open_monitor
 from dura.display import number, of_limit, plural, printable, short_id
 from dura.errors import InvalidRunState, StoreError, TaskCancelledError, TaskNotFound
-from dura.lists.documents import document
-from dura.lists.steps import after_requeue
-from dura.lists.text import ago, countdown, who_paused
 from dura.monitor import Monitor
+from dura.presentation.documents import document
+from dura.presentation.steps import after_requeue
+from dura.presentation.text import ago, countdown, who_paused
 from dura.records import BulkAction, Want
 from dura.reserved import ANSWER
 from dura.states import TERMINAL, State

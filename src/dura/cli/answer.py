@@ -12,10 +12,10 @@ from dura.cli.output import note, say, say_json, value_lines
 from dura.cli.show import open_monitor
 from dura.display import printable, short_id
 from dura.forms import read_answer
-from dura.lists.cells import plain
-from dura.lists.documents import document
-from dura.lists.questions import heading, wanted
-from dura.lists.text import details
+from dura.presentation.cells import plain
+from dura.presentation.documents import document
+from dura.presentation.lists.questions import heading, wanted
+from dura.presentation.text import details
 from dura.records import Question, Want
 from dura.redaction import MARK, holds_mark
 from dura.shell import quoted, quoted_path

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from dura.cli.exits import CommandFailed, Exit
-from dura.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.monitor import Monitor
+from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.records import TaskRow
 
 _CLAIM: Final = re.compile(r"(?P<run>.+)@(?P<token>\d{1,18})")

@@ -14,8 +14,8 @@ from dura.clock import add_seconds, from_text, system_clock, to_text
 from dura.display import number, plural, printable, size
 from dura.durations import duration
 from dura.errors import StoreError
-from dura.lists.documents import document
 from dura.monitor import Monitor
+from dura.presentation.documents import document
 from dura.records import Want
 from dura.shell import quoted_path
 from dura.states import TERMINAL

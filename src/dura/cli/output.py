@@ -16,8 +16,8 @@ from typing import Any, Final, TextIO
 
 from dura.display import printable
 from dura.durations import duration
-from dura.lists.documents import escaped, written
-from dura.lists.text import json_lines
+from dura.presentation.documents import escaped, written
+from dura.presentation.text import json_lines
 
 JSON_WIDTH: Final = 74
 """Objects and lists up to this width stay on one line."""

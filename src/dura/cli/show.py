@@ -11,27 +11,27 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.output import JSON_WIDTH, is_terminal, note, say, say_json, value_lines
 from dura.display import number, plural, printable
-from dura.lists import detail
-from dura.lists.audit import AUDIT
-from dura.lists.cells import FAINT
-from dura.lists.documents import document, list_document, status_document
-from dura.lists.error import error_lines
-from dura.lists.events import EVENTS
-from dura.lists.failures import FAILED_ATTEMPTS
-from dura.lists.family import family_progress
-from dura.lists.journal import latest_log, log_lines, progress_line
-from dura.lists.questions import QUESTIONS
-from dura.lists.queues import COUNTS
-from dura.lists.runs import LEASES, SLEEPING
-from dura.lists.schedules import SCHEDULES, facts
-from dura.lists.state import KEYS, NAMESPACES
-from dura.lists.summary import summary
-from dura.lists.table import Table
-from dura.lists.tasks import TASKS
-from dura.lists.text import ago, at, failure_lines
-from dura.lists.verdict import with_verdict
-from dura.lists.workers import WORKERS
 from dura.monitor import Monitor
+from dura.presentation import detail
+from dura.presentation.cells import FAINT
+from dura.presentation.documents import document, list_document, status_document
+from dura.presentation.error import error_lines
+from dura.presentation.family import family_progress
+from dura.presentation.journal import latest_log, log_lines, progress_line
+from dura.presentation.lists.audit import AUDIT
+from dura.presentation.lists.events import EVENTS
+from dura.presentation.lists.failures import FAILED_ATTEMPTS
+from dura.presentation.lists.questions import QUESTIONS
+from dura.presentation.lists.queues import COUNTS
+from dura.presentation.lists.runs import LEASES, SLEEPING
+from dura.presentation.lists.schedules import SCHEDULES, facts
+from dura.presentation.lists.state import KEYS, NAMESPACES
+from dura.presentation.lists.tasks import TASKS
+from dura.presentation.lists.workers import WORKERS
+from dura.presentation.summary import summary
+from dura.presentation.table import Table
+from dura.presentation.text import ago, at, failure_lines
+from dura.presentation.verdict import with_verdict
 from dura.records import Snapshot, StateRow, TaskPage, TaskQuery, Want
 from dura.redaction import MARK, Redaction
 from dura.shell import quoted, quoted_path
@@ -71,7 +71,7 @@ def _print_list(args: Namespace, snapshot: Snapshot, table: Table[Any]) -> Exit:
         say_json(list_document(snapshot, *table.parts))
     elif table.records(snapshot):
         # Loading `rich` takes longer than reading the store: only lists for people need it.
-        from dura.lists.printing import Page
+        from dura.presentation.printing import Page
 
         Page().table(table, snapshot)
     else:
@@ -87,7 +87,7 @@ def status(args: Namespace) -> Exit:
         parts = ("leases", "sleepers", "awaited", "failures", "workers", "throughput")
         say_json(status_document(snapshot, *parts))
         return Exit.DONE
-    from dura.lists.printing import Page
+    from dura.presentation.printing import Page
 
     if snapshot.file.origin != "dura":
         note(f"note: to act on this store, run `dura upgrade {quoted_path(args.path)}` first")
@@ -157,7 +157,7 @@ def task(args: Namespace) -> Exit:
 
 
 def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
-    from dura.lists.printing import Page
+    from dura.presentation.printing import Page
 
     page, found, now = Page(), snapshot.task, snapshot.taken_at
     assert found is not None
@@ -223,7 +223,7 @@ def schedules(args: Namespace) -> Exit:
     snapshot = _read(args, Want(schedules=True))
     code = _print_list(args, snapshot, SCHEDULES)
     if snapshot.schedules and not args.json:
-        from dura.lists.printing import Page
+        from dura.presentation.printing import Page
 
         page = Page()
         for row in () if page.piped else snapshot.schedules:

@@ -10,9 +10,9 @@ from dura.clock import system_clock
 from dura.durations import parse_duration
 from dura.errors import InvalidFilter
 from dura.filters import marked, parse
-from dura.lists.tasks import AGE_ORDERS
 from dura.moments import parse_moment
 from dura.numbers import AmbiguousError, parse_integer
+from dura.presentation.lists.tasks import AGE_ORDERS
 from dura.records import TASK_SORTS, Condition
 
 _LARGEST_COUNT: Final = 999_999_999

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from dura.bounds import with_deep_stack
 from dura.clock import to_text
 from dura.errors import ActionRefused, InvalidValue
-from dura.lists.documents import escaped
+from dura.presentation.documents import escaped
 from dura.reserved import RESERVED
 from dura.states import LIVE, TERMINAL, WAKEABLE, SleepCause, State
 from dura_tui import format as fmt

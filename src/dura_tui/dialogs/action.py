@@ -23,9 +23,9 @@ from textual.events import DescendantFocus, Key
 from textual.widget import Widget
 from textual.widgets import Button, Input, OptionList, TextArea
 
-from dura.lists import cells
-from dura.lists.cells import EMPTY, Cell, cell
-from dura.lists.printing import lines, to_text
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, Cell, cell
+from dura.presentation.printing import lines, to_text
 from dura.records import Snapshot, Want
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action

@@ -17,10 +17,10 @@ from textual.widgets.option_list import Option
 
 from dura.errors import InvalidValue
 from dura.forms import check_answer, describe, fit_answer, read_answer, shown_answer, shown_choices
-from dura.lists.cells import EMPTY, FAINT, Cell, cell
-from dura.lists.printing import lines, to_text
-from dura.lists.questions import heading
-from dura.lists.text import details, json_lines
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.lists.questions import heading
+from dura.presentation.printing import lines, to_text
+from dura.presentation.text import details, json_lines
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.dialogs.action import ActionDialog

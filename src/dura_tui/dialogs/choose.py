@@ -13,7 +13,7 @@ from textual.events import Key
 from textual.widgets import OptionList
 from textual.widgets.option_list import Option
 
-from dura.lists.table import Column
+from dura.presentation.table import Column
 from dura_tui.dialogs.dialog import Dialog, Paragraph
 from dura_tui.keys import VIEW_KEYS, displayed
 from dura_tui.widgets.bars import Tab

@@ -15,10 +15,10 @@ from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
 from dura.durations import parse_duration
-from dura.lists.cells import EMPTY, Cell, cell
-from dura.lists.error import failed_step
-from dura.lists.printing import lines
-from dura.lists.steps import after_requeue
+from dura.presentation.cells import EMPTY, Cell, cell
+from dura.presentation.error import failed_step
+from dura.presentation.printing import lines
+from dura.presentation.steps import after_requeue
 from dura.records import CheckpointRow, Removable, Snapshot, StepCount, TaskDetail, Want
 from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
 from dura.states import State

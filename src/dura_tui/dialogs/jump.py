@@ -13,8 +13,8 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.lists import cells
-from dura.lists.printing import to_text
+from dura.presentation import cells
+from dura.presentation.printing import to_text
 from dura.records import Snapshot, TaskRow, Want
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph

@@ -8,8 +8,8 @@ from typing import ClassVar
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 
-from dura.lists.cells import Cell, cell
-from dura.lists.printing import to_text
+from dura.presentation.cells import Cell, cell
+from dura.presentation.printing import to_text
 from dura_tui import format as fmt
 from dura_tui.actions.bulk import BulkOrder, Reason, Tally, carry_out_all
 from dura_tui.actions.registry import ACTIONS

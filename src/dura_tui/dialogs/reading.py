@@ -11,9 +11,9 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input
 
 from dura.jsontext import is_json
-from dura.lists import cells
-from dura.lists.cells import Cell, cell
-from dura.lists.documents import escaped
+from dura.presentation import cells
+from dura.presentation.cells import Cell, cell
+from dura.presentation.documents import escaped
 from dura.redaction import MARK
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph

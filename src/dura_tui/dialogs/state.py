@@ -18,9 +18,9 @@ from textual.widget import Widget
 
 from dura.bounds import with_deep_stack
 from dura.jsontext import laid_out
-from dura.lists.cells import EMPTY, Cell, cell
-from dura.lists.printing import lines
-from dura.lists.text import value_line
+from dura.presentation.cells import EMPTY, Cell, cell
+from dura.presentation.printing import lines
+from dura.presentation.text import value_line
 from dura.records import Snapshot, StateRow, Want
 from dura_tui import format as fmt
 from dura_tui.actions.merging import absent, differences, merged

@@ -6,8 +6,8 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import printable
-from dura.lists.audit import AUDIT
-from dura.lists.text import audit
+from dura.presentation.lists.audit import AUDIT
+from dura.presentation.text import audit
 from dura.records import ON_TASKS, AuditPage, AuditQuery, AuditRow, Condition, TaskQuery, Want
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.view import View

@@ -12,13 +12,13 @@ from textual.app import ComposeResult
 from textual.containers import Horizontal
 
 from dura.display import printable
-from dura.lists.cells import EMPTY, Cell, cell
-from dura.lists.detail import FACTS, Fact, facts, summary
-from dura.lists.error import failed_attempt
-from dura.lists.family import family_progress
-from dura.lists.journal import latest_log, log_lines, progress_line
-from dura.lists.printing import to_text
-from dura.lists.table import Column
+from dura.presentation.cells import EMPTY, Cell, cell
+from dura.presentation.detail import FACTS, Fact, facts, summary
+from dura.presentation.error import failed_attempt
+from dura.presentation.family import family_progress
+from dura.presentation.journal import latest_log, log_lines, progress_line
+from dura.presentation.printing import to_text
+from dura.presentation.table import Column
 from dura.records import Condition, Progress, TaskDetail, TaskQuery, Want
 from dura_tui.actions.requests import Target
 from dura_tui.views import timeline

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 
 from dura.display import printable
-from dura.lists.events import EVENTS, EventLine, event_lines
-from dura.lists.text import awaited
+from dura.presentation.lists.events import EVENTS, EventLine, event_lines
+from dura.presentation.text import awaited
 from dura.records import AwaitedEvent, EventRow, Waiter
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View

@@ -10,9 +10,9 @@ from textual.app import ComposeResult
 
 from dura.display import plural, printable
 from dura.filters import to_line
-from dura.lists.cells import FAINT
-from dura.lists.failures import FAILURE_GROUPS
-from dura.lists.text import ago, at_least
+from dura.presentation.cells import FAINT
+from dura.presentation.lists.failures import FAILURE_GROUPS
+from dura.presentation.text import ago, at_least
 from dura.records import Condition, FailureGroup, FailureGroups, FailureKey, Snapshot, TaskQuery, Want
 from dura.states import State
 from dura_tui.actions.requests import Found, Selection, Target

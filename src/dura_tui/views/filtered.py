@@ -15,8 +15,8 @@ from textual.widgets import Input
 
 from dura.display import printable
 from dura.filters import FIELDS, parse, texts, to_line
-from dura.lists.cells import FAINT
-from dura.lists.table import CellContext, Column, Table
+from dura.presentation.cells import FAINT
+from dura.presentation.table import CellContext, Column, Table
 from dura.records import AuditPage, AuditQuery, Condition, Snapshot, TaskPage, TaskQuery, Want
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip_middle

@@ -11,15 +11,15 @@ from textual.app import ComposeResult
 from textual.containers import Horizontal, Vertical
 
 from dura.display import number, printable
-from dura.lists import summary
-from dura.lists.cells import FAINT, GLYPHS, STYLES, cell, plain
-from dura.lists.changes import Change, changes
-from dura.lists.printing import to_text
-from dura.lists.queues import NAMES, NameTotal
-from dura.lists.table import CellContext, Column
-from dura.lists.text import ago, at_least, compact
-from dura.lists.verdict import Problem, all_is_well, problems
-from dura.lists.workers import WORKERS
+from dura.presentation import summary
+from dura.presentation.cells import FAINT, GLYPHS, STYLES, cell, plain
+from dura.presentation.changes import Change, changes
+from dura.presentation.lists.queues import NAMES, NameTotal
+from dura.presentation.lists.workers import WORKERS
+from dura.presentation.printing import to_text
+from dura.presentation.table import CellContext, Column
+from dura.presentation.text import ago, at_least, compact
+from dura.presentation.verdict import Problem, all_is_well, problems
 from dura.records import Snapshot, TaskQuery, Want, WorkerRow
 from dura.records.requests import Period
 from dura.states import State

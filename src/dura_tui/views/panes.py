@@ -11,7 +11,7 @@ from textual.containers import Horizontal
 from textual.events import DescendantFocus, Resize
 from textual.timer import Timer
 
-from dura.lists.table import together
+from dura.presentation.table import together
 from dura.records import Snapshot, Want
 from dura_tui.keys import VIEWS
 from dura_tui.running_app import dura_app

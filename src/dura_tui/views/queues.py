@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from dura.display import printable
-from dura.lists.queues import QUEUES
+from dura.presentation.lists.queues import QUEUES
 from dura.records import QueueRow, TaskQuery
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from dura.display import printable
-from dura.lists.cells import plain
-from dura.lists.questions import heading
-from dura.lists.runs import APPROVALS, LEASES, SLEEPING
+from dura.presentation.cells import plain
+from dura.presentation.lists.questions import heading
+from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
 from dura.records import Approval, Lease, Sleeper
 from dura.states import State
 from dura_tui.views.filtered import FilteredView

@@ -9,7 +9,7 @@ from textual.app import ComposeResult
 
 from dura.display import printable
 from dura.filters import quoted
-from dura.lists.schedules import SCHEDULES, facts
+from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import ScheduleRow
 from dura.reserved import schedule_key
 from dura_tui.views.filtered import FilteredView

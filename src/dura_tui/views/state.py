@@ -14,10 +14,10 @@ from textual.widgets import Input
 
 from dura.display import plural, printable
 from dura.filters import parse, texts, to_line
-from dura.lists.cells import FAINT, cell
-from dura.lists.state import KEYS, NAMESPACES
-from dura.lists.table import CellContext
-from dura.lists.text import counted, json_line
+from dura.presentation.cells import FAINT, cell
+from dura.presentation.lists.state import KEYS, NAMESPACES
+from dura.presentation.table import CellContext
+from dura.presentation.text import counted, json_line
 from dura.records import Condition, StateRow, Want
 from dura.reserved import RESERVED
 from dura_tui.actions.requests import Selection, Target

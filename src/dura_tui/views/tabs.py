@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from dura.lists.text import counted
+from dura.presentation.text import counted
 from dura.records import Snapshot
 from dura_tui.keys import DEFAULT_KEYMAP, VIEW_KEYS, Keymap
 from dura_tui.widgets.bars import Tab

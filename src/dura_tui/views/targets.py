@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import singledispatch
 from typing import Any
 
-from dura.lists.text import is_limit, json_line
+from dura.presentation.text import is_limit, json_line
 from dura.records import (
     Approval,
     AwaitedEvent,

@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import printable
-from dura.lists.cells import FAINT, plain
-from dura.lists.steps import retry_wait
-from dura.lists.tasks import AGE_ORDERS, TASKS
+from dura.presentation.cells import FAINT, plain
+from dura.presentation.lists.tasks import AGE_ORDERS, TASKS
+from dura.presentation.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
 from dura_tui.actions.requests import Selection

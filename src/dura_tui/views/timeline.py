@@ -17,10 +17,10 @@ from typing import Final
 from dura.display import printable
 from dura.durations import duration
 from dura.ids import made_at
-from dura.lists import cells
-from dura.lists.cells import FAINT, Cell, cell
-from dura.lists.steps import mark, retry_history
-from dura.lists.text import ago, is_timer, took, who_lost
+from dura.presentation import cells
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.steps import mark, retry_history
+from dura.presentation.text import ago, is_timer, took, who_lost
 from dura.records import AttemptRow, CheckpointRow, StepRetry, TaskDetail, Waiter
 from dura.states import TERMINAL, SleepCause, State
 

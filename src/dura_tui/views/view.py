@@ -14,8 +14,8 @@ from textual.containers import Vertical
 from textual.message import Message
 
 from dura.display import number
-from dura.lists.cells import Cell
-from dura.lists.table import CellContext, Column, Table
+from dura.presentation.cells import Cell
+from dura.presentation.table import CellContext, Column, Table
 from dura.records import Question, Snapshot, TaskQuery, Want
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.running_app import dura_app

@@ -6,10 +6,10 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import plural, printable
-from dura.lists.cells import FAINT, PRESENCE
-from dura.lists.table import CellContext
-from dura.lists.text import at_least, rate, who_lost
-from dura.lists.workers import WORKERS, lease_cells, lost_cells
+from dura.presentation.cells import FAINT, PRESENCE
+from dura.presentation.lists.workers import WORKERS, lease_cells, lost_cells
+from dura.presentation.table import CellContext
+from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, WorkerRow
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.widgets.live_table import Row

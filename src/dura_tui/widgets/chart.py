@@ -10,10 +10,10 @@ from rich.cells import cell_len
 from rich.text import Text
 from textual.widget import Widget
 
-from dura.lists.cells import FAINT, Cell, cell, plain, settled_bars
-from dura.lists.printing import to_text
-from dura.lists.summary import settled
-from dura.lists.text import rate
+from dura.presentation.cells import FAINT, Cell, cell, plain, settled_bars
+from dura.presentation.printing import to_text
+from dura.presentation.summary import settled
+from dura.presentation.text import rate
 from dura.records import Throughput
 from dura.records.requests import Period
 

@@ -7,9 +7,9 @@ from typing import Final
 
 from textual.widgets import Static
 
-from dura.lists.cells import EMPTY
-from dura.lists.error import error_lines
-from dura.lists.printing import lines
+from dura.presentation.cells import EMPTY
+from dura.presentation.error import error_lines
+from dura.presentation.printing import lines
 from dura.records import TaskDetail
 from dura_tui.widgets.text_view import wrap
 

@@ -26,8 +26,8 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from dura.lists.cells import Cell, cell
-from dura.lists.table import Column, widen
+from dura.presentation.cells import Cell, cell
+from dura.presentation.table import Column, widen
 from dura_tui import format as fmt
 from dura_tui.widgets.marks import Marks
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.lists.journal import added, log_lines
+from dura.presentation.journal import added, log_lines
 from dura_tui.widgets.text_view import TextView
 
 _MOST_LINES: Final = 5_000

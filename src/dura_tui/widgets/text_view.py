@@ -13,7 +13,7 @@ from textual.geometry import Size
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from dura.lists.cells import Cell, cell, plain
+from dura.presentation.cells import Cell, cell, plain
 from dura_tui import format as fmt
 
 MOST_CHARACTERS: Final = 400_000

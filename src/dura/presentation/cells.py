@@ -1,0 +1,191 @@
+"""Cells: pieces of styled text, as tables show them.
+
+A cell is a plain tuple, so that the monitor can compare it with what is on the screen and draw only what differs. Styles are
+the sixteen colour names of terminals. A state always has its glyph and its word besides its colour.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from itertools import groupby
+from typing import Final
+
+from dura.display import of_limit, printable
+from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, is_limit
+from dura.records import Lease, TaskRow
+from dura.states import SleepCause, State
+
+Cell = tuple[tuple[str, str], ...]
+"""Pieces of (text, style); the text is printable."""
+
+EMPTY: Final[Cell] = ()
+FAINT: Final = "bright_black"
+
+GLYPHS: Final[dict[str, str]] = {
+    State.PENDING: "○",
+    State.RUNNING: "●",
+    State.SLEEPING: "◐",
+    State.COMPLETED: "✓",
+    State.FAILED: "✗",
+    State.CANCELLED: "⊘",
+}
+STYLES: Final[dict[str, str]] = {
+    State.PENDING: "yellow",
+    State.RUNNING: "blue",
+    State.SLEEPING: "magenta",
+    State.COMPLETED: "green",
+    State.FAILED: "red",
+    State.CANCELLED: FAINT,
+}
+CAUSE_GLYPHS: Final[dict[str, str]] = {
+    SleepCause.EVENT: "◆",
+    SleepCause.BACKOFF: "↻",
+    SleepCause.DELAY: "◷",
+    SleepCause.SLEEP: "◐",
+    SleepCause.DEFERRED: "?",
+}
+
+PRESENCE: Final = {
+    "alive": ("● alive", "green"),
+    "gone": ("✗ gone", "bold red"),
+    "unknown": ("? unknown", FAINT),
+}
+"""Whether a worker's process is there, by glyph and word."""
+
+_BARS: Final = " ▁▂▃▄▅▆▇█"
+
+
+def cell(text: str, style: str = "") -> Cell:
+    """A cell of one piece."""
+    return ((text, style),)
+
+
+def plain(pieces: Cell) -> str:
+    """A cell's text without its styles."""
+    return "".join(piece for piece, _ in pieces)
+
+
+def state(name: str) -> Cell:
+    """A state by glyph and word, for example `● running`."""
+    return cell(f"{GLYPHS.get(name, '·')} {printable(name)}", STYLES.get(name, ""))
+
+
+def cause(name: str | None, event: str | None = None) -> Cell:
+    """Why a run sleeps, by glyph and word, for example `↻ backoff`."""
+    if is_limit(event):
+        return cell("‖ limit", "magenta")
+    if name is None:
+        return cell(f"{GLYPHS[State.SLEEPING]} asleep", "magenta")
+    return cell(
+        f"{CAUSE_GLYPHS.get(name, '·')} {printable(name)}", "yellow" if name == "deferred" else "magenta"
+    )
+
+
+def presence(name: str) -> Cell:
+    """Whether a worker's process is there, for example `✗ gone`."""
+    return cell(*PRESENCE.get(name, (printable(name), "")))
+
+
+def lease_countdown(expires_at: datetime | None, now: datetime) -> Cell:
+    """How long a lease has left: calm, then yellow under 30 s, red under 10 s and once it has run out."""
+    text = countdown(expires_at, now)
+    left = (expires_at - now).total_seconds() if expires_at is not None else 3600.0
+    return cell(text, "bold red" if left <= 10 else "bold yellow" if left <= 30 else "")
+
+
+def held_for(lease: Lease, now: datetime) -> Cell:
+    """How long a worker has held a run."""
+    return cell(at_most(ago(lease.held_since, now), lease.held_exact))
+
+
+def waited(due_at: datetime | None, now: datetime, style: str = "") -> Cell:
+    """How long something has waited for a worker: yellow after one minute, red after five."""
+    if due_at is None:
+        return cell(NOTHING, FAINT)
+    seconds = (now - due_at).total_seconds()
+    return cell(ago(due_at, now), "bold red" if seconds >= 300 else "bold yellow" if seconds >= 60 else style)
+
+
+def due_countdown(due_at: datetime | None, now: datetime) -> Cell:
+    """How long until a sleeping run is due; yellow once it is overdue, because then no worker has claimed it."""
+    overdue = due_at is not None and (now - due_at).total_seconds() >= 1
+    return cell(countdown(due_at, now), "bold yellow" if overdue else "")
+
+
+def progress(task: TaskRow, width: int = 6) -> Cell:
+    """Finished steps as a bar and as numbers, with `~` before a total that is only usual for this name."""
+    done, total, usual = task.steps_done, task.steps_total, ""
+    if not task.steps_declared and task.state == State.COMPLETED:
+        total = done
+    elif not task.steps_declared:
+        usual = "~"
+    if not total:
+        return cell(f"{done} done", "") if done else cell(NOTHING, FAINT)
+    filled = bar(done, total, width)
+    full = filled.rstrip("░")
+    return (
+        (full, STYLES.get(task.state, "blue")),
+        (filled[len(full) :], FAINT),
+        (f" {done}/{usual}{total}", ""),
+    )
+
+
+def attempts(value: int, limit: int | None) -> Cell:
+    """Attempts against their limit; yellow on the last one."""
+    return cell(
+        of_limit(value, limit), "yellow" if limit is not None and limit > 1 and value >= limit else ""
+    )
+
+
+def bars(values: Sequence[int | None], height: int, peak: int = 0) -> list[str]:
+    """A bar chart, top line first, with a column for each value and `·` where it is not known.
+
+    The largest value fills a column, unless `peak` says what does.
+    """
+    peak = peak or max((value for value in values if value), default=0)
+    lines = []
+    for level in range(height - 1, -1, -1):
+        line = ""
+        for value in values:
+            if value is None:
+                line += "·" if level == 0 else " "
+                continue
+            # A value that is not zero is never invisible.
+            eighths = max(round(value / peak * height * 8), 1) if value else 0
+            line += _BARS[min(max(eighths - level * 8, 0), 8)]
+        lines.append(line)
+    return lines
+
+
+def settled_bars(completed: Sequence[int | None], failed: Sequence[int | None], height: int) -> list[Cell]:
+    """Bars of all settled tasks, top line first: completed ones below, failed ones above them in red.
+
+    A cell that stands for both is red if at least half of them failed, else yellow.
+    """
+    pairs = list(zip(completed, failed, strict=True))
+    totals = [None if done is None or lost is None else done + lost for done, lost in pairs]
+    lines = bars(totals, height)
+    columns = []
+    for place, (done, lost) in enumerate(pairs):
+        filled = sum(line[place] != " " for line in lines)
+        known = done is not None and lost is not None
+        styles = _settled_styles(done or 0, lost or 0, filled) if known else [""] * filled
+        columns.append([""] * (height - filled) + styles)
+    return [
+        tuple(
+            ("".join(line[place] for place in places), style)
+            for style, places in groupby(range(len(line)), key=lambda place: columns[place][level])
+        )
+        for level, line in enumerate(lines)
+    ]
+
+
+def _settled_styles(completed: int, failed: int, cells: int) -> list[str]:
+    """The colours of a column's cells, from its top down."""
+    if not completed or not failed:
+        return ["red" if failed else "green"] * cells
+    if cells == 1:
+        return ["red" if failed >= completed else "yellow"]
+    lost = min(max(round(failed / (completed + failed) * cells), 1), cells - 1)
+    return ["red"] * lost + ["green"] * (cells - lost)

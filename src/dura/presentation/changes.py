@@ -1,0 +1,140 @@
+"""What changed in a store lately, in words, the latest first: what operators did, workers that came and went, new errors."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from dura.display import printable, short_id
+from dura.filters import to_line
+from dura.presentation.cells import FAINT, Cell
+from dura.presentation.takeovers import takeovers
+from dura.presentation.text import worker_process
+from dura.records import AuditQuery, AuditRow, Condition, Snapshot, WorkerRow
+
+AUDIT: Final = AuditQuery(limit=30)
+"""The number of audit entries that have to be read, besides what a verdict needs."""
+
+_PERIOD_SECONDS: Final = 600.0
+
+_DID: Final = {
+    "emit": "emitted",
+    "answer": "answered",
+    "extend": "extended the lease of",
+    "requeue": "requeued",
+    "cancel": "cancelled",
+    "wake": "woke",
+    "set": "set",
+    "delete": "deleted",
+    "cleanup": "cleaned up",
+    "copy": "copied",
+    "pause": "paused",
+    "resume": "resumed",
+    "release": "released",
+    "pause-schedule": "paused schedule",
+    "resume-schedule": "resumed schedule",
+    "run-schedule": "ran schedule",
+    "delete-schedule": "deleted schedule",
+}
+"""Operators' actions in the past tense."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """Something that has changed."""
+
+    at: datetime
+    text: Cell
+    view: str
+    """The view that shows more."""
+    filter: str = ""
+    """The filter to open it with."""
+
+
+def changes(snapshot: Snapshot, now: datetime) -> list[Change]:
+    """What changed in the ten minutes before `now`, the latest first."""
+    found = [
+        *_actions(snapshot),
+        *_pauses(snapshot),
+        *_workers(snapshot),
+        *_takeovers(snapshot, now),
+        *_errors(snapshot),
+    ]
+    recent = [change for change in found if (now - change.at).total_seconds() < _PERIOD_SECONDS]
+    return sorted(recent, key=lambda change: change.at, reverse=True)
+
+
+def _actions(snapshot: Snapshot) -> Iterable[Change]:
+    for entry in snapshot.audit_page.entries if snapshot.audit_page else ():
+        if entry.at is not None:
+            target = (Condition(field="target", values=(entry.target,)),) if entry.target else ()
+            yield Change(entry.at, _action(entry), "audit", to_line(target, ("actor", "action", "target")))
+
+
+def _action(entry: AuditRow) -> Cell:
+    """For example `ann@desk cancelled task 1f3a9c02, because paid meanwhile`."""
+    what = printable(entry.target)
+    if entry.task_id is not None:
+        what = f"task {short_id(entry.task_id)}"
+    elif entry.total is not None and entry.after != f"changed {entry.total} of {entry.total}":
+        many, colon, which = what.partition(": ")
+        what = f"{many} ({printable(entry.after or '')}){colon}{which}"
+    because = f", because {printable(entry.reason)}" if entry.reason else ""
+    return (
+        (printable(entry.actor), "bold"),
+        (f" {_DID.get(entry.action, printable(entry.action))} {what}", ""),
+        (because, FAINT),
+    )
+
+
+def _pauses(snapshot: Snapshot) -> Iterable[Change]:
+    """Queues that a program has paused; what operators did is in the audit."""
+    for queue in snapshot.paused:
+        if queue.at is not None and queue.by is None:
+            text: Cell = (("queue ", ""), (printable(queue.queue), "bold"), (" was paused by a program", ""))
+            yield Change(queue.at, text, "queues")
+
+
+def _workers(snapshot: Snapshot) -> Iterable[Change]:
+    """Processes whose first work of the last hour was recent, and those that have ended and left nothing undone."""
+    processes: defaultdict[str, list[WorkerRow]] = defaultdict(list)
+    for worker in snapshot.workers:
+        processes[worker_process(worker.worker_id)].append(worker)
+    for process, workers in processes.items():
+        name, where = (printable(process), "bold"), _text_filter(process)
+        first, last = [worker.first_seen for worker in workers], [worker.last_seen for worker in workers]
+        if any(first) and not any(worker.sampled for worker in workers):
+            text: Cell = (("worker ", ""), name, (" began to work", ""))
+            yield Change(min(filter(None, first)), text, "workers", where)
+        if any(last) and all(
+            worker.presence == "gone" and not worker.leases and not worker.lost for worker in workers
+        ):
+            text = (("worker ", ""), name, (" is gone; this was its last task", ""))
+            yield Change(max(filter(None, last)), text, "workers", where)
+
+
+def _takeovers(snapshot: Snapshot, now: datetime) -> Iterable[Change]:
+    """Processes that died or hung, and who went on with their runs."""
+    for takeover in takeovers(snapshot, now, _PERIOD_SECONDS):
+        yield Change(takeover.at, takeover.text, "workers", _text_filter(takeover.process))
+
+
+def _errors(snapshot: Snapshot) -> Iterable[Change]:
+    """Errors that no kept attempt had before."""
+    for group in snapshot.failure_groups.groups if snapshot.failure_groups else ():
+        burst = group.burst
+        if burst.since is not None and not burst.capped and burst.attempts == group.attempts:
+            text: Cell = (
+                ("first ", ""),
+                (printable(group.key), "red"),
+                (f" of {', '.join(map(printable, burst.names[:2]))}", ""),
+            )
+            where = (Condition(field="error", values=(group.key,)),)
+            yield Change(burst.since, text, "failures", to_line(where))
+
+
+def _text_filter(text: str) -> str:
+    return to_line((Condition(field="text", values=(text,)),), ())

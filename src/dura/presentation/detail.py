@@ -1,0 +1,370 @@
+"""Everything about one task: three lines that sum it up, then a list of its steps, attempts and data."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from dura.display import printable, short_id, size
+from dura.durations import duration
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.error import step_under_way
+from dura.presentation.family import about, branches, whose
+from dura.presentation.steps import abandonment, failure_of_step, mark, outcome, retry_history, retry_wait
+from dura.presentation.table import Column, Table
+from dura.presentation.text import (
+    ago,
+    at,
+    awaited,
+    countdown,
+    counted,
+    details,
+    failure,
+    is_limit,
+    is_poll,
+    is_timer,
+    json_line,
+    stored_size,
+    took,
+    undoing,
+    unfit,
+    what_remains,
+    who_lost,
+    who_paused,
+)
+from dura.records import (
+    AbandonedStep,
+    AttemptRow,
+    CheckpointRow,
+    KeyLimit,
+    Loss,
+    PausedQueue,
+    Question,
+    StepRetry,
+    TaskDetail,
+    TaskRow,
+    Waiter,
+)
+from dura.retry import MOST_CRASHES
+from dura.states import OutcomeKind, State
+
+# --- the summary -----------------------------------------------------------------------------------------------------
+
+
+def summary(detail: TaskDetail, now: datetime) -> tuple[Cell, Cell, Cell]:
+    """What the task is; how far it is and what moves it next; since when."""
+    return _identity(detail), _progress(detail, now), _times(detail, now)
+
+
+def _identity(detail: TaskDetail) -> Cell:
+    task = detail.task
+    queue = (("   queue ", FAINT), (printable(task.queue), "")) if task.queue != "default" else ()
+    priority = (("   priority ", FAINT), (str(task.priority), "")) if task.priority else ()
+    name = (("   ", ""), (printable(task.name), "bold"), (f" {short_id(task.task_id)}", FAINT))
+    return (*cells.state(task.state), *name, *whose(detail), *queue, *priority)
+
+
+def _progress(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    steps = cell(str(task.steps_done))
+    if task.steps_total is not None:
+        usual = "" if task.steps_declared or task.state == State.COMPLETED else " usually"
+        steps = (*cells.progress(task, width=10), (usual, FAINT))
+    attempts = cells.attempts(task.attempts, task.max_attempts)
+    return (("attempt ", FAINT), *attempts, ("   steps ", FAINT), *steps, ("   ", ""), *_next(detail, now))
+
+
+def _next(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    if task.ending is not None:
+        return (*cell(undoing(task.ending), "yellow"), ("   ", ""), *_next_run(detail, now))
+    return _next_run(detail, now)
+
+
+def _next_run(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    if task.state == State.RUNNING and detail.worker_gone and detail.attempts:
+        return _worker_died(detail, now)
+    if task.state == State.RUNNING:
+        worker = printable(detail.attempts[-1].worker_id or "") if detail.attempts else ""
+        return (("lease ", FAINT), *cells.lease_countdown(task.due_at, now), (f" {worker}", FAINT))
+    if task.wake_event and is_limit(task.wake_event):
+        return (("waits for ", FAINT), (awaited(task.wake_event), "cyan"))
+    if task.remaining is not None:
+        until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
+        return (("waits for ", FAINT), (what_remains(task.remaining), "cyan"), *until)
+    if is_poll(task.wake_event):
+        return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
+    if task.state == State.SLEEPING:
+        due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
+        event: Cell = EMPTY
+        if task.wake_event and task.sleep_cause == "event":
+            asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
+            event = (("for ", FAINT), (awaited(task.wake_event, asked), "cyan"))
+        elif task.next_retry is not None:
+            event = retry_wait(task.next_retry)
+        elif task.sleep_cause == "deferred" and detail.attempts and detail.attempts[-1].unfit:
+            event = cell(unfit(detail.attempts[-1].unfit), "yellow")
+        return (*cells.cause(task.sleep_cause), (" ", ""), *due, *event)
+    if task.state == State.PENDING:
+        if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
+            return cell(f"its queue is at its limit of {limit.concurrency}")
+        return cell("waits for a worker", FAINT) if detail.paused is None else _paused(detail.paused, now)
+    return cell(f"ended {ago(task.ended_at, now)} ago", FAINT)
+
+
+def _worker_died(detail: TaskDetail, now: datetime) -> Cell:
+    expires_at = detail.task.due_at
+    when = f"within {countdown(expires_at, now)}" if expires_at is not None and expires_at > now else "now"
+    fails = detail.max_reclaims is not None and detail.attempts[-1].reclaims >= detail.max_reclaims
+    return (
+        ("its worker has died", "bold yellow"),
+        (f": {'the task fails' if fails else 'another can take over'} {when}", ""),
+    )
+
+
+def _paused(queue: PausedQueue, now: datetime) -> Cell:
+    return cell(f"waits, since its queue is paused: {who_paused(queue, now)}", "yellow")
+
+
+def _times(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    pieces = [("enqueued ", FAINT), (f"{ago(task.enqueued_at, now)} ago", "")]
+    if task.started_at:
+        pieces += [("   started ", FAINT), (f"{ago(task.started_at, now)} ago", "")]
+    last = detail.attempts[-1] if detail.attempts else None
+    if task.state == State.RUNNING and task.ending is None and last and (step := step_under_way(detail)):
+        pieces += [("   ", ""), *step, (f" for {ago(_at_it_since(detail), now)}", "")]
+    if task.ended_at and last and last.started_at:
+        # From the first attempt to the last, a task may have lain for a week before somebody requeued it.
+        what = "took" if last.attempt == 1 else "last attempt took"
+        pieces += [(f"   {what} ", FAINT), (duration((task.ended_at - last.started_at).total_seconds()), "")]
+    if task.idempotency_key:
+        pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
+    return (*pieces, *_limit(detail.limit))
+
+
+def _limit(limit: KeyLimit | None) -> Cell:
+    """A task's limit; while it waits, which tasks it waits for."""
+    if limit is None:
+        return EMPTY
+    if limit.ahead is None or not limit.holders:
+        return (("   limit ", FAINT), (f"{limit.count} of {printable(limit.key)}", ""))
+    others = f" and {limit.count - 1} more" if limit.count > 1 else ""
+    turn = f"{counted(limit.ahead, limit.ahead_capped)} ahead in line" if limit.ahead else "next in line"
+    return (("   limit taken by ", FAINT), (f"{short_id(limit.holders[0])}{others}   {turn}", ""))
+
+
+def _at_it_since(detail: TaskDetail) -> datetime | None:
+    """Since when a worker has been at the present step: the start, a takeover, or the end of the step before."""
+    last = detail.attempts[-1]
+    begins = [last.started_at, last.loss.at if last.loss else None]
+    begins += [
+        checkpoint.finished_at
+        for checkpoint in detail.checkpoints
+        if checkpoint.kind != OutcomeKind.STEP_SPAWN
+    ]
+    return max((moment for moment in begins if moment is not None), default=None)
+
+
+# --- the facts -------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Fact:
+    """A line of the list, and what is stored behind it."""
+
+    key: str = ""
+    cells: tuple[Cell, ...] = ()
+    title: str = ""
+    """Names what is stored; empty if there is nothing more to read."""
+    json: str | None = None
+    failure: str | None = None
+    log: str | None = None
+    """What an attempt has logged."""
+    question: Question | None = None
+    """What can be answered there."""
+    relative: TaskRow | None = None
+    """The parent or descendant that the line is about."""
+    children_of: str = ""
+    """The task whose children the line stands for."""
+
+
+def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
+    """Steps in order (done, waiting, ahead), the family, attempts with the newest first, data."""
+    found = [_section("STEPS")]
+    unreached = detail.attempts[-1].unreached if detail.attempts else ()
+    found += [_checkpoint(checkpoint, now, checkpoint.name in unreached) for checkpoint in detail.checkpoints]
+    waiting = [wait for wait in detail.waits if wait.waiting or wait.question]
+    found += [_wait(wait, now) for wait in waiting]
+    found += [_retry(retry, now) for retry in detail.retries]
+    found += [_abandoned(step, now) for step in detail.abandoned]
+    seen = {checkpoint.name for checkpoint in detail.checkpoints} | {wait.step_name for wait in waiting}
+    seen |= {retry.step_name for retry in detail.retries} | {step.step_name for step in detail.abandoned}
+    found += [
+        _fact(f"step\0{name}", f"· {printable(name)}", FAINT)
+        for name in dict.fromkeys(detail.steps)
+        if name not in seen
+    ]
+    if len(found) == 1:
+        found.append(_fact("no steps", "none finished", FAINT))
+    found += _relatives(detail, now)
+    found.append(_section("ATTEMPTS"))
+    for attempt in reversed(detail.attempts):
+        found.append(_attempt(attempt, now, is_latest=attempt.run_id == detail.task.run_id))
+        if attempt.loss is not None:
+            found.append(_loss(attempt.run_id, attempt.loss, now))
+    return [*found, _section("DATA"), *_data(detail)]
+
+
+def _section(title: str) -> Fact:
+    return Fact(f"section\0{title}", (cell(title, "bold cyan"), *[EMPTY] * 4))
+
+
+def _fact(key: str, label: str, style: str = "") -> Fact:
+    return Fact(key, (cell(f"  {label}", style), *[EMPTY] * 4))
+
+
+def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool) -> Fact:
+    name = printable(checkpoint.name)
+    failed, what, (glyph, style) = failure_of_step(checkpoint), outcome(checkpoint), mark(checkpoint)
+    shown = (
+        ((f"  {glyph} ", style), (name, "" if checkpoint.is_step else FAINT)),
+        (("no longer called by the code  ", "yellow"), *what) if unreached else what,
+        cell(size(checkpoint.size), FAINT) if checkpoint.is_step else EMPTY,
+        cell(took(checkpoint.seconds, checkpoint.seconds_exact)) if checkpoint.is_step else EMPTY,
+        cell(at(checkpoint.finished_at, now), FAINT),
+    )
+    key = f"step\0{checkpoint.name}"
+    if checkpoint.kind in (OutcomeKind.CANCELLED, OutcomeKind.TIMER):
+        return Fact(key, shown)
+    return Fact(key, shown, f"step {name}", checkpoint.value if failed is None else None, failed)
+
+
+def _retry(retry: StepRetry, now: datetime) -> Fact:
+    name = printable(retry.step_name or "between steps")
+    due = f"in {countdown(retry.due_at, now)}" if retry.due_at and retry.due_at > now else "due"
+    shown = ((("  ↻ ", "magenta"), (name, "")), retry_history(retry), EMPTY, EMPTY, cell(due))
+    return Fact(
+        f"retry\0{retry.step_name}", shown, f"why {name} waits", json.dumps(retry.reason, ensure_ascii=False)
+    )
+
+
+def _abandoned(step: AbandonedStep, now: datetime) -> Fact:
+    name = (("  ! ", "yellow"), (printable(step.step_name), ""))
+    return Fact(
+        f"abandoned\0{step.step_name}", (name, abandonment(step), EMPTY, EMPTY, cell(at(step.at, now), FAINT))
+    )
+
+
+def _wait(wait: Waiter, now: datetime) -> Fact:
+    what: Cell = (("waits for ", "magenta"), (awaited(wait.event_name, remaining=wait.remaining), "cyan"))
+    if is_timer(wait.event_name):
+        what = cell(
+            "polls until it has an answer" if is_poll(wait.event_name) else "sleeps on its own timer",
+            "magenta",
+        )
+    elif wait.question is not None:
+        what = (("asks ", "magenta"), (printable(wait.question.text), "bold"))
+    name = (("  ◐ ", "magenta"), (printable(wait.step_name), ""))
+    shown = (name, what, EMPTY, EMPTY, cells.due_countdown(wait.timeout_at, now))
+    key, question = f"step\0{wait.step_name}", wait.question
+    told = details(question) if question else None
+    title = "" if told is None else f"details of {printable(wait.step_name)}"
+    return Fact(key, shown, title, told, question=question)
+
+
+def _relatives(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    parent, family = detail.parent, detail.family
+    if parent is not None:
+        yield _section("PARENT")
+        waits = f", waits for {what_remains(parent.remaining)}" if parent.remaining else ""
+        yield _relative(parent, "", cell(printable(f"{parent.state}{waits}")), now)
+    if family is not None:
+        yield _section("CHILDREN")
+        for branch, member in zip(branches(family.tree), family.tree, strict=True):
+            yield _relative(member.task, branch, about(member), now)
+        if (more := family.children - sum(member.depth == 1 for member in family.tree)) > 0:
+            task_id = detail.task.task_id
+            how = cell(f"the filter parent:{short_id(task_id)} lists all", FAINT)
+            yield Fact("children", (cell(f"  and {more:,} more"), how, *[EMPTY] * 3), children_of=task_id)
+
+
+def _relative(task: TaskRow, branch: str, what: Cell, now: datetime) -> Fact:
+    glyph = (f"{cells.GLYPHS.get(task.state, '·')} ", cells.STYLES.get(task.state, ""))
+    lasted = (
+        duration((task.ended_at - task.started_at).total_seconds())
+        if task.ended_at and task.started_at
+        else ""
+    )
+    shown = (
+        ((f"  {branch}", FAINT), glyph, (printable(task.name), "")),
+        ((f"{short_id(task.task_id)} ", FAINT), *what),
+        EMPTY,
+        cell(lasted),
+        cell(at(task.ended_at or task.started_at, now), FAINT),
+    )
+    return Fact(f"task\0{task.task_id}", shown, relative=task)
+
+
+def _attempt(attempt: AttemptRow, now: datetime, *, is_latest: bool) -> Fact:
+    state = "restarted" if attempt.state == State.COMPLETED and not is_latest else attempt.state
+    glyph, style = cells.GLYPHS.get(attempt.state, "·"), cells.STYLES.get(attempt.state, "")
+    # The next line tells of the last time that it was reclaimed.
+    reclaims = 0 if attempt.loss and attempt.reclaims == 1 else attempt.reclaims
+    counts = {"reclaimed": reclaims, "deferred": attempt.deferrals}
+    remarks = ", ".join(
+        f"{what} {'once' if count == 1 else f'{count:,} times'}" for what, count in counts.items() if count
+    )
+    reason = attempt.failure_reason
+    what = cell(printable(attempt.worker_id or ""), FAINT) if reason is None else cell(failure(reason), "red")
+    ended = attempt.ended_at or (now if attempt.state == State.RUNNING else None)
+    lasted = duration((ended - attempt.started_at).total_seconds()) if ended and attempt.started_at else ""
+    shown = (
+        ((f"  {glyph} ", style), (f"{attempt.attempt} ", "bold"), (printable(state), style)),
+        ((f"{remarks}  ", "yellow"), *what) if remarks else what,
+        EMPTY,
+        cell(lasted),
+        cell(at(attempt.started_at or attempt.available_at, now), FAINT),
+    )
+    title = "" if not attempt.log else f"log of attempt {attempt.attempt}"
+    if reason is not None:
+        title = f"why attempt {attempt.attempt} failed"
+    return Fact(attempt.run_id, shown, title, failure=reason, log=attempt.log)
+
+
+def _loss(run_id: str, loss: Loss, now: datetime) -> Fact:
+    label, when = cell("    lost by", "yellow"), cell(at(loss.at, now), FAINT)
+    return Fact(f"loss\0{run_id}", (label, cell(who_lost(loss)), EMPTY, EMPTY, when))
+
+
+def _data(detail: TaskDetail) -> Iterator[Fact]:
+    limit = None if detail.max_reclaims in (None, MOST_CRASHES) else str(detail.max_reclaims)
+    for name, value in (
+        ("params", detail.params),
+        ("result", detail.result),
+        ("retry", detail.retry),
+        ("max reclaims", limit),
+    ):
+        if value is not None:
+            shown = (cell(f"  {name}"), cell(json_line(value)), cell(stored_size(value), FAINT), EMPTY, EMPTY)
+            yield Fact(f"data\0{name}", shown, name, value)
+
+
+FACTS: Final[Table[Fact]] = Table(
+    title="Facts",
+    records=lambda snapshot: facts(snapshot.task, snapshot.taken_at) if snapshot.task else [],
+    key=lambda fact: fact.key,
+    empty="Nothing is known of it.",
+    columns=(
+        Column("WHAT", 20, lambda fact, _: fact.cells[0]),
+        Column("VALUE", 0, lambda fact, _: fact.cells[1], fills=True),
+        Column("SIZE", 7, lambda fact, _: fact.cells[2], min_width=64, right=True),
+        Column("TOOK", 7, lambda fact, _: fact.cells[3], right=True),
+        Column("AT (UTC)", 11, lambda fact, _: fact.cells[4], min_width=54, right=True),
+    ),
+)

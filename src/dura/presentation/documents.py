@@ -1,0 +1,150 @@
+"""The JSON that `dura` and `dura-tui` print: fields as the records name them, times as ISO text, stored values as stored.
+
+A stored value that was cut for its length, or that is not JSON (dura 1.3.0 kept NaN), becomes a JSON string of its text. Its
+place is listed under `as_text`, so that a script can tell it from a stored string.
+"""
+
+from __future__ import annotations
+
+import codecs
+import math
+from dataclasses import fields, is_dataclass
+from datetime import datetime
+from typing import Any, Final
+
+from dura.clock import to_text
+from dura.jsontext import Stored, embedded, to_json
+from dura.presentation.cells import plain
+from dura.presentation.verdict import problems
+from dura.records import (
+    Approval,
+    AttemptRow,
+    AuditPage,
+    CheckpointRow,
+    Descendant,
+    EventRow,
+    FailureInfo,
+    Lease,
+    Question,
+    Snapshot,
+    StateRow,
+    TaskDetail,
+    TaskPage,
+)
+from dura.reserved import StateNamespace
+from dura.states import State
+
+_STORED: Final[dict[type, frozenset[str]]] = {
+    Approval: frozenset({"params"}),
+    AttemptRow: frozenset({"failure_reason"}),
+    CheckpointRow: frozenset({"value"}),
+    Descendant: frozenset({"params"}),
+    EventRow: frozenset({"payload"}),
+    FailureInfo: frozenset({"failure_reason"}),
+    Question: frozenset({"details", "form"}),
+    StateRow: frozenset({"value"}),
+    TaskDetail: frozenset({"params", "result", "retry"}),
+}
+"""Fields that hold JSON text from the store."""
+
+_PROPERTIES: Final[dict[type, tuple[str, ...]]] = {CheckpointRow: ("timed_out",), Lease: ("fails_at_expiry",)}
+"""Properties that are in the document too."""
+
+
+def document(record: Any = None, **parts: Any) -> dict[str, Any]:
+    """A document of named parts: records, tuples of them, or plain values; and the fields of `record` beside them."""
+    as_text: list[str] = []
+    made = {name: _plain(part, name, as_text) for name, part in parts.items()}
+    if record is not None:
+        made |= _fields(record, "", as_text)
+    return {**made, "as_text": as_text}
+
+
+def status_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any]:
+    """A document of what every snapshot holds, of what is wrong as far as the snapshot tells, and of these parts."""
+    return list_document(
+        snapshot,
+        *names,
+        file=snapshot.file,
+        totals={state.value: snapshot.totals().get(state, 0) for state in State},
+        counts=snapshot.counts,
+        counts_exact=snapshot.counts_exact,
+        ready=snapshot.ready,
+        oldest_due=snapshot.oldest_due,
+        paused=snapshot.paused,
+        queue_limits=snapshot.queue_limits,
+        problems=[
+            {"text": plain(problem.text), "view": problem.view, "filter": problem.filter}
+            for problem in problems(snapshot, snapshot.taken_at)
+        ],
+        **more,
+    )
+
+
+def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any]:
+    """A document of these parts of a snapshot."""
+    parts: dict[str, Any] = {"taken_at": snapshot.taken_at, **more}
+    for name in names:
+        part = getattr(snapshot, name)
+        if isinstance(part, TaskPage):
+            parts |= {"tasks": part.tasks, "next_page": part.next_page, "paused": snapshot.paused}
+        elif isinstance(part, AuditPage):
+            parts["audit"] = tuple(
+                StateRow(
+                    namespace=StateNamespace.AUDIT, key=entry.key, value=entry.value, updated_at=entry.at
+                )
+                for entry in part.entries
+            )
+        else:
+            parts[name] = part
+    return document(**parts, truncated=snapshot.truncated)
+
+
+def written(made: Any, encoding: str | None = None) -> str:
+    """A document, or `Stored` text, as JSON for a stream with this encoding.
+
+    Programs read JSON as UTF-8 whatever the locale is, so any other stream gets ASCII with escapes.
+    """
+    return to_json(made, "utf-8" if codecs.lookup(encoding or "utf-8").name == "utf-8" else "ascii")
+
+
+def escaped(text: str, encoding: str | None = None) -> str:
+    """JSON text of the same value, with JSON's escapes for what a terminal could obey or the stream cannot hold."""
+    return written(Stored(text), encoding)
+
+
+def _plain(value: Any, place: str, as_text: list[str]) -> Any:
+    if isinstance(value, datetime):
+        return to_text(value)
+    if isinstance(value, list | tuple):
+        return [_plain(item, f"{place}[{index}]", as_text) for index, item in enumerate(value)]
+    if is_dataclass(value):
+        return _fields(value, f"{place}.", as_text)
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(value)
+    return value
+
+
+def _fields(record: Any, prefix: str, as_text: list[str]) -> dict[str, Any]:
+    kind = type(record)
+    made = {}
+    for name in (field.name for field in fields(record)):
+        place, value = f"{prefix}{name}", getattr(record, name)
+        if kind is FailureInfo and name == "failure_reason":
+            value = record.reason_text
+        elif kind is FailureInfo and name == "reason_text":
+            continue
+        if name in _STORED.get(kind, ()):
+            made[name] = _stored(value, place, as_text)
+        else:
+            made[name] = _plain(value, place, as_text)
+    for name in _PROPERTIES.get(kind, ()):
+        made[name] = getattr(record, name)
+    return made
+
+
+def _stored(text: str | None, place: str, as_text: list[str]) -> str | None:
+    value = None if text is None else embedded(text)
+    if value is not None and not isinstance(value, Stored):
+        as_text.append(place)
+    return value

@@ -1,0 +1,64 @@
+"""A task's parent and children in words: whose it is, how far the family is, and the branches of its tree."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dura.display import number, printable, short_id
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.text import at_least, bar, children, json_line, what_remains
+from dura.records import Descendant, Family, TaskDetail
+from dura.states import TERMINAL, State
+
+
+def whose(detail: TaskDetail) -> Cell:
+    """Which task has spawned this one, and how that has ended, if it has."""
+    parent, parent_id = detail.parent, detail.task.parent_id
+    if parent_id is None:
+        return EMPTY
+    if parent is None:
+        return cell(f"   child of {short_id(parent_id)} (removed)", FAINT)
+    end = cell(f" ({parent.state})", cells.STYLES[parent.state]) if parent.state in TERMINAL else EMPTY
+    return (("   child of ", FAINT), (printable(parent.name), ""), (f" {short_id(parent_id)}", FAINT), *end)
+
+
+def family_progress(family: Family | None) -> Cell:
+    """How many of a task's descendants have ended, and their states."""
+    if family is None or not family.total:
+        return EMPTY
+    ended = family.total - family.live
+    filled = bar(ended, family.total, 10)
+    full = filled.rstrip("░")
+    states = (State.FAILED, State.CANCELLED, State.RUNNING, State.SLEEPING, State.PENDING)
+    return (
+        ("family ", FAINT),
+        (full, "green"),
+        (filled[len(full) :], FAINT),
+        (f" {number(ended)} of {at_least(number(family.total), family.capped)} ended", ""),
+        *(
+            (f"  {number(count)} {state}", cells.STYLES[state])
+            for state in states
+            if (count := getattr(family, state))
+        ),
+    )
+
+
+def branches(tree: Sequence[Descendant]) -> Iterator[str]:
+    """The lines in front of each task of a tree."""
+    trunk = ""
+    for place, member in enumerate(tree):
+        following = next((each.depth for each in tree[place + 1 :] if each.depth <= member.depth), 0)
+        trunk = trunk[: 2 * (member.depth - 1)]
+        yield trunk + ("├ " if following == member.depth else "└ ")
+        trunk += "│ " if following == member.depth else "  "
+
+
+def about(member: Descendant) -> Cell:
+    """What tells a child from the others: its parameters, then why it has failed, or its own children."""
+    task, params = member.task, (f"{json_line(member.params, 60)}  ", "")
+    if task.state == State.FAILED:
+        return (params, (printable(task.error or ""), "red"))
+    if task.remaining is not None:
+        return (params, (f"waits for {what_remains(task.remaining)}", "magenta"))
+    return (params, (children(member.children) if member.children else "", FAINT))

@@ -1,0 +1,145 @@
+"""Progress and logs of runs."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import Final
+
+from dura.display import printable, printable_lines
+from dura.durations import duration
+from dura.presentation import cells
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.text import ago, bar, compact, rate
+from dura.records import AttemptRow, Progress, TaskDetail, TaskRow
+from dura.states import State
+
+_LEVEL: Final = re.compile(r"(\d\d:\d\d:\d\d )?(DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
+_STYLES: Final = {"DEBUG": FAINT, "WARNING": "yellow", "ERROR": "red", "CRITICAL": "bold red"}
+
+_LEAST_SECONDS: Final = 3.0
+"""Over a shorter time, a rate says nothing."""
+
+_SILENT_SECONDS: Final = 60.0
+"""How long a run may report nothing before the list mentions it."""
+
+_MOST_SECONDS: Final = 1e9
+
+_COMPARED: Final = 200
+"""How many characters at the beginning of a log are searched in its earlier text."""
+
+
+# --- progress ---------------------------------------------------------------------------------------------------------
+
+
+def share(progress: Progress) -> float | None:
+    """How much is done, from 0 to 1; None if there is no total."""
+    if not progress.total or progress.total <= 0:
+        return None
+    return min(max(progress.done / progress.total, 0.0), 1.0)
+
+
+def percent(progress: Progress) -> str:
+    """How much is done, in at most five characters: `41%`, or `1234` without a total."""
+    part = share(progress)
+    return compact(int(progress.done)) if part is None else f"{int(part * 100)}%"
+
+
+def in_list(task: TaskRow) -> Cell:
+    """What a running task has reported; how many children have ended that it waits for; else its finished steps."""
+    if task.remaining is not None and task.remaining.total:
+        ended, total = task.remaining.total - task.remaining.count, task.remaining.total
+        return (*_bar(ended / total, 6), (f" {100 * ended // total:>3}%", ""))
+    if task.progress is None:
+        return cells.progress(task)
+    part = share(task.progress)
+    if part is None:
+        return cell(f"{percent(task.progress)} done")
+    return (*_bar(part, 6), (f" {percent(task.progress):>4}", ""))
+
+
+def _bar(part: float, width: int) -> Cell:
+    filled = bar(int(part * 10_000), 10_000, width)
+    full = filled.rstrip("░")
+    return ((full, cells.STYLES[State.RUNNING]), (filled[len(full) :], FAINT))
+
+
+def per_second(attempt: AttemptRow, earlier: Progress | None = None) -> float | None:
+    """How much a run does per second: since an earlier report if there is one, else since the run began.
+
+    None if it is unknown: a run that was interrupted continued with work that was already done.
+    """
+    last = attempt.progress
+    if last is None or last.at is None:
+        return None
+    if earlier is not None and earlier.at is not None:
+        seconds = (last.at - earlier.at).total_seconds()
+        if seconds >= _LEAST_SECONDS:
+            return max(last.done - earlier.done, 0) / seconds
+    if attempt.interrupted or attempt.started_at is None:
+        return None
+    seconds = (last.at - attempt.started_at).total_seconds()
+    return last.done / seconds if seconds >= _LEAST_SECONDS else None
+
+
+def progress_line(
+    detail: TaskDetail, now: datetime, earlier: Progress | None = None, width: int = 20
+) -> Cell:
+    """The latest attempt's progress: a bar, numbers, the rate, the time that is left, the note. Empty if it reports none."""
+    attempt = detail.attempts[-1] if detail.attempts else None
+    if attempt is None or attempt.progress is None or attempt.state == State.COMPLETED:
+        return ()
+    last, speed = attempt.progress, per_second(attempt, earlier)
+    part = share(last)
+    pieces = [*_bar(part, width), (" ", "")] if part is not None else []
+    total = f" of {_number(last.total)}" if last.total is not None else " done"
+    pieces.append((f"{_number(last.done)}{total}", "bold"))
+    if part is not None:
+        pieces.append((f"  {percent(last)}", ""))
+    if attempt.state == State.RUNNING:
+        if speed:
+            pieces.append((f"   {rate(speed)}/s" if speed >= 1 else f"   {rate(speed * 60)}/min", ""))
+            left = max((last.total - last.done) / speed, 0.0) if last.total is not None else 0.0
+            if 0 < left < _MOST_SECONDS:
+                pieces.append((f"   {duration(float(int(left) or 1))} left", ""))
+        if last.at is not None and (now - last.at).total_seconds() >= _SILENT_SECONDS:
+            pieces.append((f"   reported {ago(last.at, now)} ago", "yellow"))
+    if last.note:
+        pieces.append((f"   {printable(last.note)}", "cyan"))
+    return tuple(pieces)
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value == int(value) else f"{value:,.1f}"
+
+
+# --- logs -------------------------------------------------------------------------------------------------------------
+
+
+def latest_log(detail: TaskDetail) -> AttemptRow | None:
+    """The latest attempt that has logged something."""
+    return next((attempt for attempt in reversed(detail.attempts) if attempt.log), None)
+
+
+def log_lines(log: str) -> list[Cell]:
+    """The lines of a log: times in grey, warnings and errors in colour."""
+    return [_log_line(line) for line in printable_lines(log.removesuffix("\n"))]
+
+
+def _log_line(line: str) -> Cell:
+    found = _LEVEL.match(line)
+    if found is None:
+        return cell(line)
+    style = _STYLES.get(found[2], "")
+    return ((found[1] or "", FAINT), (line[found.end(1) if found[1] else 0 :], style))
+
+
+def added(before: str, now: str) -> str | None:
+    """The lines that a log has gained since it was last read; None if it has none of its earlier lines any more."""
+    start = before.find(now[:_COMPARED])
+    while start >= 0:
+        rest = before[start:]
+        if now.startswith(rest):
+            return now[len(rest) :]
+        start = before.find(now[:_COMPARED], start + 1)
+    return None if before else now

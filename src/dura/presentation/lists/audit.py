@@ -1,0 +1,60 @@
+"""The list of what operators did."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.display import printable
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.table import CellContext, Column, Table, latest_first, text
+from dura.presentation.text import at
+from dura.records import AuditQuery, AuditRow, Want
+
+_ACTION_STYLES: Final = {
+    "emit": "cyan", "requeue": "yellow", "cancel": "red", "wake": "magenta", "extend": "blue",
+    "set": "yellow", "delete": "red", "cleanup": "red", "release": "yellow", "pause": "yellow", "resume": "green",
+}  # fmt: skip
+
+
+def _action(entry: AuditRow, _: CellContext) -> Cell:
+    action = entry.action.removesuffix("-schedule")
+    return cell(printable(action), _ACTION_STYLES.get(action, ""))
+
+
+def _target(entry: AuditRow, context: CellContext) -> Cell:
+    if entry.task_id is not None:
+        return cell(f"task {context.id(entry.target)}")
+    if entry.action.endswith("-schedule"):
+        return cell(f"schedule {printable(entry.target)}")
+    kind = "queue " if entry.action in ("pause", "resume") and entry.total is None else ""
+    return cell(f"{kind}{printable(entry.target)}")
+
+
+def _change(entry: AuditRow, _: CellContext) -> Cell:
+    if entry.before is None:
+        return cell(printable(entry.after or ""), FAINT)
+    return cell(printable(f"{entry.before} → {entry.after}"))
+
+
+AUDIT: Final[Table[AuditRow]] = Table(
+    title="Audit",
+    want=lambda limit, where: Want(audit_query=AuditQuery(where=where, limit=limit)),
+    parts=("audit_page",),
+    records=lambda snapshot: snapshot.audit_page.entries if snapshot.audit_page else (),
+    key=lambda row: row.key,
+    empty="No operator has acted on this store.",
+    columns=(
+        Column(
+            "AT (UTC)",
+            11,
+            lambda row, context: cell(at(row.at, context.now), FAINT),
+            sort="age",
+            sort_key=lambda row: latest_first(row.at),
+        ),
+        Column("ACTION", 8, _action, sort="action", sort_key="action"),
+        Column("TARGET", 0, _target, middle=True, sort="target", sort_key="target"),
+        Column("CHANGE", 0, _change, min_width=100),
+        text("ACTOR", "actor", 0, min_width=60, sort="actor"),
+        text("REASON", "reason", 0, FAINT, min_width=70, sort="reason"),
+    ),
+)

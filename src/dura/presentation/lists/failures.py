@@ -1,0 +1,105 @@
+"""The lists of failed attempts, in groups and alone."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Final
+
+from dura.display import printable
+from dura.presentation import cells
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id, text
+from dura.presentation.text import NOTHING, ago, at_least, compact, failure
+from dura.records import FailureGroup, FailureInfo, Want
+
+
+def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
+    groups = context.snapshot.failure_groups
+    number = at_least(compact(group.tasks), groups and groups.tasks_capped)
+    return cell(number, "bold red" if group.tasks else FAINT)
+
+
+def _failed_attempts(group: FailureGroup, context: CellContext) -> Cell:
+    groups = context.snapshot.failure_groups
+    return cell(at_least(compact(group.attempts), groups and groups.capped))
+
+
+def _latest_message(group: FailureGroup, _: CellContext) -> Cell:
+    """What the latest failure said, without the type that the group is named after."""
+    return cell(printable(group.latest_error.removeprefix(f"{group.key}: ")))
+
+
+def _chart(label: str, width: int, field: str, min_width: int) -> Column:
+    def shown(group: FailureGroup, context: CellContext) -> Cell:
+        return cell(cells.bars(getattr(group, field), 1, context.failure_peaks[field])[0], "red")
+
+    return Column(label, width, shown, min_width=min_width)
+
+
+FAILURE_GROUPS: Final[Table[FailureGroup]] = Table(
+    title="Failures",
+    want=lambda _, where: Want(failure_groups="error", where=where),
+    parts=("failure_groups",),
+    records=lambda snapshot: snapshot.failure_groups.groups if snapshot.failure_groups else (),
+    key=lambda row: row.key,
+    empty="No attempt has failed.",
+    columns=(
+        Column("FAILED", 6, _failed_tasks, right=True, sort="failed", sort_key="tasks", largest_first=True),
+        Column(
+            "ATTEMPTS",
+            8,
+            _failed_attempts,
+            min_width=90,
+            right=True,
+            sort="attempts",
+            sort_key="attempts",
+            largest_first=True,
+        ),
+        text("GROUP", "key", 0, "bold", sort="group"),
+        _chart("LAST HOUR", 12, "hour", 50),
+        _chart("LAST DAY", 24, "day", 120),
+        age("LATEST", "latest_at", min_width=40, sort="age"),
+        Column(
+            "TASKS",
+            0,
+            lambda row, _: cell(printable(", ".join(row.names)), FAINT),
+            min_width=150,
+            sort="name",
+            sort_key="names",
+        ),
+        Column(
+            "MESSAGE",
+            0,
+            _latest_message,
+            min_width=78,
+            always_printed=True,
+            sort="error",
+            sort_key="latest_error",
+        ),
+    ),
+)
+
+
+def _failed_at(failed: FailureInfo, context: CellContext) -> Cell:
+    try:
+        moment = datetime.fromisoformat(failed.failed_at).astimezone(UTC)
+    except (ValueError, OverflowError):
+        return cell(NOTHING, FAINT)  # Files of dura 1.3.0 can hold text that is no time.
+    return cell(ago(moment, context.now), FAINT)
+
+
+FAILED_ATTEMPTS: Final[Table[FailureInfo]] = Table(
+    title="Latest failed attempts",
+    want=lambda limit, _: Want(failures=limit),
+    parts=("failures",),
+    records=lambda snapshot: snapshot.failures,
+    key=lambda row: row.run_id,
+    empty="No attempt has failed.",
+    columns=(
+        Column("FAILED", 7, _failed_at, right=True),
+        text("TASK", "task_name"),
+        task_id(100),
+        attempt(60),
+        Column("REASON", 0, lambda row, _: cell(failure(row.reason_text), "red")),
+    ),
+)

@@ -1,0 +1,70 @@
+"""Questions that tasks ask people: their list, and one in full."""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+from typing import Final
+
+from dura.display import printable
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.lists.runs import details_cell, expiry_cell
+from dura.presentation.table import CellContext, Column, Table, task_id, text
+from dura.presentation.text import ago, countdown
+from dura.records import Approval, Question, Want
+
+
+def wanted(question: Question) -> str:
+    """What an answer must be, in words."""
+    from dura.forms import describe  # Only loaded if there are questions.
+
+    form = json.loads(question.form)
+    return printable(f"{'as JSON: ' if form.get('type') in ('object', 'array') else ''}{describe(form)}")
+
+
+def heading(question: Question, now: datetime) -> Cell:
+    """Whom it is for, since when it is asked, and until when."""
+    whom = f" for {printable(question.to)}" if question.to else ""
+    until = (
+        "never expires"
+        if question.expires_at is None
+        else f"expires in {countdown(question.expires_at, now)}"
+    )
+    return cell(
+        f"step {printable(question.step_name)}, asked {ago(question.asked_at, now)} ago{whom}, {until}", FAINT
+    )
+
+
+def _on(label: str, show: str, width: int = 0, style: str = "", **options: int) -> Column:
+    return text(label, f"question.{show}", width, style, **options)
+
+
+def _asked(row: Approval, context: CellContext) -> Cell:
+    assert row.question is not None
+    return cell(ago(row.question.asked_at, context.now), FAINT)
+
+
+def _wanted(row: Approval, _: CellContext) -> Cell:
+    assert row.question is not None
+    return cell(wanted(row.question))
+
+
+QUESTIONS: Final[Table[Approval]] = Table(
+    title="Questions",
+    want=lambda limit, _: Want(questions=limit),
+    parts=("questions",),
+    records=lambda snapshot: snapshot.questions,
+    key=lambda row: row.event_name,
+    empty="No task asks a question.",
+    columns=(
+        task_id(0),
+        _on("QUESTION", "text", 0, "bold"),
+        Column("ANSWER", 0, _wanted, min_width=20),
+        Column("ASKED", 7, _asked, min_width=30, right=True),
+        Column("EXPIRES IN", 11, expiry_cell, min_width=40),
+        _on("FOR", "to", 14, min_width=50),
+        text("TASK", "name", min_width=80),
+        text("STEP", "step_name", 14, min_width=100),
+        Column("DETAILS", 0, details_cell, min_width=120),
+    ),
+)

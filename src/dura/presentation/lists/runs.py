@@ -1,0 +1,214 @@
+"""The lists of running and sleeping runs, and of those that wait for an event."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.display import of_limit, plural, printable
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.journal import percent
+from dura.presentation.steps import retry_wait
+from dura.presentation.table import (
+    CellContext,
+    Column,
+    Table,
+    age,
+    attempt,
+    free_text,
+    latest_first,
+    task_id,
+    text,
+)
+from dura.presentation.text import awaited, countdown, details, is_limit, json_line, unfit
+from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
+
+
+def _expires_in(lease: Lease, context: CellContext) -> Cell:
+    return cells.lease_countdown(lease.expires_at, context.now)
+
+
+def _task(lease: Lease, _: CellContext) -> Cell:
+    done = ((f"  {percent(lease.progress)}", "cyan"),) if lease.progress is not None else ()
+    return ((printable(lease.name), ""), *done)
+
+
+def _reclaims(lease: Lease, _: CellContext) -> Cell:
+    return cell(of_limit(lease.reclaims, lease.max_reclaims), "yellow" if lease.reclaims else FAINT)
+
+
+def _holder(lease: Lease, context: CellContext) -> Cell:
+    gone = (("✗ gone ", "bold red"),) if lease.worker_id in context.gone_workers else ()
+    return (*gone, (printable(lease.worker_id), ""))
+
+
+def _at_expiry(lease: Lease, _: CellContext) -> Cell:
+    """What becomes of a run when its lease has expired."""
+    return cell("fails", "bold red") if lease.fails_at_expiry else cell("runs again", FAINT)
+
+
+LEASES: Final[Table[Lease]] = Table(
+    title="Leases",
+    # The workers say which of them are gone.
+    want=lambda limit, where: Want(leases=limit, where=where, workers=True),
+    parts=("leases",),
+    records=lambda snapshot: snapshot.leases,
+    key=lambda row: row.run_id,
+    empty="No leases: no worker holds a run.",
+    columns=(
+        Column("EXPIRES IN", 11, _expires_in, sort="due", sort_key="expires_at"),
+        Column("THEN", 10, _at_expiry, min_width=50),
+        Column("TASK", 0, _task, sort="name", sort_key="name"),
+        task_id(100),
+        text("QUEUE", "queue", 14, min_width=120, sort="queue"),
+        Column(
+            "HELD FOR",
+            8,
+            lambda row, context: cells.held_for(row, context.now),
+            min_width=78,
+            right=True,
+            sort="held",
+            sort_key=lambda row: latest_first(row.held_since),
+            largest_first=True,
+        ),
+        attempt(90),
+        Column(
+            "LOST",
+            4,
+            _reclaims,
+            min_width=90,
+            right=True,
+            sort="reclaims",
+            sort_key="reclaims",
+            largest_first=True,
+        ),
+        Column("WORKER", 0, _holder, min_width=78, middle=True, sort="worker", sort_key="worker_id"),
+    ),
+)
+
+
+def _due_in(sleeper: Sleeper, context: CellContext) -> Cell:
+    return cells.due_countdown(sleeper.due_at, context.now)
+
+
+def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
+    """What ends a sleep, in words."""
+    paused = (("its queue is paused; ", "yellow"),) if sleeper.queue in context.paused_queues else ()
+    return (*paused, *_what_wakes(sleeper))
+
+
+def _what_wakes(sleeper: Sleeper) -> Cell:
+    if sleeper.stray:
+        return cell("nothing: its task has ended, but it will still wake", "yellow")
+    # `ctx.wait_for_event` names its step like the event.
+    named = sleeper.step_name not in (None, "", sleeper.event_name) and not is_limit(sleeper.event_name)
+    step = f"  step {printable(sleeper.step_name or '')}" if named else ""
+    if sleeper.cause == "event":
+        return (
+            (awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"),
+            (step, FAINT),
+        )
+    if sleeper.resumes:
+        return retry_wait(sleeper.next_retry) if sleeper.next_retry else cell("its time to go on")
+    if sleeper.cause == "backoff":
+        return cell(f"attempt {sleeper.attempt}, after a failure")
+    if sleeper.cause == "delay":
+        return cell("its start time")
+    if sleeper.cause == "deferred" and sleeper.unfit is not None:
+        return cell(unfit(sleeper.unfit), "yellow")
+    if sleeper.cause == "deferred":
+        return cell(f"a worker with a handler for it; deferred {plural(sleeper.deferrals, 'time')}", "yellow")
+    return ((awaited(sleeper.event_name) if sleeper.event_name else "its own timer", ""), (step, FAINT))
+
+
+SLEEPING: Final[Table[Sleeper]] = Table(
+    title="Sleeping",
+    want=lambda limit, where: Want(sleepers=limit, where=where),
+    parts=("sleepers",),
+    records=lambda snapshot: snapshot.sleepers,
+    key=lambda row: row.run_id,
+    empty="Nothing sleeps: no delay, backoff, wait or sleep is pending.",
+    columns=(
+        Column("DUE IN", 12, _due_in, sort="due", sort_key="due_at"),
+        Column(
+            "CAUSE", 10, lambda row, _: cells.cause(row.cause, row.event_name), sort="cause", sort_key="cause"
+        ),
+        text("TASK", "name", min_width=50, sort="name"),
+        task_id(100),
+        text("QUEUE", "queue", 14, min_width=120, sort="queue"),
+        attempt(90),
+        Column(
+            "WAITS FOR",
+            0,
+            _waits_for,
+            sort="event",
+            sort_key=lambda row: row.event_name or row.step_name,
+        ),
+    ),
+)
+
+
+SOON_SECONDS: Final = 600.0
+"""How soon a request must expire to be urgent."""
+
+
+def expiry_cell(approval: Approval, context: CellContext) -> Cell:
+    """Yellow if it is urgent, red in the last minute."""
+    if approval.timeout_at is None:
+        return cell("no deadline", FAINT)
+    left = (approval.timeout_at - context.now).total_seconds()
+    style = "bold red" if left <= 60 else "bold yellow" if left <= SOON_SECONDS else ""
+    return cell(countdown(approval.timeout_at, context.now) if left > 0 else "too late", style)
+
+
+def _by_urgency(snapshot: Snapshot) -> list[Approval]:
+    """Questions first; of them, and of the others, those that expire soon, then the oldest."""
+
+    def place(approval: Approval) -> tuple[bool, bool, str]:
+        end = approval.timeout_at
+        urgent = end is not None and (end - snapshot.taken_at).total_seconds() <= SOON_SECONDS
+        return approval.question is None, not urgent, str(end if urgent else approval.since)
+
+    return sorted(snapshot.approvals, key=place)
+
+
+def _question_or_event(approval: Approval, _: CellContext) -> Cell:
+    question = approval.question
+    if question is None:
+        return cell(printable(approval.event_name), "cyan")
+    whom = f"  for {printable(question.to)}" if question.to else ""
+    return (("? ", "bold yellow"), (printable(question.text), "bold"), (whom, FAINT))
+
+
+def _want_approvals(limit: int, where: tuple[Condition, ...]) -> Want:
+    on_tasks = tuple(condition for condition in where if condition.field != "text")
+    return Want(approvals=limit, events_like=free_text(where), where=on_tasks)
+
+
+def details_cell(approval: Approval, _: CellContext) -> Cell:
+    """What helps to decide."""
+    if approval.question is None:
+        return cell(json_line(approval.params), FAINT)
+    told = details(approval.question)
+    return EMPTY if told is None else cell(json_line(told), FAINT)
+
+
+APPROVALS: Final[Table[Approval]] = Table(
+    title="Approvals",
+    want=_want_approvals,
+    parts=("approvals",),
+    records=_by_urgency,
+    # A run can wait for several things at once.
+    key=lambda row: row.question.event_name if row.question else row.run_id,
+    empty="No run sleeps on an event.",
+    columns=(
+        Column("EXPIRES IN", 11, expiry_cell, sort="due", sort_key="timeout_at"),
+        Column("WAITS FOR", 0, _question_or_event, sort="event", sort_key="event_name"),
+        text("TASK", "name", min_width=62, sort="name"),
+        task_id(100),
+        text("STEP", "step_name", 14, min_width=90, sort="step"),
+        text("QUEUE", "queue", 12, min_width=140, sort="queue"),
+        age("AGE", "since", min_width=48, sort="age"),
+        Column("PARAMS", 0, details_cell, min_width=150),
+    ),
+)

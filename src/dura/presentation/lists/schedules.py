@@ -1,0 +1,79 @@
+"""The list of schedules."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.display import printable
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.table import CellContext, Column, Table, text
+from dura.presentation.text import ago, at
+from dura.records import ScheduleRow, Want
+
+
+def facts(row: ScheduleRow) -> list[str]:
+    """What a narrow list has no room for: the schedule in words, its cron expression, and its next due times."""
+    times = ", ".join(f"{time:%Y-%m-%d %H:%M:%S}" for time in row.next_times)
+    lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times} UTC")
+    return [printable(line) for line in lines if line]
+
+
+def when(row: ScheduleRow) -> str:
+    """As `Cron` or `Every` reads it: `0 2 * * * Europe/Berlin` or `every 15m`."""
+    return printable(f"{row.cron} {row.tz}") if row.cron else row.description or "(damaged)"
+
+
+def _cron(row: ScheduleRow, _: CellContext) -> Cell:
+    return cell(when(row), FAINT) if row.cron else EMPTY
+
+
+def _times(row: ScheduleRow, context: CellContext) -> Cell:
+    return (
+        cell(", ".join(at(time, context.now) for time in row.next_times), FAINT) if row.next_times else EMPTY
+    )
+
+
+def _next(row: ScheduleRow, context: CellContext) -> Cell:
+    if row.paused_at is not None:
+        return cell("‖ paused", "bold yellow")
+    return cells.due_countdown(row.next_at, context.now)
+
+
+def _last(row: ScheduleRow, context: CellContext) -> Cell:
+    if not row.recent:
+        return cell("none yet", FAINT)
+    last = row.recent[0]
+    return (*cells.state(last.state or "removed"), (f" {ago(last.spawned_at, context.now)} ago", FAINT))
+
+
+def _last_id(row: ScheduleRow, context: CellContext) -> Cell:
+    return cell(context.id(row.recent[0].task_id), FAINT) if row.recent else EMPTY
+
+
+def _recent(row: ScheduleRow, _: CellContext) -> Cell:
+    states = [task.state or "" for task in reversed(row.recent)]
+    return tuple((cells.GLYPHS.get(state, "·"), cells.STYLES.get(state, FAINT)) for state in states) or EMPTY
+
+
+SCHEDULES: Final[Table[ScheduleRow]] = Table(
+    title="Schedules",
+    want=lambda *_: Want(schedules=True),
+    parts=("schedules",),
+    records=lambda snapshot: snapshot.schedules,
+    key=lambda row: row.name,
+    empty="No schedules. Workers register those of their application when they start.",
+    columns=(
+        text("SCHEDULE", "name", 0, "bold", sort="name"),
+        text("TASK", "task_name", min_width=125, sort="task"),
+        Column("WHEN", 0, lambda row, _: cell(printable(row.description or when(row))), min_width=40),
+        Column("CRON", 0, _cron, min_width=220),
+        Column("NEXT IN", 11, _next, right=True, sort="next", sort_key="next_at"),
+        Column("AT (UTC)", 0, _times, min_width=150),
+        Column("LAST", 22, _last, min_width=78),
+        Column("LAST ID", 8, _last_id, min_width=190),
+        Column("RECENT", 10, _recent, min_width=105),
+        text("MISSED", "missed", 6, FAINT, min_width=180),
+        text("APP", "app", 0, FAINT, min_width=195),
+    ),
+)

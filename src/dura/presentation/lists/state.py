@@ -1,0 +1,38 @@
+"""The lists of the key-value state: its namespaces, and the keys of one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.presentation.cells import FAINT, cell
+from dura.presentation.table import Column, Table, age, text
+from dura.presentation.text import counted, json_line, stored_size
+from dura.records import NamespaceRow, StateRow, Want
+
+NAMESPACES: Final[Table[NamespaceRow]] = Table(
+    title="State",
+    want=lambda *_: Want(namespaces=True),
+    parts=("namespaces",),
+    records=lambda snapshot: snapshot.namespaces,
+    key=lambda row: row.namespace,
+    empty="No state.",
+    columns=(
+        text("NAMESPACE", "namespace"),
+        Column("KEYS", 5, lambda row, _: cell(counted(row.keys, row.capped)), right=True),
+    ),
+)
+
+
+KEYS: Final[Table[StateRow]] = Table(
+    title="Keys",
+    parts=("state",),
+    records=lambda snapshot: snapshot.state,
+    key=lambda row: row.key,
+    empty="No keys.",
+    columns=(
+        text("KEY", "key", 18, "bold"),
+        Column("VALUE", 0, lambda row, _: cell(json_line(row.value))),
+        Column("SIZE", 7, lambda row, _: cell(stored_size(row.value), FAINT), min_width=50, right=True),
+        age("AGE", "updated_at", min_width=40),
+    ),
+)

@@ -1,0 +1,121 @@
+"""The list of tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from dura.display import plural, printable
+from dura.presentation import cells
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.journal import in_list
+from dura.presentation.steps import retry_wait
+from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
+from dura.presentation.text import NOTHING, ago, compact, is_limit, is_poll
+from dura.records import TaskQuery, TaskRow, Want
+from dura.states import TERMINAL, SleepCause, State
+
+AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
+"""The store's names for the two orders that people also call by the column AGE."""
+
+MIN_ID_PART: Final = 4
+"""Characters of an id that are needed to find its task."""
+
+MAX_CANDIDATES: Final = 10
+"""How many tasks are listed if a part of an id names several."""
+
+
+def ambiguous_id(part: str, found: Sequence[TaskRow]) -> str:
+    """What to answer if several tasks have this in their ids."""
+    shown = found[:MAX_CANDIDATES]
+    count = f"more than {MAX_CANDIDATES}" if len(found) > MAX_CANDIDATES else len(found)
+    widest = max(len(printable(task.name)) for task in shown)
+    lines = [f"{part!r} is in the ids of {count} tasks; give more of the one you mean:"]
+    for task in shown:
+        name = printable(task.name).ljust(widest)
+        lines.append(f"{task.task_id}  {task.state:<9}  {name}  {task.idempotency_key or ''}".rstrip())
+    return "\n".join(map(printable, lines))
+
+
+_WAKES: Final[dict[str, str]] = {
+    SleepCause.EVENT: "event",
+    SleepCause.BACKOFF: "retry",
+    SleepCause.DELAY: "start",
+    SleepCause.SLEEP: "wakes",
+    SleepCause.DEFERRED: "retry",
+}
+"""What comes next for a sleeping task, by what it sleeps for."""
+
+
+def next_cell(task: TaskRow, context: CellContext) -> Cell:
+    """When the task moves next by itself, or when it ended."""
+    now = context.now
+    if task.ending is not None:
+        return cell("undoing steps", "yellow")
+    if is_limit(task.wake_event):
+        return cell("its limit")
+    if (left := task.remaining) is not None:
+        many_children = left.total is not None and left.count != 1
+        return cell(
+            f"{compact(left.count)} children" if many_children else plural(left.count, printable(left.kind))
+        )
+    if task.state in (State.RUNNING, State.SLEEPING):
+        word = "lease" if task.state == State.RUNNING else _WAKES.get(task.sleep_cause or "", "wakes")
+        if is_poll(task.wake_event):
+            word = "polls"
+        elif task.next_retry is not None:
+            word = "waits"
+        if task.due_at is None:
+            return cell(f"an {word}" if word == "event" else word)
+        # Once it is late there is no room for the word, and `overdue 4s` is what matters.
+        countdown = cells.lease_countdown if task.state == State.RUNNING else cells.due_countdown
+        return (("" if task.due_at <= now else f"{word} ", FAINT), *countdown(task.due_at, now))
+    if task.state in TERMINAL:
+        return cell(f"{ago(task.ended_at, now)} ago" if task.ended_at else NOTHING, FAINT)
+    if task.queue in context.paused_queues:
+        return cell("queue paused", "yellow")
+    return cell("queue's limit") if task.queue in context.full_queues else cell("a worker", FAINT)
+
+
+def _task(task: TaskRow, _: CellContext) -> Cell:
+    """The name, and the key under which the application knows the task."""
+    key = ((f" {printable(task.idempotency_key)}", FAINT),) if task.idempotency_key else ()
+    return ((printable(task.name), ""), *key)
+
+
+def _attempts(task: TaskRow, _: CellContext) -> Cell:
+    return cells.attempts(task.attempts, task.max_attempts)
+
+
+def _latest_failure(task: TaskRow, _: CellContext) -> Cell:
+    if task.error is None and task.next_retry is not None:
+        return (("none; waits for ", FAINT), *retry_wait(task.next_retry))
+    return cell(printable(task.error or ""), "red" if task.state == State.FAILED else FAINT)
+
+
+TASKS: Final[Table[TaskRow]] = Table(
+    title="Tasks",
+    want=lambda limit, where: Want(tasks=TaskQuery(where=where, limit=limit)),
+    parts=("tasks",),
+    records=lambda snapshot: snapshot.tasks.tasks if snapshot.tasks else (),
+    key=lambda row: row.task_id,
+    empty="No task matches.",
+    columns=(
+        Column("STATE", 11, lambda row, _: cells.state(row.state), sort="state"),
+        Column("TASK", 0, _task, middle=True, sort="name"),
+        task_id(96),
+        text("QUEUE", "queue", 14, min_width=130, sort="queue"),
+        count("PRIORITY", "priority", 8, min_width=140, sort="priority"),
+        Column("ATTEMPT", 7, _attempts, min_width=84, right=True, sort="attempts", largest_first=True),
+        Column("STEPS", 12, lambda row, _: in_list(row), min_width=78, sort="progress", largest_first=True),
+        Column(
+            "NEXT",
+            13,
+            next_cell,
+            min_width=70,
+            sort="due",
+        ),
+        age("AGE", "enqueued_at", min_width=60, sort="age"),
+        Column("LATEST FAILURE", 0, _latest_failure, min_width=150, always_printed=True, sort="error"),
+    ),
+)

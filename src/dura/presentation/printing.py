@@ -1,0 +1,153 @@
+"""Prints lists and facts, for the `dura` command and `dura-tui --once`.
+
+On a terminal, a list has the columns that fit, in colour and with short ids. In a pipe or a file it is plain text with all
+columns, nothing cut, and ids in full. Text from the store is never parsed as markup.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from rich.console import Console
+from rich.text import Text
+
+from dura.presentation.cells import FAINT, Cell
+from dura.presentation.table import CellContext, Column, Table, widen
+from dura.presentation.verdict import verdict
+from dura.records import Snapshot
+
+_GAP: Final = "  "
+_LEAST_WIDTH: Final = 20
+"""Of a column that has no width of its own, unless it needs less."""
+
+
+def to_text(pieces: Cell) -> Text:
+    """A cell as `rich` draws it: cut with an ellipsis where there is no room."""
+    text = Text(no_wrap=True, overflow="ellipsis", end="")
+    for piece, style in pieces:
+        text.append(piece, style or None)
+    return text
+
+
+def lines(cells: Sequence[Cell]) -> Text:
+    """One cell per line."""
+    return Text("\n").join(map(to_text, cells))
+
+
+class Page:
+    """What a command prints, from top to bottom."""
+
+    def __init__(self) -> None:
+        self._console = Console(file=sys.stdout, highlight=False, markup=False, emoji=False)
+        self._begun = False
+        self.piped = not self._console.is_terminal
+        """Whether it goes to a pipe or a file."""
+
+    def line(self, *pieces: tuple[str, str]) -> None:
+        """Print a line of text, wrapped where the terminal ends."""
+        self._begun = True
+        text = Text()
+        for piece, style in pieces:
+            text.append(piece, style or None)
+        text.rstrip()
+        self._print(text, wrap=not self.piped)
+
+    def heading(self, title: str, remark: str = "") -> None:
+        """Begin a part of the page, after an empty line if it is not the first."""
+        if self._begun:
+            self.line()
+        self.line((title, "bold"), (f"  {remark}" if remark else "", FAINT))
+
+    def verdict(self, snapshot: Snapshot) -> None:
+        """Print what is wrong, or that all is well, and an empty line."""
+        for pieces in verdict(snapshot, snapshot.taken_at):
+            self.line(*pieces)
+        self.line()
+
+    def facts(self, pairs: Sequence[tuple[str, Cell]]) -> None:
+        """Print names and values in two columns."""
+        width = max(len(name) for name, _ in pairs)
+        for name, value in pairs:
+            self.line((f"{name:<{width}}{_GAP}", FAINT), *value)
+
+    def block(self, lines: Iterable[str], style: str = "") -> None:
+        """Print indented lines."""
+        for line in lines:
+            self.line((f"  {line}", style))
+
+    def tables(self, tables: Sequence[Table[Any]], snapshot: Snapshot) -> None:
+        """Print those of the lists that are not empty, each under its title."""
+        for table in tables:
+            if table.records(snapshot):
+                self.heading(table.title)
+                self.table(table, snapshot)
+
+    def table(self, table: Table[Any], snapshot: Snapshot) -> None:
+        """Print a list."""
+        context = CellContext(snapshot, full_ids=self.piped)
+        rows = [
+            [to_text(pieces) for pieces in table.cells(record, context)] for record in table.records(snapshot)
+        ]
+        needed = [
+            max((row[place].cell_len for row in rows), default=0) for place in range(len(table.columns))
+        ]
+        widths = _all_widths(table.columns, needed)
+        if not self.piped:
+            widths = _fitting_widths(table.columns, needed, widths, self._console.width)
+        # Ids come first, where they are easy to copy.
+        widths = dict(
+            sorted(widths.items(), key=lambda item: (table.columns[item[0]].label != "ID", item[0]))
+        )
+        header = [
+            Text(column.label if len(column.label) <= widths.get(place, 0) else column.short, "bold")
+            for place, column in enumerate(table.columns)
+        ]
+        self._begun = True
+        lines = [_line(row, table.columns, widths) for row in (header, *rows)]
+        self._print(Text("\n").join(lines), wrap=False)
+
+    def _print(self, text: Text, *, wrap: bool) -> None:
+        # Written here, since `rich` would end the program if the reader of a pipe has left.
+        with self._console.capture() as captured:
+            self._console.print(text, soft_wrap=not wrap)
+        self._console.file.writelines(captured.get().splitlines(keepends=True))
+
+
+def _all_widths(columns: Sequence[Column], needed: Sequence[int]) -> dict[int, int]:
+    """The width of each column, by its place, if nothing is cut."""
+    return {place: max(needed[place], len(column.label)) for place, column in enumerate(columns)}
+
+
+def _fitting_widths(
+    columns: Sequence[Column], needed: Sequence[int], wanted: dict[int, int], room: int
+) -> dict[int, int]:
+    """The widths of the columns that fit into a terminal, the most important first; empty columns are left out."""
+    widths: dict[int, int] = {}
+    left = room + len(_GAP)
+    for place in sorted(
+        wanted, key=lambda place: (not columns[place].always_printed, columns[place].min_width)
+    ):
+        column = columns[place]
+        least = min(max(needed[place], len(column.short or column.label)), column.width or _LEAST_WIDTH)
+        if not needed[place]:
+            continue
+        if least + len(_GAP) > left:
+            break
+        widths[place] = least
+        left -= least + len(_GAP)
+    widen(widths, wanted, left)
+    return widths
+
+
+def _line(row: Sequence[Text], columns: Sequence[Column], widths: dict[int, int]) -> Text:
+    cells = []
+    for place, width in widths.items():
+        text = row[place]
+        text.truncate(width, overflow="ellipsis")
+        text.align("right" if columns[place].right else "left", width)
+        cells.append(text)
+    line = Text(_GAP).join(cells)
+    line.rstrip()
+    return line

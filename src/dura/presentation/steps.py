@@ -1,0 +1,120 @@
+"""Steps in words: their outcomes by kind, their next attempts, and what a requeue does about their undo steps."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from dura import jsontext, reserved
+from dura.display import plural, printable, short_id
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.text import children, failure, json_line, value_line, worker_process
+from dura.records import AbandonedStep, CheckpointRow, EventRow, RetryingTasks, StepRetry, UndoStatus
+from dura.reserved import WaitKind, wait_target
+from dura.states import OutcomeKind
+
+_MARKS: Final[dict[str | None, tuple[str, str]]] = {
+    OutcomeKind.FAILURE: ("✗", "red"),
+    OutcomeKind.UNDO_FAILURE: ("✗", "red"),
+    OutcomeKind.CANCELLED: ("⊘", FAINT),
+    OutcomeKind.TIMER: ("◷", FAINT),
+    OutcomeKind.STEP_SPAWN: ("+", FAINT),
+}
+
+
+def mark(step: CheckpointRow) -> tuple[str, str]:
+    """The glyph of an outcome, and its style."""
+    return _MARKS.get(step.kind, ("✓", "green"))
+
+
+def outcome(step: CheckpointRow) -> Cell:
+    """An outcome on one line. A value that was cut or is damaged is shown as it is."""
+    if step.timed_out:
+        return cell("timed out", "yellow")
+    if step.failed:
+        return cell(failure(failure_of_step(step)), "red")
+    match step.kind, _decoded(step.value) if step.kind else None:
+        case OutcomeKind.CANCELLED, _:
+            return cell("cancelled by the function", FAINT)
+        case OutcomeKind.TIMER, _:
+            return cell("asyncio timer fired", FAINT)
+        case OutcomeKind.STEP_SPAWN, str(task_id):
+            return cell(f"spawned task {printable(short_id(task_id))}", FAINT)
+        case OutcomeKind.ANSWER, {"answer": answer, "by": by}:
+            return (
+                (value_line(answer), "bold"),
+                (f"  answered by {printable(str(by or 'a program'))}", FAINT),
+            )
+        case OutcomeKind.GROUP, {reserved.GROUP_KEY: {"size": int(size)}}:
+            return cell(f"spawned {children(size)}")
+        case OutcomeKind.GROUP_RESULT, _:
+            return cell("all children completed")
+        case OutcomeKind.FAILED_GROUP, {"failed": [*failed]}:
+            return cell(f"{children(len(failed))} did not complete", "red")
+        case _:
+            return cell(json_line(step.value))
+
+
+def failure_of_step(step: CheckpointRow) -> str | None:
+    """Why a step failed for good, as JSON text; None if it has not."""
+    if not step.failed:
+        return None
+    found = jsontext.parts(step.value or "")
+    return found[0].text if found else step.value
+
+
+def answer_in(event: EventRow) -> dict[str, Any] | None:
+    """The `answer` and the `question` of an event, if it is the answer to a question."""
+    found = _decoded(event.payload) if wait_target(event.event_name).kind is WaitKind.ANSWER else None
+    return found if isinstance(found, dict) and found.keys() >= {"answer", "question"} else None
+
+
+def retry_wait(retry: StepRetry) -> Cell:
+    """What a run waits for: `step fetch, RetryAfter: rate limited`."""
+    what = f"step {retry.step_name}" if retry.step_name else "its function"
+    return ((printable(what), "cyan"), (f", {printable(retry.reason)}", ""))
+
+
+def retry_history(retry: StepRetry) -> Cell:
+    """How often a step was put off, and why the last time: `2 failures  OSError: no route`."""
+    counts = [
+        plural(count, what) for what, count in (("failure", retry.failures), ("wait", retry.pauses)) if count
+    ]
+    return (
+        (f"{', '.join(counts)}  ", "yellow" if retry.failures else "magenta"),
+        (printable(retry.reason), ""),
+    )
+
+
+def tasks_waiting(waiting: RetryingTasks) -> Cell:
+    """For example `sync: 12 tasks wait to retry step fetch, RetryAfter: rate limited`."""
+    many = f"{'at least ' if waiting.capped else ''}{plural(waiting.tasks, 'task')} {'waits' if waiting.tasks == 1 else 'wait'}"
+    return ((printable(waiting.name), "bold"), (f": {many} to retry ", ""), *retry_wait(waiting.retry))
+
+
+def abandonment(step: AbandonedStep) -> Cell:
+    """Whether an abandoned step still executes, and where."""
+    how = {"alive": "still executes on", "gone": "ended with worker"}.get(
+        step.presence, "may still execute on"
+    )
+    calls = f" ({plural(step.calls, 'call')})" if step.calls > 1 else ""
+    text = printable(f"{how} {worker_process(step.worker_id)}, abandoned{calls}")
+    return cell(text, FAINT if step.presence == "gone" else "yellow")
+
+
+def after_requeue(undo: UndoStatus) -> str:
+    """What a task does after a requeue, if it has begun to undo its steps: `undoes the rest of its steps`."""
+    if undo.done:
+        return "begins from scratch as a new task, since its steps were undone"
+    if undo.unknown:
+        steps = ", ".join(map(repr, undo.unknown))
+        return printable(f"undoes its steps without waiting for step {steps}, whose outcome is unknown")
+    first = "" if undo.needs is None else f"runs step {undo.needs!r}, which is new to it, then "
+    return printable(f"{first}undoes the rest of its steps")
+
+
+def _decoded(text: str | None) -> Any:
+    try:
+        return json.loads(text or "")
+    except (ValueError, RecursionError):
+        return None

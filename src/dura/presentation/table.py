@@ -1,0 +1,227 @@
+"""What a list is: what has to be read for it, and columns with functions that show a record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, fields
+from datetime import datetime
+from functools import cached_property
+from operator import attrgetter
+from typing import Any, Generic, TypeVar
+
+from dura.display import printable, short_id
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.text import ago, at_least, compact, rate
+from dura.records import Condition, Snapshot, TaskTimes, Want
+
+Record = TypeVar("Record")
+
+
+class CellContext:
+    """What cells need besides their record."""
+
+    def __init__(self, snapshot: Snapshot, now: datetime | None = None, *, full_ids: bool = False) -> None:
+        """`now` is by default when the snapshot was taken; ids are cut to their last eight characters unless `full_ids`."""
+        self.snapshot = snapshot
+        self.now = now or snapshot.taken_at
+        self._full_ids = full_ids
+
+    def id(self, identifier: str) -> str:
+        """An id as it is shown here."""
+        return printable(identifier) if self._full_ids else short_id(identifier)
+
+    @cached_property
+    def paused_queues(self) -> frozenset[str]:
+        """Queues whose tasks no worker starts."""
+        return frozenset(paused.queue for paused in self.snapshot.paused)
+
+    @cached_property
+    def full_queues(self) -> frozenset[str]:
+        """Queues that run as many tasks as their limits allow."""
+        return frozenset(limit.queue for limit in self.snapshot.queue_limits if limit.reached)
+
+    @cached_property
+    def gone_workers(self) -> frozenset[str]:
+        """Workers whose process has ended."""
+        return frozenset(row.worker_id for row in self.snapshot.workers if row.presence == "gone")
+
+    @cached_property
+    def times(self) -> dict[str, TaskTimes]:
+        """How long tasks waited and ran, by name."""
+        return {times.name: times for times in self.snapshot.times}
+
+    @cached_property
+    def failure_peaks(self) -> dict[str, int]:
+        """The highest bars of the failure groups, by field: all groups are drawn to the same scale."""
+        groups = self.snapshot.failure_groups.groups if self.snapshot.failure_groups else ()
+        return {
+            name: max((count for group in groups for count in getattr(group, name) if count), default=0)
+            for name in ("hour", "day")
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A column."""
+
+    label: str
+    width: int = 0
+    """On the screen, in terminal cells; 0 for a column that gets what its texts need, if there is room."""
+    cell: Callable[[Any, CellContext], Cell] = lambda *_: EMPTY
+    """Shows a record."""
+    _: KW_ONLY
+    short: str = ""
+    """The label where there is no room for the whole one."""
+    min_width: int = 0
+    """The screen shows the column if the table is at least this wide. Printed lists that are too wide leave out the columns
+    with the largest value first."""
+    always_printed: bool = False
+    """Whether printed lists never leave it out. The screen has a status line for the row under the cursor instead."""
+    right: bool = False
+    """Whether its text is aligned to the right."""
+    middle: bool = False
+    """Whether a long text is cut in its middle, not at its end."""
+    fills: bool = False
+    """Whether it takes all the space that the others leave, for what is drawn to its width."""
+    sort: str = ""
+    """The name by which a list is sorted by this column; empty if it cannot be."""
+    sort_key: str | Callable[[Any], Any] = ""
+    """What is compared: a field of the records, or a function of a record. Empty if the store sorts."""
+    largest_first: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Table(Generic[Record]):
+    """A list."""
+
+    title: str
+    want: Callable[[int, tuple[Condition, ...]], Want] = lambda *_: Want()
+    """What has to be read for it, from the maximum number of rows and the filter."""
+    parts: tuple[str, ...] = ()
+    """The fields of a snapshot that hold it."""
+    records: Callable[[Snapshot], Sequence[Record]]
+    key: Callable[[Record], str]
+    """Tells records apart."""
+    empty: str
+    """A sentence for an empty list."""
+    columns: tuple[Column, ...]
+
+    def cells(self, record: Record, context: CellContext) -> tuple[Cell, ...]:
+        """One record as a row."""
+        return tuple(column.cell(record, context) for column in self.columns)
+
+
+def widen(widths: dict[int, int], wanted: Mapping[int, int], left: int) -> int:
+    """Give what is left to the columns that need more, in equal shares.
+
+    Args:
+        widths: The columns with their least widths, which grow.
+        wanted: What each column would need, if it is known.
+        left: The free cells.
+
+    Returns:
+        The cells that no column needs.
+    """
+    missing = {place: max(wanted.get(place, 0) - width, 0) for place, width in widths.items()}
+    for index, place in enumerate(by_need := sorted(missing, key=missing.__getitem__)):
+        more = max(min(missing[place], left // (len(by_need) - index)), 0)
+        widths[place] += more
+        left -= more
+    return max(left, 0)
+
+
+def want_all(tables: Iterable[Table[Any]], limit: int, where: tuple[Condition, ...] = ()) -> Want:
+    """What has to be read for several lists."""
+    return together(*(table.want(limit, where) for table in tables))
+
+
+def together(*wants: Want) -> Want:
+    """Everything that is wanted; the last one counts where several ask for the same part."""
+    nothing, found = Want(), dict[str, Any]()
+    for want in wants:
+        values = {field.name: getattr(want, field.name) for field in fields(want)}
+        found |= {name: value for name, value in values.items() if value != getattr(nothing, name)}
+    return Want(**found)
+
+
+def free_text(where: Iterable[Condition]) -> str | None:
+    """The free text of a filter."""
+    return next((condition.values[0] for condition in where if condition.field == "text"), None)
+
+
+# --- columns that show one field --------------------------------------------------------------------------------------
+
+
+def text(label: str, name: str, width: int = 0, style: str = "", **options: Any) -> Column:
+    """A column with the text of a field."""
+    value = attrgetter(name)
+    return Column(
+        label, width, lambda row, _: cell(printable(value(row) or ""), style), sort_key=name, **options
+    )
+
+
+def count(label: str, name: str, width: int, style: str = "", *, capped: str = "", **options: Any) -> Column:
+    """A column with a count, faint where it is zero; `capped` is the field that says that there may be more."""
+    value = attrgetter(name)
+
+    def shown(row: Any, _: CellContext) -> Cell:
+        number = compact(value(row))
+        return cell(at_least(number, capped and getattr(row, capped)), style if value(row) else FAINT)
+
+    return Column(label, width, shown, right=True, sort_key=name, largest_first=True, **options)
+
+
+def per_minute(label: str, name: str, **options: Any) -> Column:
+    """A column with a rate."""
+    value = attrgetter(name)
+
+    def shown(row: Any, _: CellContext) -> Cell:
+        return cell(rate(value(row)), "" if value(row) else FAINT)
+
+    return Column(label, 7, shown, right=True, sort_key=name, largest_first=True, **options)
+
+
+def age(label: str, name: str, **options: Any) -> Column:
+    """A column with the time since a moment, the latest first."""
+    moment = attrgetter(name)
+    return Column(
+        label,
+        7,
+        lambda row, context: cell(ago(moment(row), context.now), FAINT),
+        right=True,
+        sort_key=lambda row: latest_first(moment(row)),
+        **options,
+    )
+
+
+def latest_first(moment: datetime | None) -> float | None:
+    """A sort key that puts the latest moment first."""
+    return None if moment is None else -moment.timestamp()
+
+
+def task_id(min_width: int) -> Column:
+    """The column with the id of the task."""
+    return Column(
+        "ID",
+        8,
+        lambda row, context: cell(context.id(row.task_id), FAINT),
+        min_width=min_width,
+        always_printed=True,
+        sort="id",
+        sort_key="task_id",
+    )
+
+
+def attempt(min_width: int = 0) -> Column:
+    """The column with the number of the attempt, and the limit if the record has it."""
+    return Column(
+        "ATTEMPT",
+        7,
+        lambda row, _: cells.attempts(row.attempt, getattr(row, "max_attempts", None)),
+        min_width=min_width,
+        right=True,
+        sort="attempts",
+        sort_key="attempt",
+        largest_first=True,
+    )

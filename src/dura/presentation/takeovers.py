@@ -1,0 +1,51 @@
+"""Which processes lost runs lately, and who went on with them, in words."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import datetime
+
+from dura.display import number, printable
+from dura.presentation.cells import Cell
+from dura.presentation.text import worker_process
+from dura.records import LostRun, Snapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """Runs that the workers of a process lost."""
+
+    process: str
+    at: datetime
+    """When it lost the last of them."""
+    gone: bool
+    """Whether the process is gone. It need not have died of it: it may have hung, lost its runs and ended later."""
+    text: Cell
+
+
+def takeovers(snapshot: Snapshot, now: datetime, seconds: float) -> Iterator[Takeover]:
+    """A takeover for each process that lost runs in the last `seconds`."""
+    lost: defaultdict[str, list[tuple[datetime, LostRun]]] = defaultdict(list)
+    for worker in snapshot.workers:
+        for run in worker.lost:
+            if run.loss.at is not None and (now - run.loss.at).total_seconds() < seconds:
+                lost[worker_process(worker.worker_id)].append((run.loss.at, run))
+    gone = {worker_process(worker.worker_id) for worker in snapshot.workers if worker.presence == "gone"}
+    for process, runs in lost.items():
+        text = _text(process, process in gone, [run for _, run in runs])
+        yield Takeover(process, max(at for at, _ in runs), process in gone, text)
+
+
+def _text(process: str, gone: bool, runs: list[LostRun]) -> Cell:
+    """For example `worker web1:90 is gone: web2:77 took over import_catalog`."""
+    what = printable(runs[0].name) if len(runs) == 1 else f"its {number(len(runs))} runs"
+    successors = {worker_process(run.loss.taken_over_by) for run in runs if run.loss.taken_over_by}
+    others = " and ".join(map(printable, sorted(successors)))
+    return (
+        ("worker ", ""),
+        (printable(process), "bold"),
+        (" is gone" if gone else " lost its lease", "yellow"),
+        (f": {others} took over {what}" if others else f": it ran {what}", ""),
+    )

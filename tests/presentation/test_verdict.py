@@ -1,0 +1,359 @@
+"""The problems that are reported for a store, the worst first, and its latest changes."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from conftest import Address, ManualClock, claim
+from dura import DurableEngine, RetryStrategy
+from dura.cli import main as dura
+from dura.display import short_id
+from dura.monitor import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.changes import AUDIT, Change, changes
+from dura.presentation.verdict import Problem, problems, verdict, with_verdict
+from dura.records import Snapshot, Want
+from dura_tui.cli import main as dura_tui
+from dura_tui.view_filters import VIEW_FILTERS
+from tui.harness import ask
+
+Look = Callable[[], Snapshot]
+
+ALIVE = f"{socket.gethostname()}:{os.getpid()}:worker_1"
+
+
+@pytest.fixture
+def look(path: Address, clock: ManualClock) -> Look:
+    """Reads what a verdict needs."""
+
+    def read() -> Snapshot:
+        with Monitor(path, clock=clock) as monitor:
+            return monitor.snapshot(replace(with_verdict(Want()), audit_query=AUDIT))
+
+    return read
+
+
+@pytest.fixture(scope="module")
+def dead() -> str:
+    """A worker whose process has ended."""
+    process = subprocess.Popen([sys.executable, "-c", ""])
+    process.wait(timeout=60)
+    return f"{socket.gethostname()}:{process.pid}:worker_1"
+
+
+def lines(snapshot: Snapshot) -> list[str]:
+    return [plain(problem.text) for problem in problems(snapshot, snapshot.taken_at)]
+
+
+def news(snapshot: Snapshot) -> list[str]:
+    return [plain(change.text) for change in changes(snapshot, snapshot.taken_at)]
+
+
+def fail(engine: DurableEngine, name: str, kind: str, message: str, *, retries: bool = False) -> None:
+    slow = RetryStrategy(kind="fixed", base_seconds=3600, jitter_factor=0)
+    engine.spawn_task(name=name, params=None, retry=slow, max_attempts=5 if retries else 1)
+    task = claim(engine, worker_id=ALIVE)
+    engine.fail_run(
+        run_id=task.run_id, reason={"type": kind, "message": message}, claim_token=task.claim_token
+    )
+
+
+def complete(engine: DurableEngine, worker: str = ALIVE) -> None:
+    engine.spawn_task(name="job", params=None)
+    task = claim(engine, worker_id=worker)
+    engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+
+
+def test_a_store_without_problems_has_one_line(engine: DurableEngine, look: Look) -> None:
+    assert [plain(line) for line in verdict(look(), look().taken_at)] == [
+        "✓ all is well  0 done  0 failures in 10m"
+    ]
+    complete(engine)
+    engine.spawn_task(name="job", params=None)
+    assert lines(look()) == []
+
+
+def test_failures_are_counted_with_their_common_error_and_since_when(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    fail(engine, "exports", "KeyError", "'day'")
+    clock.advance(1000)
+    for _ in range(12):
+        fail(engine, "imports", "KeyError", "'unit_price_net'")
+        clock.advance(20)
+    assert lines(look()) == ["imports: 12 failed in 4m, all KeyError: 'unit_price_net'"]
+    fail(engine, "imports", "KeyError", "'gross'")
+    assert lines(look()) == ["imports: 13 failed in 4m, all KeyError ('gross')"]
+    clock.advance(300)
+    assert lines(look()) == ["imports: 13 failed in 4m, the last 5m ago, all KeyError ('gross')"]
+
+
+def test_tasks_that_failed_in_the_night_are_still_a_line_in_the_morning(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    fail(engine, "imports", "KeyError", "'day'")
+    assert lines(look()) == ["imports: 1 failed 0s ago, KeyError: 'day'"]
+    fail(engine, "imports", "ValueError", "no day")
+    clock.advance(5 * 3600)
+    assert lines(look()) == ["2 tasks failed earlier, the last 5h ago, KeyError, ValueError"]
+    clock.advance(86_400)
+    assert lines(look()) == []
+
+
+def test_attempts_that_are_tried_again_are_a_problem_only_in_numbers(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    for _ in range(9):
+        fail(engine, "sync", "TimeoutError", "no answer", retries=True)
+    assert lines(look()) == []
+    clock.advance(120)
+    fail(engine, "sync", "TimeoutError", "no answer", retries=True)
+    assert lines(look()) == [
+        "sync: 10 attempts failed in 2m and are tried again, all TimeoutError: no answer"
+    ]
+
+
+def test_a_queue_falls_behind_stands_still_or_is_busy(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    complete(engine)
+    for _ in range(10):
+        engine.spawn_task(name="send", params=None, queue="mail")
+    clock.advance(29)
+    assert lines(look()) == []
+    clock.advance(138)
+    assert lines(look()) == ["mail stands still: 10 waiting, the oldest 2m 47s, no worker takes them"]
+    task = claim(engine, worker_id=ALIVE, queue="mail")
+    assert lines(look()) == ["mail is falling behind: 9 waiting, the oldest 2m 47s, +2.0/min"]
+    engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+    clock.advance(200)
+    for _ in range(2):
+        task = claim(engine, worker_id=ALIVE, queue="mail")
+        engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+    assert lines(look()) == ["mail is busy: 7 waiting, the oldest 6m 07s, done in about 11m"]
+
+
+def test_work_that_no_worker_takes_up_comes_first(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    fail(engine, "imports", "KeyError", "'day'")
+    clock.advance(3700)
+    engine.spawn_task(name="job", params=None)
+    clock.advance(4)
+    assert len(lines(look())) == 1
+    clock.advance(5)
+    assert lines(look())[0] == "no worker takes up tasks: 1 waiting, the oldest 9s"
+
+
+def test_a_paused_queue_says_who_paused_it_and_is_not_late(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    engine.spawn_task(name="job", params=None)
+    engine.pause_queue("default", actor="ann")
+    clock.advance(3600)
+    assert lines(look()) == ["default is paused for 1h by ann: 1 waiting"]
+
+
+def test_a_dead_worker_counts_by_process_while_it_holds_runs(
+    engine: DurableEngine, clock: ManualClock, look: Look, dead: str
+) -> None:
+    complete(engine)
+    process = dead.rpartition(":")[0]
+    for thread in (1, 2):
+        engine.spawn_task(name="job", params=None)
+        claim(engine, worker_id=f"{process}:worker_{thread}", timeout_secs=43)
+    assert lines(look()) == [f"worker {process} has died: its 2 runs can be taken over within 44s"]
+    clock.advance(50)
+    first, second = lines(look())
+    assert first == "a lease expired 7s ago, and no worker takes over job"
+    assert second == f"worker {process} has died: its 2 runs can be taken over now"
+    for _ in range(2):
+        claim(engine, worker_id=ALIVE)
+    alive = ALIVE.rpartition(":")[0]
+    taken_over = f"worker {process} is gone: {alive} took over its 2 runs"
+    clock.advance(12)
+    assert lines(look()) == [f"{taken_over} 12s ago"]
+    clock.advance(60)
+    assert lines(look()) == []
+    assert taken_over in news(look())
+    clock.advance(600)
+    assert taken_over not in news(look())
+
+
+def test_a_dead_worker_without_another_leaves_its_runs_undone(
+    engine: DurableEngine, look: Look, dead: str
+) -> None:
+    engine.spawn_task(name="job", params=None)
+    claim(engine, worker_id=dead)
+    process = dead.rpartition(":")[0]
+    assert lines(look()) == [
+        f"worker {process} has died: no other worker is known that could take over its run"
+    ]
+
+
+def test_a_run_that_has_ended_still_tells_who_lost_it(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    engine.spawn_task(name="job", params=None)
+    claim(engine, worker_id="web1:90:1", timeout_secs=10)
+    clock.advance(10)
+    task = claim(engine, worker_id="web2:77:1")
+    engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+    clock.advance(500)
+    assert "worker web1:90 lost its lease: web2:77 took over job" in news(look())
+    assert lines(look()) == []
+
+
+def test_tasks_that_no_worker_can_run_are_counted_with_the_reason(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    for _ in range(2):
+        engine.spawn_task(name="send_invoice", params=None)
+    engine.spawn_task(name="remind", params=None)
+    for deferrals in range(4):
+        clock.advance(31 if deferrals else 0)
+        for _ in range(3):
+            task = claim(engine, worker_id=ALIVE)
+            unfit = "it has no parameter vat" if task.name == "send_invoice" else None
+            engine.defer_run(run_id=task.run_id, claim_token=task.claim_token, unfit=unfit)
+        # A few times are usual while workers are being updated.
+        assert bool(lines(look())) == (deferrals == 3)
+    assert lines(look()) == [
+        "send_invoice: no worker can run 2 tasks, it has no parameter vat",
+        "remind: no worker can run 1 task, none knows this name",
+    ]
+
+
+def test_a_run_that_loses_one_worker_after_the_other_is_a_suspect(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    innocent, task = (engine.spawn_task(name=name, params=None).task_id for name in ("resize", "render_pdf"))
+    for _ in range(3):
+        for _ in range(2):
+            claim(engine, worker_id=ALIVE, timeout_secs=5)
+        assert lines(look()) == []
+        clock.advance(6)
+    runs = [claim(engine, worker_id=ALIVE) for _ in range(2)]
+    assert lines(look()) == [
+        "render_pdf, resize: 2 runs have lost their workers 3 times: one of them may be what kills them"
+    ]
+    [run] = [run for run in runs if run.task_id == innocent]
+    engine.complete_run(run_id=run.run_id, claim_token=run.claim_token)
+    assert lines(look()) == [
+        f"render_pdf {short_id(task)} has lost its worker 3 times: it may be what kills them"
+    ]
+
+
+def test_workers_that_are_all_busy_are_named_with_what_holds_them(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    for _ in range(2):
+        engine.spawn_task(name="sync", params=None)
+        claim(engine, worker_id=f"{ALIVE}_{_}", timeout_secs=3600)
+        clock.advance(60)
+    engine.spawn_task(name="send", params=None, queue="mail")
+    engine.spawn_task(name="sync", params=None)
+    assert lines(look()) == ["all 2 workers are busy with sync, for up to 2m"]
+    clock.advance(30)
+    assert lines(look()) == [
+        "all 2 workers are busy with sync, for up to 2m",
+        "default stands still: 1 waiting, the oldest 30s, all workers are busy",
+        "mail stands still: 1 waiting, the oldest 30s, all workers are busy",
+    ]
+
+
+def test_a_question_is_urgent_when_it_soon_expires(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    engine.spawn_task(name="refund", params=None)
+    ask(engine, claim(engine, worker_id=ALIVE), "Refund?", {"type": "boolean"}, 3600)
+    clock.advance(120)
+    assert lines(look()) == ["1 question waits for an answer, for 2m; it expires in 58m"]
+    fail(engine, "imports", "KeyError", "'day'")
+    assert lines(look())[1].startswith("1 question")
+    clock.advance(3400)
+    assert lines(look())[0] == "1 question waits for an answer, for 58m; it expires in 1m 20s"
+
+
+def test_clocks_that_differ_make_no_negative_times(
+    engine: DurableEngine, clock: ManualClock, look: Look
+) -> None:
+    for _ in range(3):
+        fail(engine, "imports", "KeyError", "'day'")
+    engine.pause_queue("mail", actor="ann")
+    clock.advance(-3600)
+    assert lines(look()) == [
+        "imports: 3 failed in 1s, all KeyError: 'day'",
+        "mail is paused for 0s by ann",
+    ]
+
+
+def test_every_problem_and_change_opens_a_view_with_a_filter_that_finds_it(
+    path: Address,
+    engine: DurableEngine,
+    clock: ManualClock,
+    dead: str,
+    capsys: pytest.CaptureFixture[str],
+    look: Look,
+) -> None:
+    engine.spawn_task(name="job", params=None)
+    claim(engine, worker_id=dead)
+    fail(engine, "imports", 'odd, "kind" error:x', "-state:failed")
+    engine.spawn_task(name="job", params=None, queue="mail, and more")
+    engine.pause_queue("mail, and more", actor='ann "a"')
+    snapshot = look()
+    found: list[Problem | Change] = [*problems(snapshot, clock()), *changes(snapshot, clock())]
+    assert len(found) >= 5
+    for each in found:
+        view, line = each.view, each.filter
+        assert view in VIEW_FILTERS
+        if view in ("failures", "audit"):
+            assert dura_tui([str(path), "--once", "--view", view, f"--filter={line}"]) == 0
+            assert len(capsys.readouterr().out.split("\n\n")) > 1
+
+
+def test_both_programs_begin_with_the_verdict(path: Address, capsys: pytest.CaptureFixture[str]) -> None:
+    engine = DurableEngine(path)
+    fail(engine, "imports", "KeyError", "'day'")
+    engine.close()
+    for program, arguments in ((dura, ["status", str(path)]), (dura_tui, ["--once", str(path)])):
+        assert program(arguments) == 0
+        assert capsys.readouterr().out.startswith("! imports: 1 failed ")
+    for program, arguments in ((dura, ["status", "--json", str(path)]), (dura_tui, ["--json", str(path)])):
+        assert program(arguments) == 0
+        [problem] = json.loads(capsys.readouterr().out)["problems"]
+        assert problem["text"].endswith("KeyError: 'day'")
+        assert (problem["view"], problem["filter"]) == ("failures", "error:KeyError")
+
+
+def test_changes_are_those_of_ten_minutes_the_latest_first(
+    engine: DurableEngine, clock: ManualClock, look: Look, dead: str
+) -> None:
+    complete(engine, dead)
+    clock.advance(30)
+    fail(engine, "imports", "KeyError", "'day'")
+    clock.advance(30)
+    task = engine.spawn_task(name="job", params=None).task_id
+    engine.cancel_task(task, actor="ann", reason="paid")
+    clock.advance(30)
+    engine.pause_queue("mail")
+    process, gone = (worker.rpartition(":")[0] for worker in (ALIVE, dead))
+    assert news(look()) == [
+        "queue mail was paused by a program",
+        f"ann cancelled task {task[-8:]}, because paid",
+        f"worker {process} began to work",
+        "first KeyError of imports",
+        f"worker {gone} began to work",
+        f"worker {gone} is gone; this was its last task",
+    ]
+    clock.advance(timedelta(minutes=10).total_seconds())
+    assert news(look()) == []
