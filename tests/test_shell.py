@@ -27,8 +27,8 @@ from dura.store.core.marks import Mark
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.actions.shell_commands import commands
-from dura_tui.arguments import make_parser
-from dura_tui.bookmark import Bookmark, bookmark_command
+from dura_tui.command.arguments import make_parser
+from dura_tui.settings.bookmark import Bookmark, bookmark_command
 from odd_values import odd_text, odd_value
 
 NOW = datetime(2026, 3, 1, 9, 30, 0, 1, tzinfo=UTC)

@@ -25,17 +25,11 @@ from dura.clock import Clock, system_clock
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN, Redaction
-from dura_tui import saved
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import Outcome
-from dura_tui.alerts import Alarms
-from dura_tui.bookmark import Bookmark
-from dura_tui.config import Settings
 from dura_tui.dialogs.dialog import Dialog
 from dura_tui.format import printable
-from dura_tui.keys import KEYS
-from dura_tui.main_screen import MainScreen
-from dura_tui.messages import (
+from dura_tui.reading.messages import (
     ActionDone,
     BulkProgress,
     CopyAsked,
@@ -44,13 +38,19 @@ from dura_tui.messages import (
     SnapshotArrived,
     StoreJudged,
 )
-from dura_tui.open_store import OpenStore, short_names
-from dura_tui.preload import FirstLook, Source
-from dura_tui.saved import SavedFiltersError
+from dura_tui.reading.open_store import OpenStore, short_names
+from dura_tui.reading.preload import FirstLook, Source
+from dura_tui.screen.main_screen import MainScreen
+from dura_tui.settings import saved
+from dura_tui.settings.alerts import Alarms
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.config import Settings
+from dura_tui.settings.keys import KEYS
+from dura_tui.settings.saved import SavedFiltersError
+from dura_tui.settings.theme import ThemedApp
 from dura_tui.terminal import clipboard
 from dura_tui.terminal.drawing import DrawingApp
 from dura_tui.terminal.typeahead import Typeahead
-from dura_tui.theme import ThemedApp
 from dura_tui.widgets.bars import Freshness
 
 if TYPE_CHECKING:

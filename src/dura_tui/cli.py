@@ -24,11 +24,11 @@ from dura.filters import marked
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.redaction import MARK, Redaction
-from dura_tui import config
-from dura_tui.arguments import WRONG, make_parser
-from dura_tui.bookmark import Bookmark, InvalidBookmark, check_bookmark
+from dura_tui.command.arguments import WRONG, make_parser
 from dura_tui.format import printable
-from dura_tui.preload import OVERVIEW, FirstLook
+from dura_tui.reading.preload import OVERVIEW, FirstLook
+from dura_tui.settings import config
+from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, check_bookmark
 
 _INTERRUPTED: Final = 130
 
@@ -159,7 +159,7 @@ def _print_config() -> int:
 def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
     """Print each of the stores. One that cannot be read does not keep the others from being printed."""
     from dura.presentation.documents import written
-    from dura_tui import once
+    from dura_tui.command import once
 
     if isinstance(sys.stdout, TextIOWrapper):
         # What the terminal's or the locale's encoding lacks is written as an escape.
@@ -194,7 +194,7 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
 def _watch(options: argparse.Namespace) -> int:
     from rich.console import Console
 
-    from dura_tui import watch
+    from dura_tui.command import watch
 
     console = Console(highlight=False, markup=False)
     with Monitor(options.paths[0], redaction=options.redaction) as monitor:

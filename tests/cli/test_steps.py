@@ -15,7 +15,7 @@ from dura.clock import system_clock
 from dura.presentation.cells import plain
 from dura.presentation.verdict import problems, with_verdict
 from dura.records import TaskDetail, Want
-from dura_tui.watch import happenings
+from dura_tui.command.watch import happenings
 
 
 @pytest.fixture(autouse=True)

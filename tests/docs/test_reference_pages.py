@@ -26,7 +26,7 @@ from dura.monitor import Monitor
 from dura.redaction import Redaction, holds_mark
 from dura.store.sqlite.compat_1_3_0 import upgrade
 from dura.testing import Sandbox
-from dura_tui.arguments import make_parser
+from dura_tui.command.arguments import make_parser
 
 REFERENCE = DOCS / "reference"
 APP = REFERENCE / "app.md"

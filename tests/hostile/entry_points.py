@@ -21,8 +21,8 @@ from dura.clock import system_clock
 from dura.monitor import Monitor
 from dura.records import AuditQuery, FailureKey, TaskQuery, Want
 from dura_tui.cli import main as tui_main
-from dura_tui.feed import Feed
-from dura_tui.messages import ReadFailed, SnapshotArrived
+from dura_tui.reading.feed import Feed
+from dura_tui.reading.messages import ReadFailed, SnapshotArrived
 
 EVERYTHING: Final = Want(
     leases=20, sleepers=20, awaited=20, events=20, event="rates:today", waiting=True, approvals=20, template="approved:1",

@@ -20,7 +20,7 @@ from conftest import ManualClock
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Outcome
-from dura_tui.hints import hints
+from dura_tui.screen.hints import hints
 from hostile.pressing import drive, show
 from tui.harness import Screen, Shop, fill, monitor, running
 

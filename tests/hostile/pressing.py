@@ -21,7 +21,7 @@ from textual.widgets import Button, Input, TextArea
 from dura_tui import dialogs
 from dura_tui.actions.payload import first_gap
 from dura_tui.dialogs.dialog import Dialog
-from dura_tui.keys import KEYS, VIEW_KEYS
+from dura_tui.settings.keys import KEYS, VIEW_KEYS
 from tui.harness import Screen, Shop, go_to, monitor, table, text, until, view
 from tui.settling import settled
 

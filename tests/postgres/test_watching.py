@@ -21,7 +21,7 @@ from dura.store.queries.read_transaction import ReadTransaction
 from dura_tui import cli
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.app import DuraApp
-from dura_tui.preload import OVERVIEW
+from dura_tui.reading.preload import OVERVIEW
 from postgres.server import LocalServer, Standby
 from tui import harness
 from tui.harness import fill, go_to, running, says, text, until

@@ -23,7 +23,7 @@ from dura.presentation.changes import AUDIT, Change, changes
 from dura.presentation.verdict import Problem, problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.cli import main as dura_tui
-from dura_tui.view_filters import VIEW_FILTERS
+from dura_tui.settings.view_filters import VIEW_FILTERS
 from tui.harness import ask
 
 Look = Callable[[], Snapshot]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from dura.records import ClaimedTask, maker
-from dura_tui import config
+from dura_tui.settings import config
 from released import command_lines, python_api
 from released.dumps import restore
 from released.world import FIXTURES

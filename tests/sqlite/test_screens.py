@@ -9,7 +9,7 @@ from pathlib import Path
 from conftest import ManualClock, dump
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.alerts import Alarms, parse_alert
+from dura_tui.settings.alerts import Alarms, parse_alert
 from sqlite.conftest import RELEASE_1_3_0
 from tui import test_finding, test_trouble
 from tui.harness import gone, monitor, running, says, table, text, tick, until, view

@@ -30,12 +30,12 @@ from dura.address import is_server
 from dura.records import Want
 from dura.reserved import ANSWER
 from dura.store.operations.events import Wait, wait_for_any
-from dura_tui import feed
 from dura_tui.actions import operators
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
-from dura_tui.feed import Feed
+from dura_tui.reading import feed
+from dura_tui.reading.feed import Feed
+from dura_tui.settings.config import Settings
 from dura_tui.terminal import typeahead
 from dura_tui.views.view import View
 from dura_tui.widgets.live_table import LiveTable

@@ -11,9 +11,9 @@ from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
-from dura_tui.alerts import MEASURES, Alarms, Measure, parse_alert
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
+from dura_tui.settings.alerts import MEASURES, Alarms, Measure, parse_alert
+from dura_tui.settings.config import Settings
 from tui.harness import Screen, gone, monitor, running, says, text, tick, until
 
 

@@ -44,7 +44,7 @@ from dura.records import (
     WorkerRow,
 )
 from dura.states import SleepCause, State
-from dura_tui.keys import VIEW_KEYS
+from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.views import timeline
 from dura_tui.views.all_views import KINDS
 from dura_tui.widgets.live_table import LiveTable, Row

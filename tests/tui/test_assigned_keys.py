@@ -9,9 +9,9 @@ import pytest
 
 from conftest import Address, ManualClock
 from dura import DurableEngine
-from dura_tui.config import Settings, parse
 from dura_tui.dialogs.reading import help_lines
-from dura_tui.keys import KEYS, MOVING, displayed
+from dura_tui.settings.config import Settings, parse
+from dura_tui.settings.keys import KEYS, MOVING, displayed
 from scheduling import scheduled
 from tui.harness import fill, monitor, running, says, table, text, until, view
 

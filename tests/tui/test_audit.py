@@ -10,7 +10,7 @@ from dura.errors import InvalidValue
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import AuditPage, AuditQuery, Condition, Want
-from dura_tui.view_filters import VIEW_FILTERS
+from dura_tui.settings.view_filters import VIEW_FILTERS
 from tui.harness import gone, monitor, rows_shown, running, says, table, until
 
 

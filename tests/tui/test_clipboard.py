@@ -14,7 +14,7 @@ import pytest
 from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.display import printable
-from dura_tui.config import Settings
+from dura_tui.settings.config import Settings
 from dura_tui.terminal import clipboard
 from odd_values import odd_value
 from tui.far_end import Terminal

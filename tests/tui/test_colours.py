@@ -11,9 +11,9 @@ from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.presentation import cells
 from dura.states import State
-from dura_tui.config import THEMES
-from dura_tui.keys import VIEW_KEYS
-from dura_tui.theme import OURS, after
+from dura_tui.settings.config import THEMES
+from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.theme import OURS, after
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running, says
 

@@ -15,7 +15,7 @@ from dura.presentation.verdict import problems
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import SleepCause
 from dura_tui.demo import DemoStore
-from dura_tui.preload import OVERVIEW
+from dura_tui.reading.preload import OVERVIEW
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ from textual.widgets import Input
 
 from conftest import Address, ManualClock
 from dura import DurableEngine
-from dura_tui.keys import VIEW_KEYS, ViewKey
+from dura_tui.settings.keys import VIEW_KEYS, ViewKey
 from dura_tui.views.filtered import FilteredView
 from scheduling import scheduled
 from tui.harness import Screen, fill, gone, monitor, running, says, table, text, until, view

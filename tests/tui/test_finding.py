@@ -15,10 +15,10 @@ from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.address import is_server
 from dura.store.queries.read_transaction import ReadTransaction
-from dura_tui.bookmark import Bookmark, InvalidBookmark, bookmark_command
 from dura_tui.cli import begin_with, main
-from dura_tui.keys import VIEW_KEYS
-from dura_tui.view_filters import VIEW_FILTERS
+from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command
+from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.view_filters import VIEW_FILTERS
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.state import StateView
 from tui.harness import (

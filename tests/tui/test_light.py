@@ -12,7 +12,7 @@ from textual.geometry import Region
 
 from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
-from dura_tui.keys import VIEW_KEYS
+from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.widgets.live_table import LiveTable
 from tui.far_end import Terminal
 from tui.harness import fill, go_to, monitor, running, table, text, tick
@@ -23,7 +23,7 @@ PROGRAM = """
 import sys
 from datetime import UTC, datetime, timedelta
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
+from dura_tui.settings.config import Settings
 
 looks = 0
 look = DuraApp.on_nothing_changed

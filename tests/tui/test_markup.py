@@ -8,7 +8,7 @@ import pytest
 
 from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
-from dura_tui.keys import VIEW_KEYS
+from dura_tui.settings.keys import VIEW_KEYS
 from scheduling import scheduled
 from tui.harness import go_to, monitor, running, says, table, text, until
 

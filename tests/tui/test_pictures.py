@@ -19,8 +19,8 @@ from textual.widgets import Input, TextArea
 from conftest import dump
 from dura.presentation import cells
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
-from dura_tui.keys import VIEW_KEYS
+from dura_tui.settings.config import Settings
+from dura_tui.settings.keys import VIEW_KEYS
 from tui.fixed_store import NOW, SHOWN_PATH, Fixed, make
 from tui.harness import Screen, table, until
 from tui.picture import Styled, take, written

@@ -13,7 +13,7 @@ from dura.address import is_server
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
-from dura_tui.keys import KEYS, VIEW_KEYS
+from dura_tui.settings.keys import KEYS, VIEW_KEYS
 from scheduling import scheduled
 from tui.harness import Screen, Shop, fill, go_to, monitor, running, says, table, text, until, view
 
@@ -170,7 +170,7 @@ def test_the_operator_itself_refuses_whoever_asks(
 
 
 def test_every_binding_is_in_the_table_of_keys() -> None:
-    from dura_tui.main_screen import MainScreen
+    from dura_tui.screen.main_screen import MainScreen
 
     bound = {binding.action for binding in MainScreen.BINDINGS if isinstance(binding, Binding)}
     assert bound == {key.action for key in KEYS}

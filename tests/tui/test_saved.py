@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from dura_tui import saved
-from dura_tui.bookmark import Bookmark
-from dura_tui.saved import MOST, SavedFiltersError
+from dura_tui.settings import saved
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.saved import MOST, SavedFiltersError
 
 MINE = Bookmark("tasks", "state:failed", "-age", name="mine")
 OTHER = Bookmark("failures", "name:import_*", name="Älter [x]")

@@ -14,7 +14,7 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.payload import parse_payload
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.cli import main
-from dura_tui.keys import VIEW_KEYS
+from dura_tui.settings.keys import VIEW_KEYS
 from secret_store import SECRET, fill
 from tui.harness import Screen, go_to, monitor, running, says, table, text, until, view
 

@@ -12,11 +12,11 @@ from textual.events import Key
 from conftest import Address, ManualClock, plain, rows, wait_until
 from dura import DurableEngine
 from dura.address import short_name
-from dura_tui.alerts import parse_alert
-from dura_tui.bookmark import Bookmark
 from dura_tui.cli import main
-from dura_tui.config import Settings
-from dura_tui.open_store import short_names
+from dura_tui.reading.open_store import short_names
+from dura_tui.settings.alerts import parse_alert
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.config import Settings
 from tui.far_end import Terminal
 from tui.harness import Screen, fill, go_to, monitor, running, says, table, text, until
 

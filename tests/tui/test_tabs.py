@@ -12,7 +12,7 @@ from conftest import Address, ManualClock, started
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura_tui.keys import VIEW_KEYS, VIEWS
+from dura_tui.settings.keys import VIEW_KEYS, VIEWS
 from dura_tui.views.tabs import ALWAYS_USED, tabs, used
 from dura_tui.widgets.bars import tab_line
 from tui.harness import ask, header, monitor, running, says

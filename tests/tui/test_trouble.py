@@ -13,7 +13,7 @@ from conftest import ManualClock
 from dura import DurableEngine
 from dura_tui.actions.requests import Outcome
 from dura_tui.app import DuraApp
-from dura_tui.messages import ActionDone
+from dura_tui.reading.messages import ActionDone
 from tui.harness import Shop, fill, monitor, running, says, until
 
 

@@ -12,7 +12,7 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura.records import Snapshot
 from dura_tui.app import DuraApp
-from dura_tui.keys import KEYS, VIEW_KEYS
+from dura_tui.settings.keys import KEYS, VIEW_KEYS
 from dura_tui.views import overview
 from dura_tui.views.tasks import TasksView
 from dura_tui.widgets.live_table import LiveTable

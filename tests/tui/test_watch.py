@@ -15,7 +15,7 @@ import pytest
 from conftest import Address, claim, wait_until
 from dura import DurableEngine, RetryStrategy
 from dura.states import State
-from dura_tui.watch import NOT_FOUND, OUTCOMES, TIMED_OUT
+from dura_tui.command.watch import NOT_FOUND, OUTCOMES, TIMED_OUT
 from tui.far_end import Terminal
 from tui.test_once import NO_TEXTUAL
 

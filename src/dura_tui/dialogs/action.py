@@ -33,7 +33,7 @@ from dura_tui.actions.bulk import BulkOrder
 from dura_tui.actions.requests import ActionRequest, Found, Outcome, Selection, Target
 from dura_tui.dialogs.dialog import Dialog, DialogButton, Paragraph, put
 from dura_tui.dialogs.progress import ProgressDialog
-from dura_tui.messages import ActionDone, CopyAsked
+from dura_tui.reading.messages import ActionDone, CopyAsked
 from dura_tui.running_app import dura_app
 from dura_tui.widgets.editor import JsonEditor
 from dura_tui.widgets.entry import Entry

@@ -15,7 +15,7 @@ from textual.widgets.option_list import Option
 
 from dura.presentation.table import Column
 from dura_tui.dialogs.dialog import Dialog, Paragraph
-from dura_tui.keys import VIEW_KEYS, displayed
+from dura_tui.settings.keys import VIEW_KEYS, displayed
 from dura_tui.widgets.bars import Tab
 
 Choice = tuple[str, str, Text]

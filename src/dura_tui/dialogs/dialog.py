@@ -17,8 +17,8 @@ from textual.visual import VisualType
 from textual.widgets import Button, Static
 
 from dura.records import Snapshot, Want
-from dura_tui.keys import NEXT_STORE
 from dura_tui.running_app import dura_app
+from dura_tui.settings.keys import NEXT_STORE
 
 Result = TypeVar("Result")
 Next = TypeVar("Next")

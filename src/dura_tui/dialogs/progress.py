@@ -14,7 +14,7 @@ from dura_tui import format as fmt
 from dura_tui.actions.bulk import BulkOrder, Reason, Tally, carry_out_all
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.dialog import Dialog, Paragraph
-from dura_tui.messages import BulkProgress
+from dura_tui.reading.messages import BulkProgress
 from dura_tui.widgets.text_view import TextView
 
 _BAR_CELLS = 40

@@ -17,8 +17,8 @@ from dura.presentation.documents import escaped
 from dura.redaction import MARK
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph
-from dura_tui.keys import DEFAULT_KEYMAP, FIXED, Keymap, grouped
-from dura_tui.messages import CopyAsked
+from dura_tui.reading.messages import CopyAsked
+from dura_tui.settings.keys import DEFAULT_KEYMAP, FIXED, Keymap, grouped
 from dura_tui.widgets.filter_line import FilterLine
 from dura_tui.widgets.text_view import TextView
 

@@ -13,10 +13,10 @@ from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
 from dura_tui import format as fmt
-from dura_tui import saved
-from dura_tui.bookmark import Bookmark
 from dura_tui.dialogs.dialog import Dialog, Paragraph
-from dura_tui.saved import LONGEST_NAME, SavedFiltersError
+from dura_tui.settings import saved
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.saved import LONGEST_NAME, SavedFiltersError
 from dura_tui.widgets.entry import Entry
 
 

@@ -23,7 +23,7 @@ from dura.presentation.verdict import Problem, all_is_well, problems
 from dura.records import Snapshot, TaskQuery, Want, WorkerRow
 from dura.records.requests import Period
 from dura.states import State
-from dura_tui.preload import OVERVIEW
+from dura_tui.reading.preload import OVERVIEW
 from dura_tui.views.view import Hint, View, show_records
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.chart import PERIODS, Chart

@@ -13,8 +13,8 @@ from textual.timer import Timer
 
 from dura.presentation.table import together
 from dura.records import Snapshot, Want
-from dura_tui.keys import VIEWS
 from dura_tui.running_app import dura_app
+from dura_tui.settings.keys import VIEWS
 from dura_tui.views.overview import OverviewView
 from dura_tui.views.view import View
 from dura_tui.widgets.live_table import LiveTable

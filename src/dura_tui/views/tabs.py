@@ -7,7 +7,7 @@ from typing import Final
 
 from dura.presentation.text import counted
 from dura.records import Snapshot
-from dura_tui.keys import DEFAULT_KEYMAP, VIEW_KEYS, Keymap
+from dura_tui.settings.keys import DEFAULT_KEYMAP, VIEW_KEYS, Keymap
 from dura_tui.widgets.bars import Tab
 
 _BY_IMPORTANCE: Final = (

@@ -12,7 +12,7 @@ from dura.presentation.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
 from dura_tui.actions.requests import Selection
-from dura_tui.view_filters import total
+from dura_tui.settings.view_filters import total
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.selections import all_tasks
 

@@ -17,7 +17,7 @@ from textual.widgets.input import Selection
 
 from dura.errors import InvalidFilter
 from dura_tui import format as fmt
-from dura_tui.view_filters import Completion
+from dura_tui.settings.view_filters import Completion
 from dura_tui.widgets.bars import Line, message_text
 from dura_tui.widgets.entry import Entry
 

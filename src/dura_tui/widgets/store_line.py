@@ -12,7 +12,7 @@ from rich.text import Text
 from dura_tui import format as fmt
 
 if TYPE_CHECKING:
-    from dura_tui.open_store import OpenStore
+    from dura_tui.reading.open_store import OpenStore
 
 _URGENT_WEIGHT: Final = 500
 """From this weight on, a problem is red."""

@@ -17,9 +17,9 @@ from dura.clock import Clock
 from dura.errors import EngineError
 from dura.records import Want
 from dura_tui.format import printable
-from dura_tui.messages import FromStore, NothingChanged, ReadFailed, SnapshotArrived
-from dura_tui.preload import FirstLook, Source
-from dura_tui.sparing import SparingReader
+from dura_tui.reading.messages import FromStore, NothingChanged, ReadFailed, SnapshotArrived
+from dura_tui.reading.preload import FirstLook, Source
+from dura_tui.reading.sparing import SparingReader
 
 FULL_READ_SECONDS: Final = 5.0
 """Longest time without a read, or five periods if that is longer."""

@@ -8,7 +8,7 @@ from dura_tui.actions.action import Action
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Selection, Target
-from dura_tui.keys import PALETTE, Keymap
+from dura_tui.settings.keys import PALETTE, Keymap
 from dura_tui.views.view import Hint, View
 
 

@@ -21,8 +21,8 @@ from dura.presentation.summary import summary
 from dura.presentation.table import Table, together, want_all
 from dura.presentation.verdict import with_verdict
 from dura.records import TASK_SORTS, Snapshot, Want
-from dura_tui.bookmark import InvalidBookmark
-from dura_tui.view_filters import VIEW_FILTERS
+from dura_tui.settings.bookmark import InvalidBookmark
+from dura_tui.settings.view_filters import VIEW_FILTERS
 
 _TABLES: Final[dict[str, tuple[Table[Any], ...]]] = {
     "overview": (COUNTS, QUEUES, WORKERS, FAILED_ATTEMPTS),

@@ -19,16 +19,17 @@ from dura.checks import absolute
 from dura.errors import InvalidFilter
 from dura.presentation import summary
 from dura.records import Snapshot, Want
-from dura_tui import dialogs, saved, views
+from dura_tui import dialogs, views
 from dura_tui import format as fmt
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Outcome, Target
-from dura_tui.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
 from dura_tui.dialogs.dialog import Dialog, Result
-from dura_tui.hints import hints
-from dura_tui.keys import KEYS, PALETTE, VIEWS
-from dura_tui.messages import CopyAsked
-from dura_tui.view_filters import VIEW_FILTERS
+from dura_tui.reading.messages import CopyAsked
+from dura_tui.screen.hints import hints
+from dura_tui.settings import saved
+from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
+from dura_tui.settings.keys import KEYS, PALETTE, VIEWS
+from dura_tui.settings.view_filters import VIEW_FILTERS
 from dura_tui.views.panes import Panes
 from dura_tui.views.tabs import ALWAYS_USED, tabs, used
 from dura_tui.views.view import View
@@ -47,7 +48,7 @@ from dura_tui.widgets.store_line import store_line
 
 if TYPE_CHECKING:
     from dura_tui.app import DuraApp
-    from dura_tui.open_store import OpenStore
+    from dura_tui.reading.open_store import OpenStore
     from dura_tui.views.tasks import TasksView
 
 _OUTCOME_SECONDS: Final = 12.0

@@ -14,7 +14,7 @@ from dura_tui.actions.requests import Outcome
 if TYPE_CHECKING:
     from dura.presentation.verdict import Problem
     from dura_tui.actions.bulk import Tally
-    from dura_tui.open_store import OpenStore
+    from dura_tui.reading.open_store import OpenStore
 
 
 class FromStore(Message):

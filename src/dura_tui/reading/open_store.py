@@ -18,14 +18,14 @@ from dura.clock import Clock
 from dura.presentation.verdict import Problem, problems, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.actions.operators import Operator
-from dura_tui.alerts import Alarms
-from dura_tui.config import Settings
-from dura_tui.feed import Feed
-from dura_tui.messages import ActionDone, FromStore, ReadFailed, SnapshotArrived, StoreJudged
-from dura_tui.preload import FirstLook, Source
+from dura_tui.reading.feed import Feed
+from dura_tui.reading.messages import ActionDone, FromStore, ReadFailed, SnapshotArrived, StoreJudged
+from dura_tui.reading.preload import FirstLook, Source
+from dura_tui.settings.alerts import Alarms
+from dura_tui.settings.config import Settings
 
 if TYPE_CHECKING:
-    from dura_tui.main_screen import MainScreen
+    from dura_tui.screen.main_screen import MainScreen
 
 _JUDGED_EVERY: Final = 10
 """How many of the monitor's periods pass between two checks. During a storm of failures, one takes 0.2 s of processor time."""

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from dura.durations import parse_duration
 from dura.text_files import decode_text
-from dura_tui.alerts import MEASURES, Alert, alert, measure_named
-from dura_tui.files import read_at_most
-from dura_tui.keys import KEYS, MOVING, UNASSIGNABLE, Key, Keymap, as_textual, displayed, grouped
+from dura_tui.settings.alerts import MEASURES, Alert, alert, measure_named
+from dura_tui.settings.files import read_at_most
+from dura_tui.settings.keys import KEYS, MOVING, UNASSIGNABLE, Key, Keymap, as_textual, displayed, grouped
 
 LEAST_REFRESH: Final = 0.1
 MOST_REFRESH: Final = 3600.0

@@ -7,7 +7,7 @@ from time import monotonic, thread_time
 from typing import Final
 
 from dura.records import Snapshot, Want
-from dura_tui.preload import Source
+from dura_tui.reading.preload import Source
 
 _CHEAP_SECONDS: Final = 0.02
 """Below this processor time, in seconds, a read always includes everything."""

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from dura.typed_json import decode_json_file, read_json
-from dura_tui import config
-from dura_tui.bookmark import Bookmark
-from dura_tui.files import read_at_most, replace_file
+from dura_tui.settings import config
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.files import read_at_most, replace_file
 
 _VERSION: Final = 1
 _LARGEST: Final = 1_000_000
