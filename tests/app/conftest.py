@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from conftest import rows
 from dura import Dura
 from dura.testing import Sandbox
-from sandboxes import sandbox_on
+from support.sandboxes import sandbox_on
+from support.stores import rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

@@ -8,9 +8,10 @@ import threading
 
 import pytest
 
-from conftest import Address, wait_until
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed, TaskFailed
 from dura.testing import Sandbox
+from support.stores import Address
+from support.waiting import wait_until
 
 
 @pytest.fixture

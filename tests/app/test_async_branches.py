@@ -11,10 +11,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from conftest import Address, wait_until
 from dura import AsyncContext, ClaimedTask, Context, Dura, EventTimeout, Step, TaskFailed
 from dura.testing import Sandbox
 from dura.workers.async_runs import AsyncRuns
+from support.stores import Address
+from support.waiting import wait_until
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from conftest import rows
 from dura import Context, Dura, Step
 from dura.testing import Sandbox
+from support.stores import rows
 
 Steps = Callable[[Context, Callable[[str], str]], list[str]]
 

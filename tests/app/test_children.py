@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from app.conftest import stored
-from conftest import Address, plain
 from dura import ActionRefused, AsyncContext, Context, Dura, DurableEngine, GiveUp, Question, TaskFailed
 from dura.store.upkeep.damaged_runs import fail_damaged_runs, find_damaged_runs
 from dura.testing import Sandbox
 from model.families import PARTS, Program
+from support.stores import Address, plain
 
 
 def test_map_returns_the_results_in_the_order_of_the_items(

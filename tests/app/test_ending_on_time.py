@@ -6,9 +6,9 @@ from contextvars import ContextVar
 
 import pytest
 
-from conftest import wait_until
 from dura import AsyncContext, Context, Dura, DurableEngine, Step, TaskFailed
 from dura.current import current
+from support.waiting import wait_until
 
 
 @pytest.fixture

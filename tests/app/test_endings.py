@@ -7,10 +7,10 @@ import threading
 
 import pytest
 
-from conftest import Address
 from dura import Dura
 from dura.app.endings import Endings
-from interrupting import Interrupted
+from support.interrupting import Interrupted
+from support.stores import Address
 
 
 # Python only reports an interrupt in what it calls when a thread is freed.

@@ -8,9 +8,9 @@ from datetime import timedelta
 
 import pytest
 
-from conftest import Address
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, InvalidValue, TaskFailed
 from dura.testing import Sandbox
+from support.stores import Address
 
 
 def test_a_child_is_spawned_once_and_its_parent_is_parked_until_it_ends(

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 
-from conftest import Address, wait_until
 from dura import Dura, Heartbeat
+from support.stores import Address
+from support.waiting import wait_until
 
 
 class Beats(Heartbeat):

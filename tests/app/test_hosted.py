@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from conftest import Address, own_connection
 from dura import Dura
+from support.stores import Address, own_connection
 
 pytestmark = pytest.mark.hosted
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address
 from dura import DurableEngine
+from support.stores import Address
 
 PROGRAM = Path(__file__).with_name("order.py")
 

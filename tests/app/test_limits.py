@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from conftest import claim
 from dura import ActionRefused, Context, Dura, GiveUp, InvalidValue, Limit, TaskFailed
 from dura.app.task import Task
 from dura.cli import main
 from dura.testing import Sandbox
+from support.claims import claim
 
 AnyTask = Task[..., ..., Any]
 

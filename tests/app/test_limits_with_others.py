@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from conftest import plain
 from dura import AsyncContext, Context, Dura, EventTimeout, Limit, TaskFailed
 from dura.app.task import Task
 from dura.testing import Sandbox
+from support.stores import plain
 
 AnyTask = Task[..., ..., Any]
 

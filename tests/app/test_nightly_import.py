@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, can_be_told_to_end, rows, wait_until
 from dura import DurableEngine
+from support.stores import Address, rows
+from support.waiting import can_be_told_to_end, wait_until
 
 PROGRAM = Path(__file__).with_name("nightly.py")
 

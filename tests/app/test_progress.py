@@ -8,12 +8,14 @@ import threading
 
 import pytest
 
-from conftest import Address, claim, plain, rows, wait_until
 from dura import AsyncContext, Context, Dura, process_task, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Progress, Want
 from dura.testing import Sandbox
 from dura.workers.journal import RunLog, write_journals
+from support.claims import claim
+from support.stores import Address, plain, rows
+from support.waiting import wait_until
 
 
 @pytest.fixture

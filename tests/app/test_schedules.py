@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, plain, rows, trace, wait_until
 from dura import (
     ActionRefused,
     Context,
@@ -26,7 +25,10 @@ from dura.app.scheduler import Scheduler
 from dura.records import Want
 from dura.testing import Sandbox
 from dura.timing import Missed
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address, plain, rows, trace
+from support.waiting import wait_until
 
 HOUR = timedelta(hours=1)
 

@@ -10,11 +10,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from conftest import Address, lock_out, wait_until
 from dura import Context, Dura, DurableEngine, Step
 from dura.testing import Sandbox
 from dura.workers.pool import prepare_pool
 from dura.workers.worker import WorkerOptions
+from support.stores import Address, lock_out
+from support.waiting import wait_until
 
 
 @pytest.fixture

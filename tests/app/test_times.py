@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from conftest import rows
 from dura import AsyncContext, Context, InvalidValue, RetryAfter, Step, TaskFailed
+from support.stores import rows
 
 TOKYO = ZoneInfo("Asia/Tokyo")
 

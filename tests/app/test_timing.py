@@ -17,11 +17,12 @@ from zoneinfo import ZoneInfo, available_timezones
 import pytest
 from cronsim import CronSim
 
-from conftest import Address, ManualClock, rows
 from dura import Cron, DurableEngine, Every, InvalidValue, Monitor
 from dura.presentation.lists.schedules import when
 from dura.records import Want
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address, rows
 
 
 def times(timing: Cron | Every, start: str, count: int) -> list[datetime]:

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from app.conftest import stored
-from conftest import driver_of
 from dura import AsyncContext, Context, Dura, Step, TaskFailed, Transaction, TransactionError
 from dura.address import is_server
 from dura.app.task import Task
 from dura.testing import Sandbox
-from interrupting import Interrupted
+from support.interrupting import Interrupted
+from support.stores import driver_of
 
 AnyTask = Task[..., ..., Any]
 MakeTask = Callable[..., AnyTask]

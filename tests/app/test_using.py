@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, own_connection, rows, wait_until
 from dura import (
     Dura,
     InvalidValue,
@@ -19,6 +18,8 @@ from dura import (
     run_workers,
 )
 from dura.address import is_server
+from support.stores import Address, own_connection, rows
+from support.waiting import wait_until
 
 INSERT = "INSERT INTO orders VALUES ('o1')"
 

@@ -12,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, ManualClock, plain, rows, wait_until
 from dura import Context, Dura, DurableEngine, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
 from dura.workers.worker import WorkerOptions
+from support.clocks import ManualClock
+from support.stores import Address, plain, rows
+from support.waiting import wait_until
 
 
 @pytest.fixture

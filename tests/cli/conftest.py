@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from cli.shop import Command, Shop, run_command, stock
-from conftest import Address
+from support.stores import Address
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

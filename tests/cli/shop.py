@@ -12,9 +12,10 @@ from typing import Any, Protocol
 
 import pytest
 
-from conftest import Address, claim, started
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.cli import main
+from support.claims import claim, started
+from support.stores import Address
 
 NASTY = "[/bold] \x1b[31mred\x1b[0m\nsecond line \u202e!"
 """A message that would be markup, colour, a line break and an override if anybody let it."""

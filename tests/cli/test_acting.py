@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command, Shop, claim_and_fail
-from conftest import claim, dump, plain, rows
 from dura import DurableEngine
+from support.claims import claim
+from support.stores import dump, plain, rows
 
 ACTIONS = {
     "extend": ["--by", "60"],

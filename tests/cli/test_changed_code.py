@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-import asking
 from cli.shop import Command
 from dura import Context, Dura
 from dura.clock import system_clock
 from dura.testing import Sandbox
-from sandboxes import sandbox_on
+from support import asking
+from support.sandboxes import sandbox_on
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command, Shop
-from conftest import dump, rows
+from support.stores import dump, rows
 
 ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")
 

@@ -13,12 +13,13 @@ import pytest
 
 import dura.cli
 import dura_tui.cli
-from conftest import Address, started
 from dura import DurableEngine, WorkflowSuspended
 from dura.bounds import DEEPEST
 from dura.display import printable
 from dura.redaction import MARK
-from odd_values import odd_text, odd_value
+from support.claims import started
+from support.odd_values import odd_text, odd_value
+from support.stores import Address
 
 
 def printed(main: Callable[[Sequence[str]], int], encoding: str, *words: str) -> Any:

@@ -20,10 +20,11 @@ from typing import IO
 import pytest
 
 from cli.shop import Command, Shop
-from conftest import Address, dump, plain, wait_until
 from dura import DurableEngine
 from dura.cli.commands import COMMANDS
 from dura.cli.exits import MEANINGS, Exit
+from support.stores import Address, dump, plain
+from support.waiting import wait_until
 
 DURA = (sys.executable, "-m", "dura")
 

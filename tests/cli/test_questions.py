@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-import asking
 from cli.shop import Command
-from conftest import dump, rows
 from dura import Context, Dura, Question
 from dura.clock import system_clock
 from dura.testing import Sandbox
-from sandboxes import sandbox_on
+from support import asking
+from support.sandboxes import sandbox_on
+from support.stores import dump, rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from cli.shop import Command, Shop
-from conftest import dump, rows
 from dura import DurableEngine
+from support.stores import dump, rows
 
 
 def test_a_paused_queue_is_named_with_who_paused_it_and_why(dura: Command, shop: Shop) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cli.shop import NASTY, Command, Shop
-from conftest import Address, plain
 from dura import DurableEngine
+from support.stores import Address, plain
 
 LOOKS = ("status", "tasks", "leases", "sleeping", "events", "state", "audit")
 

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from cli.shop import Command, Shop
-from conftest import claim, dump, rows
 from dura import DurableEngine
 from dura.clock import system_clock
+from support.claims import claim
+from support.stores import dump, rows
 
 
 def value(shop: Shop, key: str) -> Any:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from cli.shop import Command
-from conftest import Address
 from dura import DurableEngine
-from scheduling import scheduled
+from support.scheduling import scheduled
+from support.stores import Address
 
 
 def test_the_list_has_the_next_time_and_the_latest_task(

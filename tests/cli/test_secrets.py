@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command
-from conftest import Address, dump, started
 from dura import DurableEngine
 from dura.cli.commands import _SHOW
+from support.claims import started
+from support.stores import Address, dump
 
 SECRET = "hunter2-qX7"
 

@@ -7,15 +7,15 @@ import re
 
 import pytest
 
-import stalled
 from cli.shop import Command
-from conftest import ManualClock
 from dura import Context, DurableEngine, GiveUp, Monitor, RetryAfter, Step
 from dura.clock import system_clock
 from dura.presentation.cells import plain
 from dura.presentation.verdict import problems, with_verdict
 from dura.records import TaskDetail, Want
 from dura_tui.command.watch import happenings
+from support import stalled
+from support.clocks import ManualClock
 
 
 @pytest.fixture(autouse=True)

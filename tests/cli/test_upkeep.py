@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command, Shop
-from conftest import dump, plain, rows
 from dura.address import is_server
+from support.stores import dump, plain, rows
 
 
 @pytest.mark.parametrize("command", ["cleanup", "check", "upgrade"])

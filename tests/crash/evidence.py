@@ -17,11 +17,13 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-import contents
-from conftest import TABLES, Address, ManualClock, plain, wait_until
 from crash.operations import OPERATIONS, Facts, seeded
 from dura import DurableEngine
 from dura.address import is_server
+from support import contents
+from support.clocks import ManualClock
+from support.stores import TABLES, Address, plain
+from support.waiting import wait_until
 
 Picture = dict[str, list[str]]
 

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import pytest
 
-from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.reserved import POLL_EVENT
 from dura.store.core.settlement import Settlement
@@ -24,7 +23,9 @@ from dura.store.operations.events import Wait, wait_for_any
 from dura.store.operations.restart import restart
 from model.families import PARTS, Program
 from model.limits import spawn_limited
-from scheduling import scheduled
+from support.claims import claim
+from support.clocks import ManualClock
+from support.scheduling import scheduled
 
 LARGE: Final = "x" * 20_000
 """A value for which the file has to grow."""

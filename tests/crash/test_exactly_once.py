@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from conftest import Address
 from crash import transfer
 from dura import DurableEngine
+from support.stores import Address
 
 
 @pytest.mark.crash

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from conftest import Address, rows
 from dura import DurableEngine
+from support.stores import Address, rows
 
 pytestmark = pytest.mark.crash
 

@@ -16,11 +16,13 @@ from typing import Any, Final
 
 import pytest
 
-from conftest import Address, ManualClock, plain, with_own_disks
-from counts import Count
 from crash.evidence import Scene, Victims, copy_store, picture, some
 from crash.operations import OPERATIONS
 from dura import DurableEngine
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import Address, plain
+from support.waiting import with_own_disks
 
 pytestmark = pytest.mark.crash
 

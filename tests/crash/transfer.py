@@ -15,11 +15,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-import contents
-from conftest import plain
 from crash.victims import Trap
 from dura import Context, Dura, DurableEngine, Transaction, process_task
 from dura.address import is_server
+from support import contents
+from support.stores import plain
 
 app = Dura("bank.db")
 

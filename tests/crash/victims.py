@@ -27,11 +27,11 @@ from typing import Any, Final
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from conftest import plain
 from crash.operations import OPERATIONS, seeded
 from dura import DurableEngine, EngineError
 from dura.address import is_server
 from dura.store.core.write_queue import WriteRequest
+from support.stores import plain
 
 _plain_connect: Final = sqlite3.connect
 _NO_LIMIT: Final = 2**30

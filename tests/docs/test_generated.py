@@ -80,7 +80,7 @@ def test_table_of_counts_is_replaced_between_its_marks() -> None:
 
 def test_counts_of_tests_are_added_up_by_folder_and_over_runs(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
-        "import pytest\nfrom pathlib import Path\nfrom counts import Counts, counter\n"
+        "import pytest\nfrom pathlib import Path\nfrom support.counts import Counts, counter\n"
         "@pytest.fixture\ndef count(record_property): return counter(record_property)\n"
         "def pytest_configure(config): config.pluginmanager.register(Counts(Path('out/counts.json')))\n"
     )

@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, can_be_told_to_end, wait_until
 from docs.pages import DOCS, ENVIRONMENT, PAGES, ROOT, Block, blocks
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
+from support.stores import Address
+from support.waiting import can_be_told_to_end, wait_until
 
 TUTORIAL = DOCS / "tutorial.md"
 README = ROOT / "README.md"

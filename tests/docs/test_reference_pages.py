@@ -16,7 +16,6 @@ import dura
 import dura.errors
 import dura.records
 import dura.workers
-from conftest import plain
 from docs.pages import DOCS
 from dura import DurableEngine
 from dura.app.questions import NO_DEFAULT
@@ -27,6 +26,7 @@ from dura.redaction import Redaction, holds_mark
 from dura.store.sqlite.compat_1_3_0 import upgrade
 from dura.testing import Sandbox
 from dura_tui.command.arguments import make_parser
+from support.stores import plain
 
 REFERENCE = DOCS / "reference"
 APP = REFERENCE / "app.md"

@@ -17,9 +17,9 @@ from typing import Final
 
 import pytest
 
-from conftest import wait_until
 from docs.pages import DOCS, ENVIRONMENT, Block, blocks, masked, on_a_terminal, session
 from dura import DurableEngine
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 

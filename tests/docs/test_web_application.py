@@ -5,10 +5,10 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from conftest import wait_until
 from docs.pages import DOCS, ENVIRONMENT, blocks
 from docs.test_programs import run_pytest
 from dura import DurableEngine
+from support.waiting import wait_until
 
 IN_THE_SERVER = """
 import time

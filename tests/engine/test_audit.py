@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, refusing, rows, started
 from dura import DurableEngine, EngineError, InvalidValue
+from support.claims import started
+from support.stores import Address, refusing, rows
 
 
 def entries(engine: DurableEngine) -> list[dict[str, Any]]:

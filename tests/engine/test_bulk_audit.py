@@ -11,11 +11,13 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, rows, wait_until
 from dura import DurableEngine, InvalidValue, StoreError
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import AuditQuery, BulkAction, TaskQuery, Want
+from support.clocks import ManualClock
+from support.stores import Address, rows
+from support.waiting import wait_until
 
 CANCEL_ALL = """
 import sys

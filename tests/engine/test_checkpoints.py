@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import (
     ClaimedTask,
     DurableEngine,
@@ -20,6 +19,9 @@ from dura import (
     TaskCancelledError,
     TaskNotFound,
 )
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 
 def unreachable() -> object:

@@ -9,9 +9,12 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, commits, plain, queueing, rows, started, wait_until
 from dura import DurableEngine, InvalidValue
 from dura.errors import DamagedValue
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, commits, plain, queueing, rows
+from support.waiting import wait_until
 
 
 def order(engine: DurableEngine, **wanted: Any) -> list[Any]:

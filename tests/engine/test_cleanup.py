@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, at_once, claim, plain, rounds, rows, started, trace
 from dura import ClaimedTask, DurableEngine, InvalidValue, TaskNotFound
 from dura.store.upkeep import retention
+from support.claims import at_once, claim, started
+from support.clocks import ManualClock
+from support.stores import Address, plain, rounds, rows, trace
 
 DAY = timedelta(days=1)
 

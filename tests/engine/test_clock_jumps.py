@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, claim, started
 from dura import ClaimedTask, DurableEngine, process_task
+from support.claims import claim, started
+from support.clocks import ManualClock
 
 HOUR = 3600.0
 YEAR = 365 * 24 * HOUR

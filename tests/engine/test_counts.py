@@ -12,12 +12,14 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, plain, rows, started
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
 from dura.address import is_server
 from dura.monitor import Monitor
 from dura.store.core import counts, transaction
 from dura.store.sqlite.versions import statements
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, plain, rows
 
 
 def counted(path: Address) -> dict[tuple[str, str, str], int]:

@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, rows, started
 from dura import ClaimedTask, DurableEngine, RetryStrategy
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, rows
 
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=30, jitter_factor=0)
 

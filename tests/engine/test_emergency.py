@@ -6,8 +6,10 @@ from datetime import timedelta
 
 import pytest
 
-from conftest import ManualClock, claim, commits, started
 from dura import ActionRefused, DurableEngine, LeaseLost, RetryStrategy
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import commits
 
 
 def test_a_paused_queue_hands_out_nothing_and_others_go_on(engine: DurableEngine) -> None:

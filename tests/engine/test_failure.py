@@ -8,8 +8,10 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, plain, rows, started
 from dura import ClaimedTask, DurableEngine, InvalidRunState, NotStorable, RetryStrategy
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, plain, rows
 
 
 def fail(engine: DurableEngine, task: ClaimedTask, **options: Any) -> None:

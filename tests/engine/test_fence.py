@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, started
 from dura import (
     ClaimedTask,
     DurableEngine,
@@ -21,6 +20,9 @@ from dura import (
     TaskNotFound,
 )
 from dura.current import holding
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump
 
 Call = Callable[[DurableEngine, ClaimedTask, dict[str, Any]], object]
 

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, dump, started
 from dura import ActionRefused, DurableEngine, InvalidValue, TaskNotFound
+from support.claims import started
+from support.stores import Address, dump
 
 CALLS: dict[str, Callable[[DurableEngine, Any], object]] = {
     "complete_run": lambda e, x: e.complete_run(run_id=x),

@@ -20,11 +20,12 @@ from typing import Any, Final
 import pytest
 
 import dura
-from conftest import Address, rounds, rows, wait_until
 from dura import DurableEngine
 from dura.address import is_server
 from dura.workers import run_worker
-from interrupting import Interrupted
+from support.interrupting import Interrupted
+from support.stores import Address, rounds, rows
+from support.waiting import wait_until
 
 # Python 3.13 complains of a connection that was being opened when the interrupt came, and that it closes by itself.
 # So does psycopg. And Python only reports an interrupt that comes while a connection of psycopg is freed.

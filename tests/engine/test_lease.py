@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import DurableEngine, InvalidValue, LeaseLost
 from dura.clock import to_text
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 
 def at(seconds: float) -> datetime:

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import (
     ActionRefused,
     ClaimedTask,
@@ -20,6 +19,9 @@ from dura import (
     TaskNotFound,
 )
 from dura.current import holding
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=100, jitter_factor=0)
 

@@ -9,11 +9,13 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, dump, rows, started
 from dura import ActionRefused, DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import Removable, StepCount, Want
 from dura.store.upkeep import retention
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 WHO: dict[str, Any] = {"actor": "ann@web1", "reason": "stuck"}
 

@@ -11,11 +11,11 @@ from functools import partial
 
 import pytest
 
-from conftest import Address, rounds, rows
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.store.core import write_queue
 from engine.claimers import drain, spawn_once
-from threads import together
+from support.stores import Address, rounds, rows
+from support.threads import together
 
 
 @pytest.fixture(params=[64, 1], ids=["in batches", "each alone"])

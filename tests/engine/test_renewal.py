@@ -12,10 +12,12 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, rows, started, trace
 from dura import ClaimedTask, DurableEngine, LeaseLost, process_task, run_workers
 from dura.store.operations.checkpoints import Result, keep_all
 from dura.store.operations.claim import claim_notes
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, rows, trace
 
 LEASE = 10.0
 

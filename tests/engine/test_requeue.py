@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import ActionRefused, ClaimedTask, DurableEngine, RetryStrategy
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 STEPS = ("look", "pay", "ship", "tell")
 

@@ -7,9 +7,11 @@ from random import Random
 
 import pytest
 
-from conftest import Address, ManualClock, claim, plain, rows, started
-from counts import Count
 from dura import ClaimedTask, DurableEngine, EngineError
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import Address, plain, rows
 
 
 def copy(source: Path, target: Path) -> None:

@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, plain, refusing, rows, started
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, TaskNotFound
 from dura.store.core.settlement import Settlement
 from dura.store.operations.claim import ClaimRequest
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, plain, refusing, rows
 
 NEXT = ClaimRequest(worker_id="w1", lease_seconds=60, queues=None, max_priority=None)
 

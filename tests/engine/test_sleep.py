@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import ClaimedTask, DurableEngine, InvalidValue, StepConflict, WorkflowSuspended
 from dura.current import holding
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 
 def slept(engine: DurableEngine, task: ClaimedTask, seconds: float = 60, step: str = "nap") -> bool:

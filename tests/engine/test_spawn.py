@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import DurableEngine, InvalidValue, KeyConflict, NotStorable, RetryStrategy, TaskRef
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 
 def test_a_spawned_task_is_pending_with_one_pending_run(engine: DurableEngine, path: Address) -> None:

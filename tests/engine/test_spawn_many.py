@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, plain
 from dura import DurableEngine, InvalidValue
+from support.clocks import ManualClock
+from support.stores import Address, plain
 
 
 def test_tasks_are_spawned_in_the_order_given(engine: DurableEngine) -> None:

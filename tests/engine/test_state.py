@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, rows, started
 from dura import DurableEngine, InvalidRunState, InvalidValue, NotStorable
 from dura.current import holding
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, rows
 
 
 def test_a_value_comes_back_as_json_has_it(engine: DurableEngine) -> None:

@@ -11,11 +11,13 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, plain, rows, started, trace
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
 from dura.current import holding
 from dura.store.core.transaction import claims_version
 from dura.store.operations import claim as claim_module
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, plain, rows, trace
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, dump, plain, rows, started
 from dura import (
     ClaimedTask,
     DurableEngine,
@@ -18,6 +17,9 @@ from dura import (
     WorkflowSuspended,
 )
 from dura.current import holding
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, dump, plain, rows
 
 
 def wait(

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from conftest import Address, ManualClock, at_once, claim, plain, rows, started
 from dura import ClaimedTask, DurableEngine
 from dura.address import is_server
 from dura.store.core.work_signal import WorkSignal
 from dura.store.operations import events
+from support.claims import at_once, claim, started
+from support.clocks import ManualClock
+from support.stores import Address, plain, rows
 
 
 @pytest.fixture

@@ -18,10 +18,10 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 import dura.errors
-from conftest import TABLES
 from dura import DurableEngine, EngineError, InvalidValue, WorkflowSuspended
 from dura.records import BulkAction
 from fuzz.values import JSON, WILD, BoomError, Values, functions, returning
+from support.stores import TABLES
 
 FOR_POOLS: Final = frozenset(
     {"claim_next", "return_claim", "settle", "settle_and_claim", "take_turns", "wait_for_claim"}

@@ -9,11 +9,12 @@ from typing import Any, Final
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from conftest import claim, rows
 from dura import DurableEngine, WorkflowSuspended
 from fuzz.calls import Facts
 from fuzz.values import returning
-from scheduling import scheduled
+from support.claims import claim
+from support.scheduling import scheduled
+from support.stores import rows
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 

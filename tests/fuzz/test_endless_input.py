@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import rows
 from dura import DurableEngine
 from dura.cli import input as reading
 from dura.cli import main
+from support.stores import rows
 
 DURA = [sys.executable, "-m", "dura"]
 

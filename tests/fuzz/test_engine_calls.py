@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from conftest import ManualClock
-from counts import Count
 from dura import DurableEngine
 from fuzz.calls import FOR_POOLS, PUBLIC, Facts, arguments, digest, obey, plausible
 from fuzz.scene import SETTINGS, SOAK, fill
+from support.clocks import ManualClock
+from support.counts import Count
 
 
 @pytest.fixture(scope="module")

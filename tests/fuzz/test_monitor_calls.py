@@ -17,14 +17,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import Address, ManualClock, dump
-from counts import Count
 from dura import DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import FailureKey, TaskQuery, Want
 from fuzz.calls import Facts, obey
 from fuzz.scene import SETTINGS, fill
 from fuzz.values import WILD, Values
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import Address, dump
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

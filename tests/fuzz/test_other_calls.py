@@ -16,8 +16,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import dura
-from conftest import ManualClock, claim, dump
-from counts import Count
 from dura import DurableEngine, EngineError, Heartbeat, InvalidValue, RetryStrategy, StoreError
 from dura.address import is_server
 from dura.errors import NotStorable
@@ -26,6 +24,10 @@ from dura.retry import delay_seconds
 from fuzz.calls import obey
 from fuzz.scene import SETTINGS
 from fuzz.values import NUMBERS, OTHERS, TEXTS, WILD, Values, returning
+from support.claims import claim
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import dump
 
 
 def some(**plausible: Values) -> Values:

@@ -17,7 +17,6 @@ import pytest
 from hypothesis import given, settings
 
 from cli.shop import Shop, stock
-from counts import Count
 from dura.cli import main as dura_main
 from dura.cli.commands import _SHOW, COMMANDS
 from dura.cli.exits import MEANINGS
@@ -28,6 +27,7 @@ from fuzz.calls import digest
 from fuzz.programs import Ended, command_lines, judge
 from fuzz.scene import SETTINGS
 from hostile.mutations import trace
+from support.counts import Count
 
 LOOKING: Final = {command.name for command in _SHOW}
 

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from conftest import TABLES
+from support.stores import TABLES
 
 VALUES: Final = (
     None,

@@ -11,9 +11,10 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
 
-from conftest import TABLES, ManualClock
 from dura import ClaimedTask, DurableEngine, RetryStrategy, process_task
 from dura.store.sqlite.versions import statements
+from support.clocks import ManualClock
+from support.stores import TABLES
 
 DAMAGES: Final = {
     "no UTF-8": "CAST(x'ff' || CAST({column} AS BLOB) AS TEXT)",

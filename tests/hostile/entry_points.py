@@ -14,7 +14,6 @@ from pathlib import Path
 from queue import Queue
 from typing import Any, Final
 
-from conftest import ManualClock
 from dura import DurableEngine, EngineError, StoreError
 from dura.cli import main as dura_main
 from dura.clock import system_clock
@@ -23,6 +22,7 @@ from dura.records import AuditQuery, FailureKey, TaskQuery, Want
 from dura_tui.cli import main as tui_main
 from dura_tui.reading.feed import Feed
 from dura_tui.reading.messages import ReadFailed, SnapshotArrived
+from support.clocks import ManualClock
 
 EVERYTHING: Final = Want(
     leases=20, sleepers=20, awaited=20, events=20, event="rates:today", waiting=True, approvals=20, template="approved:1",

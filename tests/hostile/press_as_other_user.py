@@ -16,12 +16,12 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from conftest import ManualClock
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Outcome
 from dura_tui.screen.hints import hints
 from hostile.pressing import drive, show
+from support.clocks import ManualClock
 from tui.harness import Screen, Shop, fill, monitor, running
 
 

@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 
 from cli.shop import Shop, stock
-from conftest import plain, with_own_disks
 from dura import DurableEngine, StoreError
 from hostile.entry_points import (
     EntryPoint,
@@ -29,6 +28,8 @@ from hostile.entry_points import (
     writing_command,
 )
 from hostile.mutations import age, trace
+from support.stores import plain
+from support.waiting import with_own_disks
 
 LOOKS: tuple[EntryPoint, ...] = (snapshot, feed, once, once_as_json, *map(reading_command, range(10)))
 ACTS: tuple[EntryPoint, ...] = (engine, *map(writing_command, range(9)))

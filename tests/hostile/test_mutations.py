@@ -14,9 +14,9 @@ from typing import Any, Final
 import pytest
 
 from cli.shop import stock
-from conftest import claim
-from counts import Count
 from dura import DurableEngine
+from support.claims import claim
+from support.counts import Count
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 

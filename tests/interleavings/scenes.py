@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from conftest import claim as claimed
-from conftest import started
 from dura import ClaimedTask
 from interleavings.stage import Stage
+from support.claims import claim as claimed
+from support.claims import started
 
 
 def held(stage: Stage) -> ClaimedTask:

@@ -18,12 +18,10 @@ from typing import Any
 
 import pytest
 
-import contents
-from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.current import CurrentClaim
 from dura.engine import maintenance
-from dura.store.core import backend, counts, transaction, work_signal, write_queue
+from dura.store.core import backend, counts, work_signal, write_queue
 from dura.store.core.transaction import DueCheckTimer
 from dura.store.core.work_signal import WorkSignal, _Waiter
 from dura.store.core.write_queue import WriteQueue, WriteRequest
@@ -32,6 +30,9 @@ from dura.store.sqlite import database
 from dura.store.sqlite.database import Database
 from dura.store.upkeep import invariants
 from interleavings.scheduler import Gate, Scheduler
+from support import contents
+from support.clocks import ManualClock
+from support.stores import Address, plain
 
 
 class Stage:
@@ -212,7 +213,7 @@ class Stage:
     def _stop_watches(self, patch: pytest.MonkeyPatch) -> None:
         """Let no play depend on how fast the machine is."""
         patch.setattr(database, "monotonic", self._monotonic)
-        patch.setattr(transaction, "monotonic", lambda: self._waited)
+        patch.setattr(write_queue, "monotonic", lambda: self._waited)
         patch.setattr(claim, "monotonic", lambda: 0.0)
         rest: Callable[[float], None] = lambda _: self.scheduler.give_way("rests")  # noqa: E731
         patch.setattr(maintenance, "sleep", rest)

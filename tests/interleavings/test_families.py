@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from conftest import Address
 from dura import StoreBusy
 from interleavings.stage import Stage, exceptions
 from interleavings.test_interleavings import seeds
 from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
+from support.stores import Address
 
 
 @pytest.fixture

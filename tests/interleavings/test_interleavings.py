@@ -19,8 +19,6 @@ from typing import Any, Final
 
 import pytest
 
-import conftest
-from counts import Count
 from dura import DurableEngine, EngineError, StoreBusy
 from dura.store.operations import claim, schedules
 from interleavings import calls
@@ -31,7 +29,9 @@ from interleavings.stage import Stage, exceptions
 from model import laws
 from model.limits import Limits, spawn_limited
 from model.reading import read
-from scheduling import scheduled
+from support import claims
+from support.counts import Count
+from support.scheduling import scheduled
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ONE: Final = os.environ.get("DURA_TEST_SEED")
@@ -132,7 +132,7 @@ def test_calls_that_meet_at_a_limit_end_as_if_they_had_come_one_after_the_other(
     for number, key in enumerate(("one", None)):
         spawn_limited(first, number, key)
         before.spawn(number, key)
-    held, _ = conftest.claim(first), before.claim()
+    held, _ = claims.claim(first), before.claim()
     kept = stage.keep()
     moves: list[tuple[Callable[[DurableEngine], object], Callable[[Limits], object]]] = [
         (lambda engine: engine.complete_run(run_id=held.run_id), lambda model: model.end(0, "completed")),

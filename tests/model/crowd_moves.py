@@ -17,7 +17,6 @@ from unittest.mock import patch
 
 from hypothesis import strategies as st
 
-from conftest import queueing, wait_until
 from dura import ClaimedTask, EngineError
 from dura.store.core.settlement import Settlement
 from dura.store.operations import claim as claim_module
@@ -30,6 +29,8 @@ from model.reading import read
 from model.rows import TIMED_OUT
 from model.side_by_side import move
 from model.task_moves import TaskMoves, as_returned, terms
+from support.stores import queueing
+from support.waiting import wait_until
 
 _LONG: Final = 1.234567
 """Seconds after which a claim looks after what is due, whenever the last one did."""

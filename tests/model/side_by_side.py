@@ -13,13 +13,14 @@ from typing import Any, Final, TypeVar
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from conftest import Address, ManualClock, NewStore, plain
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.current import holding
 from dura.monitor import Monitor
 from model import tasks
 from model.choices import GHOST, Who
 from model.rows import Store
+from support.clocks import ManualClock
+from support.stores import Address, NewStore, plain
 
 R = TypeVar("R")
 M = TypeVar("M")

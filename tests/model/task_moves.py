@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from conftest import own_connection
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
 from dura.engine.tasks import new_task
 from dura.ids import new_ids
@@ -18,6 +17,7 @@ from model import tasks
 from model.choices import SPAWNS, VALUES, WANTED, Who, callers
 from model.rows import Run, Task
 from model.side_by_side import SideBySide, move
+from support.stores import own_connection
 
 _WITHIN: Final = timedelta(seconds=0.05)
 """While there is pending work, what is due is looked after this often."""

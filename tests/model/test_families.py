@@ -9,10 +9,12 @@ from typing import Final
 
 import pytest
 
-from conftest import ManualClock, claim, rounds, rows
-from counts import Count
 from dura import DurableEngine
 from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
+from support.claims import claim
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import rounds, rows
 
 _SEEDS: Final = 500 if os.environ.get("DURA_TEST_SOAK") else 4
 _MOVES: Final = 200

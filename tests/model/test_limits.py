@@ -7,10 +7,11 @@ from random import Random
 
 import pytest
 
-from conftest import ManualClock, rounds
-from counts import Count
 from dura import ClaimedTask, DurableEngine
 from model.limits import COUNTS, Limits, spawn_limited
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import rounds
 
 CALLS = 200
 

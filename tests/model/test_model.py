@@ -17,9 +17,9 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from conftest import Address, NewStore, rounds
-from counts import Count
 from model.machine import Machine
+from support.counts import Count
+from support.stores import Address, NewStore, rounds
 
 _ENGINE: Final = "hypothesis.internal.conjecture.engine"
 _ANY: Final = settings(

@@ -6,10 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import Address, ManualClock, NewStore, rounds, rows
 from dura import Cron, DurableEngine, Every
 from dura.timing import Missed
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address, NewStore, rounds, rows
 
 _MOVES = st.tuples(st.integers(0, 30), st.sampled_from(["look", "look", "restart", "pause", "resume"]))
 

@@ -11,8 +11,8 @@ from typing import Final, Self
 import psycopg
 import pytest
 
-from conftest import wait_until
 from postgres.server import AS_NOBODY, LocalServer, plain_connection
+from support.waiting import wait_until
 
 POOLED: Final = "&port=6432"
 """Leads an address through `pgbouncer`."""

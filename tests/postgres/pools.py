@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final
 
-from conftest import wait_until
 from dura import DurableEngine, run_workers
 from dura.workers.executor import Handler
+from support.waiting import wait_until
 
 HOUR: Final = 3600
 

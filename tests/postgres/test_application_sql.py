@@ -13,12 +13,13 @@ from typing import Any
 import psycopg
 import pytest
 
-from conftest import own_connection, rows, wait_until
 from dura import CommitUnknown, Dura, StoreBusy, TransactionError
 from dura.store.postgres import silence
 from postgres.hosted import POOLED, pgbouncer
 from postgres.proxy import Proxy
 from postgres.server import LocalServer
+from support.stores import own_connection, rows
+from support.waiting import wait_until
 
 DOC = """'{"a": 1}'::jsonb"""
 ARRAY = "(ARRAY[1, 2, 3])"

@@ -16,7 +16,6 @@ from urllib.parse import quote
 import psycopg
 import pytest
 
-from conftest import rows, wait_until
 from dura import DurableEngine, Monitor, StoreBusy, StoreError
 from dura.errors import CommitUnknown, InvalidValue, NotStorable
 from dura.records import Want
@@ -26,6 +25,8 @@ from dura.store.postgres.faults import Conflict, Unreachable
 from dura.store.postgres.server import Server
 from postgres.pools import pool, reaches, spawn
 from postgres.server import LocalServer
+from support.stores import rows
+from support.waiting import wait_until
 
 SECRET: Final = "made-up-secret"
 

@@ -11,13 +11,15 @@ from functools import partial
 
 import pytest
 
-from conftest import claim, plain, rows, started, wait_until
 from dura import ClaimedTask, CommitUnknown, Context, Dura, DurableEngine, StoreBusy, StoreError, Transaction
 from dura.store.postgres.server import Server
 from postgres.pools import HOUR, pool, reaches, spawn
 from postgres.proxy import Proxy, When
 from postgres.server import LocalServer
-from threads import together
+from support.claims import claim, started
+from support.stores import plain, rows
+from support.threads import together
+from support.waiting import wait_until
 
 
 @pytest.fixture

@@ -9,13 +9,14 @@ from time import monotonic
 import psycopg
 import pytest
 
-from conftest import own_connection, rows, wait_until
 from dura import AsyncContext, Dura, DurableEngine, InvalidValue, StoreBusy, StoreError, TransactionError
 from dura.store.postgres.permits import give_back
 from dura.store.postgres.server import Server
 from dura.workers.pool import prepare_pool
 from postgres.pools import pool, reaches, spawn
-from threads import together
+from support.stores import own_connection, rows
+from support.threads import together
+from support.waiting import wait_until
 
 
 @pytest.fixture

@@ -20,9 +20,7 @@ from typing import Any
 import psycopg
 import pytest
 
-import stalled
 from cli.shop import Command, run_command, stock
-from conftest import TABLES, ManualClock, claim, dump, rows, started, wait_until
 from dura import ActionRefused, Context, Dura, DurableEngine, EventTimeout, LeaseLost, RetryAfter, StoreMoved
 from dura.address import is_server
 from dura.store.copying import Copy
@@ -34,6 +32,11 @@ from dura.workers.executor import run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
 from postgres.server import LocalServer
+from support import stalled
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import TABLES, dump, rows
+from support.waiting import wait_until
 from tui.harness import says
 
 Pair = tuple[Any, Any]

@@ -6,11 +6,11 @@ import re
 from contextlib import closing
 from typing import Final
 
-from conftest import rows
 from dura import DurableEngine
 from dura.store.core.damage import TABLES, columns_of
 from dura.store.postgres.dialect import SPELLINGS, translate
 from dura.store.sqlite.versions import newest_schema
+from support.stores import rows
 
 QUERIES: Final = [
     "SELECT count(*) FROM tasks\nINDEXED BY tasks_live WHERE terminal_at IS NULL",

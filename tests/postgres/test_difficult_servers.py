@@ -7,7 +7,6 @@ from contextlib import closing
 
 import pytest
 
-from conftest import claim, wait_until
 from dura import Dura, DurableEngine
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -17,6 +16,8 @@ from dura.store.postgres.server import Server
 from postgres.pools import HOUR, pool, spawn
 from postgres.proxy import Proxy
 from postgres.server import LocalServer
+from support.claims import claim
+from support.waiting import wait_until
 
 
 def test_a_pool_stops_while_the_server_hangs(

@@ -8,10 +8,11 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from conftest import rows, wait_until
 from dura import AsyncContext, Context, Dura, GiveUp, TaskFailed
 from postgres.pools import pool, reaches, spawn
 from postgres.server import LocalServer, Standby
+from support.stores import rows
+from support.waiting import wait_until
 
 
 def lose_once(path: str, calls: list[str]) -> None:

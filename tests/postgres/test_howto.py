@@ -13,10 +13,11 @@ import psycopg
 import pytest
 
 from cli.shop import stock
-from conftest import dump, started
 from docs.pages import BIN, DOCS, ROOT, blocks
 from dura import DurableEngine, StoreError
 from postgres.server import LocalServer, programs
+from support.claims import started
+from support.stores import dump
 
 ADDRESS = "postgresql://shop@db.internal/shop"
 

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from conftest import wait_until
 from dura import DurableEngine
 from dura.store.core.write_queue import WriteQueue
 from dura.store.postgres import shield
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import ConnectionPool
+from support.waiting import wait_until
 
 
 class TooSlowError(RuntimeError):

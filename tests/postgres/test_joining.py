@@ -7,9 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from conftest import own_connection, rows, wait_until
 from dura import Dura, DurableEngine, NotStorable, TransactionError
-from threads import together
+from support.stores import own_connection, rows
+from support.threads import together
+from support.waiting import wait_until
 
 
 @pytest.fixture

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from conftest import claim, rows, wait_until
 from dura import DurableEngine
 from dura.store.core.settlement import Settlement
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from model.families import PARTS, Program
+from support.claims import claim
+from support.stores import rows
+from support.waiting import wait_until
 
 
 def test_a_parent_wakes_when_its_last_children_end_at_the_same_time(engine: DurableEngine, path: str) -> None:

@@ -8,10 +8,11 @@ from contextlib import closing
 
 import pytest
 
-from conftest import plain, rows, wait_until
 from dura import AsyncContext, Context, Dura, Step, StepFailed, StoreError, TaskFailed
 from dura.store.operations import insisting
 from postgres.pools import pool, reaches, spawn
+from support.stores import plain, rows
+from support.waiting import wait_until
 
 LARGE = "x" * 100_000
 

@@ -6,8 +6,9 @@ from random import Random
 
 import pytest
 
-from conftest import ManualClock, claim, started
 from dura import Context, Dura, DurableEngine, NotStorable, TaskFailed
+from support.claims import claim, started
+from support.clocks import ManualClock
 
 LONG = Random(0).randbytes(2000).hex()
 """Random, since the server compresses what it indexes."""

@@ -9,7 +9,6 @@ from functools import partial
 
 import pytest
 
-from conftest import ManualClock, claim, plain, rows, started, wait_until
 from dura import DurableEngine, StoreBusy
 from dura.store.operations import events
 from dura.workers.async_runs import AsyncRuns
@@ -17,6 +16,10 @@ from dura.workers.lease_keeper import LeaseKeeper
 from dura.workers.worker import Worker, WorkerOptions
 from model.limits import spawn_limited
 from postgres.pools import HOUR, pool, reaches, spawn
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import plain, rows
+from support.waiting import wait_until
 
 
 @pytest.fixture

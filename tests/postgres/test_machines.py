@@ -9,7 +9,6 @@ from functools import partial
 import psycopg
 import pytest
 
-from conftest import rows, wait_until
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -18,6 +17,8 @@ from dura.store.postgres.sessions import NOTIFY_SECONDS
 from postgres.hosted import POOLED, pgbouncer
 from postgres.pools import HOUR, machine, pool, reaches, spawn
 from postgres.server import LocalServer
+from support.stores import rows
+from support.waiting import wait_until
 
 
 @pytest.fixture

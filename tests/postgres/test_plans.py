@@ -17,8 +17,6 @@ from urllib.parse import quote
 
 import pytest
 
-import stalled
-from conftest import TABLES, ManualClock, plain
 from dura import DurableEngine, Monitor
 from dura.filters import parse
 from dura.records import Want
@@ -27,11 +25,14 @@ from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from dura.store.queries.tasks import StepTotals
-from every_call import everything
-from every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows
 from postgres.server import LocalServer
+from support import stalled
+from support.clocks import ManualClock
+from support.every_call import everything
+from support.every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
+from support.stores import TABLES, plain
 
 SOAK: Final = "DURA_TEST_SOAK" in os.environ
 EACH: Final = 250_000 if SOAK else 1_500

@@ -14,7 +14,6 @@ from typing import Final, TypeVar
 
 import pytest
 
-from conftest import ManualClock, claim, rows, started, wait_until
 from dura import ClaimedTask, DurableEngine, StoreBusy
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
@@ -25,8 +24,12 @@ from dura.store.postgres.transaction import ServerTransaction
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from postgres.pools import HOUR, spawn
-from scheduling import scheduled
-from threads import together
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import rows
+from support.threads import together
+from support.waiting import wait_until
 
 R = TypeVar("R")
 

@@ -12,7 +12,6 @@ from typing import Final
 import psycopg
 import pytest
 
-from conftest import rows, wait_until
 from dura import DurableEngine
 from dura.store.lifecycle.holders import pool_number
 from dura.store.postgres import sessions
@@ -21,6 +20,8 @@ from postgres.server import LocalServer, Standby
 from soak.killer import Killer, Program, processes
 from soak.ledger import Ledger
 from soak.witness import Witness, watch_completions
+from support.stores import rows
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 

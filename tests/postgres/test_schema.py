@@ -12,9 +12,7 @@ from pathlib import Path
 
 import pytest
 
-import stalled
 from cli.shop import run_command
-from conftest import TABLES, ManualClock, plain, rows, wait_until
 from dura import (
     DamagedValue,
     DurableEngine,
@@ -30,6 +28,10 @@ from dura.store.core.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
 from released.dumps import restore
+from support import stalled
+from support.clocks import ManualClock
+from support.stores import TABLES, plain, rows
+from support.waiting import wait_until
 from tui.harness import running, says, text, until
 
 

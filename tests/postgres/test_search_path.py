@@ -9,14 +9,14 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from conftest import rows
 from dura import DurableEngine, Monitor, StoreError
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer
 from released.dumps import restore
-from threads import together
+from support.stores import rows
+from support.threads import together
 
 
 @pytest.fixture(scope="module")

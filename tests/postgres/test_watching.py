@@ -10,7 +10,6 @@ from datetime import datetime, timedelta
 import pytest
 
 from cli.shop import run_command, stock
-from conftest import ManualClock, dump, plain, rows, wait_until
 from dura import DurableEngine
 from dura.clock import system_clock
 from dura.errors import StoreBusy, StoreNotFound, StoreTooNew
@@ -23,6 +22,9 @@ from dura_tui.actions.requests import ActionRequest
 from dura_tui.app import DuraApp
 from dura_tui.reading.preload import OVERVIEW
 from postgres.server import LocalServer, Standby
+from support.clocks import ManualClock
+from support.stores import dump, plain, rows
+from support.waiting import wait_until
 from tui import harness
 from tui.harness import fill, go_to, running, says, text, until
 

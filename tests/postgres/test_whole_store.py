@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import pytest
 
-from conftest import plain
 from dura import Dura, DurableEngine
 from dura.store.copying import Copy
 from dura.store.core import counts
@@ -16,6 +15,7 @@ from dura.store.core.statement import for_postgres
 from dura.store.postgres.connection import Rows, ServerConnection
 from dura.store.upkeep import invariants
 from postgres.server import LocalServer
+from support.stores import plain
 
 TIMEOUTS: Final = (
     "SELECT current_setting('statement_timeout'), current_setting('idle_in_transaction_session_timeout')"

@@ -13,7 +13,6 @@ from datetime import timedelta
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine, RetryStrategy
 from dura.cli import main as dura
 from dura.display import short_id
@@ -24,6 +23,9 @@ from dura.presentation.verdict import Problem, problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.cli import main as dura_tui
 from dura_tui.settings.view_filters import VIEW_FILTERS
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import ask
 
 Look = Callable[[], Snapshot]

@@ -19,12 +19,12 @@ from typing import Final
 
 import pytest
 
-from conftest import Address
-from counts import Count
 from programs.driver import Batch
 from programs.generator import generate
 from programs.interpreter import Interpreter
 from programs.judge import judge
+from support.counts import Count
+from support.stores import Address
 
 pytestmark = pytest.mark.crash
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from conftest import Address, plain, rows
 from dura import DurableEngine
 from released.dumps import restore
+from support.stores import Address, plain, rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, claim, plain, rows
 from dura import DurableEngine, StoreTooNew
 from dura.store.core.schema_version import VERSION
 from dura.store.operations import claim as claiming
 from released.dumps import restore
 from released.world import World
+from support.claims import claim
+from support.stores import Address, plain, rows
 
 
 @pytest.fixture

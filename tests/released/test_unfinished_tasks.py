@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from conftest import Address
 from dura import DurableEngine, Finding
 from released import handlers
 from released.cases import CASES
 from released.dumps import restore
 from released.program import act, application, work
 from released.world import HOUR, VALUE, World
+from support.stores import Address
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer

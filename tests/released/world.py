@@ -49,7 +49,7 @@ class World:
 
 
 def until(condition: Callable[[], object]) -> None:
-    """Like `wait_until` of conftest.py, which a release cannot import."""
+    """Like `wait_until` of support/waiting.py, which a release cannot import."""
     deadline = time.monotonic() + 60
     while not condition():
         assert time.monotonic() < deadline, "the condition did not come true in time"

@@ -15,8 +15,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from conftest import can_be_told_to_end, wait_until
 from soak.ledger import Ledger
+from support.waiting import can_be_told_to_end, wait_until
 
 _LATELY: Final = 100
 """Lines of the ledger among which is one of each process that is at work."""

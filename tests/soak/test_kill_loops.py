@@ -15,12 +15,13 @@ from typing import Final
 
 import pytest
 
-from conftest import Address, wait_until
-from counts import Count
 from dura import DurableEngine
 from soak.killer import Killer, Program
 from soak.ledger import Entry, Ledger
 from soak.witness import Witness, repeated, unaccounted, watch_completions
+from support.counts import Count
+from support.stores import Address
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 

@@ -11,8 +11,9 @@ from typing import Final
 
 import pytest
 
-from conftest import Address, wait_until
 from soak.limited import LIMIT, make_app
+from support.stores import Address
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 

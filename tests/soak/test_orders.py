@@ -13,9 +13,10 @@ from typing import Final
 
 import pytest
 
-from conftest import Address, wait_until
 from dura import Handle
 from soak.orders import make_app
+from support.stores import Address
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 

@@ -7,9 +7,9 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any, Final, cast
 
-from conftest import Address, plain, rows
 from soak.ledger import Entry, Ledger
 from soak.worker import FAILS, SLEEPS, WAITS
+from support.stores import Address, plain, rows
 
 COMPLETIONS: Final = """
 CREATE TABLE completions (task_id TEXT NOT NULL);

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, rows
+from support.clocks import ManualClock
+from support.stores import rows
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 

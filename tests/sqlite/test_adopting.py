@@ -12,10 +12,12 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, plain, rows, started
 from dura import DurableEngine, NotADuraStore
 from dura.monitor import Monitor
 from dura.store.core.schema_version import VERSION
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import plain, rows
 
 LITESTREAM = """
     CREATE TABLE IF NOT EXISTS _litestream_seq (id INTEGER PRIMARY KEY, seq INTEGER);

@@ -12,8 +12,9 @@ import pytest
 from app import conftest as fixtures
 from app import test_using
 from app.test_using import INSERT, Atomic, counts
-from conftest import plain, wait_until
 from dura import Dura, DurableEngine, NotADuraStore, StoreBusy, TransactionError
+from support.stores import plain
+from support.waiting import wait_until
 
 # Fixtures of the shared tests.
 atomic = test_using.atomic

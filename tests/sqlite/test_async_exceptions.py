@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from conftest import rows
+from support.stores import rows
 
 PROGRAM = """
 import _thread, ctypes, operator, sys, threading

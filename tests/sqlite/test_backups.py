@@ -15,11 +15,13 @@ from pathlib import Path
 
 import pytest
 
-from conftest import claim, plain, started, wait_until
 from dura import DurableEngine, EngineError, StoreBusy, run_workers
 from dura.monitor import Monitor
 from engine.test_restore import copy
 from sqlite.openers import spawn_at
+from support.claims import claim, started
+from support.stores import plain
+from support.waiting import wait_until
 
 PROCESSES, THREADS, EACH = 3, 3, 15
 

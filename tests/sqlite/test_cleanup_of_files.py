@@ -6,9 +6,11 @@ import sqlite3
 from datetime import timedelta
 from pathlib import Path
 
-from conftest import ManualClock, at_once, plain, rows, started, trace
 from dura import DurableEngine
 from engine.test_cleanup import DAY, finish, of_kind, transactions
+from support.claims import at_once, started
+from support.clocks import ManualClock
+from support.stores import plain, rows, trace
 
 
 def test_the_file_shrinks(engine: DurableEngine, clock: ManualClock, path: Path) -> None:

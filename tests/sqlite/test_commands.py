@@ -11,7 +11,7 @@ import pytest
 from cli import conftest as fixtures
 from cli.shop import Command, Shop
 from cli.test_reading import LOOKS
-from conftest import dump, plain, rows
+from support.stores import dump, plain, rows
 from tui.test_once import run
 
 # Fixtures of the shared tests.

@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, file_of, plain, rows, wait_until
 from dura import ClaimedTask, DurableEngine, EngineError
 from dura.store.sqlite import connections, forks
+from support.clocks import ManualClock
+from support.stores import file_of, plain, rows
+from support.waiting import wait_until
 
 
 def on_threads(count: int, call: Callable[[], object]) -> None:

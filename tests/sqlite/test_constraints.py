@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, dump, plain, started
 from dura import DurableEngine
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import dump, plain
 
 
 @pytest.fixture

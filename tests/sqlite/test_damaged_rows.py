@@ -12,8 +12,6 @@ from typing import Final
 
 import pytest
 
-from conftest import ManualClock, plain, rows, started, wait_until
-from counts import Count
 from dura import ActionRefused, DamagedValue, DurableEngine, process_task, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -23,6 +21,11 @@ from engine.test_counts import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command
 from sqlite.conftest import RELEASE_1_3_0
+from support.claims import started
+from support.clocks import ManualClock
+from support.counts import Count
+from support.stores import plain, rows
+from support.waiting import wait_until
 
 # Fixtures of the shared tests.
 either = test_counts.either

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 import dura
-from conftest import plain
 from docs.pages import DOCS, ROOT, Block, blocks
 from docs.test_reference_pages import MOVING, SCHEMA, text_of
 from dura import ClaimedTask, DurableEngine, run_workers
@@ -23,6 +22,7 @@ from dura.records import TaskQuery, Want
 from dura.store.core.schema_version import VERSION
 from dura.store.sqlite.schema import APPLICATION_ID
 from dura.store.sqlite.versions import COLUMNS_1_3_0
+from support.stores import plain
 
 SOURCE = Path(dura.__file__).parents[1]
 

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from conftest import dump
 from dura import DurableEngine
 from dura.codec import decode
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
 from dura.store.sqlite.faults import translate, translating_errors
 from fuzz.test_other_calls import storing
+from support.stores import dump
 
 
 def locked(path: Path) -> None:

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from conftest import claim, rows, started
 from dura import ClaimedTask, DurableEngine
 from dura.store.core.transaction import RetryIndividually
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.operations.checkpoints import Result, keep_all
+from support.claims import claim, started
+from support.stores import rows
 
 
 def held(engine: DurableEngine, count: int) -> list[ClaimedTask]:

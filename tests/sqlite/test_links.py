@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from conftest import plain, wait_until
 from dura import DurableEngine, StoreError, StoreNotFound
 from dura.monitor import Monitor
 from dura.store.sqlite.store_watcher import StoreWatcher
+from support.stores import plain
+from support.waiting import wait_until
 
 
 def itself(store: Path, _: Path) -> Path:

@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, dump, plain, rows, started
 from dura import DurableEngine, StoreNeedsUpgrade, StoreTooNew
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -20,6 +19,9 @@ from dura.store.core import schema_version
 from dura.store.sqlite import versions
 from hostile.entry_points import EVERYTHING
 from sqlite.conftest import RELEASE_1_3_0
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import dump, plain, rows
 
 ADDED = {
     3: (

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-import test_monitor
 import test_monitor_tasks
-from conftest import Address, ManualClock, plain, started
+from lists import test_verdict
+from lists.test_verdict import Look, fail, lines
+
 from dura import DurableEngine
 from dura.errors import NotADuraStore
 from dura.monitor import Monitor
@@ -26,11 +26,13 @@ from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
 from dura.store.sqlite.versions import statements
 from dura_tui.views.all_views import make_views
-from lists import test_verdict
-from lists.test_verdict import Look, fail, lines
+from monitor import test_monitor
+from monitor.test_monitor import EVERYTHING, park
+from monitor.test_monitor_tasks import MANY
 from sqlite.conftest import RELEASE_1_3_0
-from test_monitor import EVERYTHING, park
-from test_monitor_tasks import MANY
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import Address, plain
 from tui.harness import fill
 from tui.test_queues import found
 

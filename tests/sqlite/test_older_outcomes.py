@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, rows
 from dura import DurableEngine, Monitor
 from dura.presentation.detail import facts
 from dura.records import Want
 from released.dumps import restore
+from support.clocks import ManualClock
+from support.stores import rows
 
 
 def finished_steps(path: Path, clock: ManualClock) -> list[object]:

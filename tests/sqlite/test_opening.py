@@ -15,7 +15,6 @@ from typing import Any
 
 import pytest
 
-from conftest import plain, rows, started
 from dura import (
     DurableEngine,
     InvalidValue,
@@ -27,6 +26,8 @@ from dura import (
 from dura.monitor import Monitor
 from dura.store.core.schema_version import VERSION
 from sqlite.openers import open_at
+from support.claims import started
+from support.stores import plain, rows
 
 
 def refused(path: Path | str, kind: type[StoreError] = StoreError, **options: Any) -> StoreError:

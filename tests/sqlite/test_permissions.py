@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from conftest import claim, started
 from dura import DurableEngine, InvalidValue, StoreError
 from dura.actor import write_objection
 from dura.cli import main
 from dura.cli.exits import Exit
+from support.claims import claim, started
 
 FILES = ("store.db", "store.db-wal", "store.db-shm")
 UMASKS = [0o077, 0o022, 0o027, 0o002, 0o000]

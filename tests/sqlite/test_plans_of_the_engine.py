@@ -14,9 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, file_of, plain, trace
 from dura import DurableEngine
-from every_call import everything
+from support.clocks import ManualClock
+from support.every_call import everything
+from support.stores import file_of, plain, trace
 
 RELEASE_1_3_0 = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 

@@ -16,8 +16,6 @@ from pathlib import Path
 
 import pytest
 
-import stalled
-from conftest import ManualClock, started
 from dura import DurableEngine, WorkflowSuspended
 from dura.records import TaskQuery, Want
 from dura.store.core.connection import Row, Values
@@ -26,8 +24,11 @@ from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks
 from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
-from every_view import BEFORE_ACTING, COMMON_LISTS, EVERY_FIELD, OTHER_LISTS, OVERVIEW
 from released.dumps import restore
+from support import stalled
+from support.claims import started
+from support.clocks import ManualClock
+from support.every_view import BEFORE_ACTING, COMMON_LISTS, EVERY_FIELD, OTHER_LISTS, OVERVIEW
 
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 

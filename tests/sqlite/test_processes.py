@@ -11,12 +11,13 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, files_beside, plain, rows
 from dura import DurableEngine, StoreNotFound
 from dura.store.sqlite import liveness
 from dura.store.sqlite.liveness import PoolLock, living
 from dura.workers import takeover
 from dura.workers.processes import partition
+from support.clocks import ManualClock
+from support.stores import files_beside, plain, rows
 from workers.options import options_of
 from workers.pool_program import pid
 from workers.test_processes_forks import run

@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import pytest
 
-from conftest import ManualClock
-from counts import Count
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from hostile.mutations import age
 from hostile.other_user import NOBODY, shared_folder
 from hostile.pressing import VIEWS, dialog_keys, drive, files, keys, show
+from support.clocks import ManualClock
+from support.counts import Count
 from tui.harness import fill, monitor, running, says
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))

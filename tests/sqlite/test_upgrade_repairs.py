@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ManualClock, plain, rows
 from dura import DurableEngine
 from sqlite.conftest import runs_of, task_of
+from support.clocks import ManualClock
+from support.stores import plain, rows
 
 FOREVER = "9999-12-31T23:59:59.999999+00:00"
 

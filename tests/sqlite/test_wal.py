@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import file_of, plain, rows
 from dura import Dura, DurableEngine
 from dura.store.sqlite import wal
-from interrupting import Interrupted
+from support.interrupting import Interrupted
+from support.stores import file_of, plain, rows
 
 PAGES = 100
 FULL = PAGES * 4120

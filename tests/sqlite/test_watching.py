@@ -11,10 +11,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from conftest import file_of, plain, wait_until
 from dura import DurableEngine, run_workers
 from dura.store.sqlite import store_watcher
 from dura.store.sqlite.store_watcher import StoreWatcher
+from support.stores import file_of, plain
+from support.waiting import wait_until
 
 WRITE = "INSERT OR REPLACE INTO state VALUES ('ns', ?, ?, '2026-01-01T00:00:00.000000+00:00')"
 

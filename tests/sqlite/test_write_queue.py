@@ -15,13 +15,15 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock, file_of, plain, rows, trace, wait_until
 from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
 from dura.clock import present
 from dura.store.core import backend, transaction
 from dura.store.core.transaction import Transaction
 from dura.store.core.write_queue import WriteRequest
 from dura.store.sqlite import database as database_module
+from support.clocks import ManualClock
+from support.stores import file_of, plain, rows, trace
+from support.waiting import wait_until
 
 
 class Caller:

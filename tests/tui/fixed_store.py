@@ -16,14 +16,15 @@ from typing import Any
 
 import pytest
 
-import stalled
-from conftest import ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, ids
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN
 from dura.store.lifecycle.transitions import note_progress
-from scheduling import scheduled
+from support import stalled
+from support.claims import claim
+from support.clocks import ManualClock
+from support.scheduling import scheduled
 from tui.harness import ask
 
 NOW = datetime(2026, 3, 2, 3, 12, tzinfo=UTC)

@@ -15,7 +15,6 @@ from typing import Any
 
 from textual.pilot import Pilot
 
-from conftest import Address, ManualClock, claim, dump
 from dura import (
     ClaimedTask,
     Context,
@@ -39,6 +38,9 @@ from dura_tui.settings.config import Settings
 from dura_tui.terminal import typeahead
 from dura_tui.views.view import View
 from dura_tui.widgets.live_table import LiveTable
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address, dump
 from tui.settling import LONGEST, settled
 from tui.stylesheets import share_parsed_rules
 

@@ -8,13 +8,13 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any, Final
 
-from conftest import Address, plain
 from dura.clock import to_text
 from dura.display import plural, size
 from dura.durations import duration
 from dura.presentation.cells import GLYPHS
 from dura.presentation.text import NOTHING, ago, at_least, compact, countdown, rate
 from dura.states import TERMINAL, State
+from support.stores import Address, plain
 
 ORDER: Final = (
     State.RUNNING, State.SLEEPING, State.FAILED, State.PENDING, State.COMPLETED, State.CANCELLED,

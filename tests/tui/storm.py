@@ -8,11 +8,13 @@ from datetime import timedelta
 from itertools import islice
 from typing import Any, Final
 
-from conftest import ManualClock, claim, plain, rows
 from dura import DurableEngine, RetryStrategy
 from dura.address import is_server
 from dura.clock import to_text
 from dura.store.core.counts import rebuild
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import plain, rows
 from tui.harness import ask
 
 # Of each hundred tasks: name, queue, state, between how many seconds ago they moved last, and the errors of their failed attempts.

@@ -7,12 +7,14 @@ import json
 import pytest
 from textual.widgets import Input, TextArea
 
-from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.terminal import typeahead
-from scheduling import scheduled
+from support.claims import claim
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address, rows
 from tui.harness import (
     EVENT,
     Screen,

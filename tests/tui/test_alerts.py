@@ -7,13 +7,15 @@ from random import Random
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura_tui.app import DuraApp
 from dura_tui.settings.alerts import MEASURES, Alarms, Measure, parse_alert
 from dura_tui.settings.config import Settings
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import Screen, gone, monitor, running, says, text, tick, until
 
 

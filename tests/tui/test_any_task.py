@@ -19,7 +19,6 @@ from hypothesis.errors import HypothesisWarning
 from rich.cells import cell_len
 from rich.style import Style
 
-from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.presentation import cells
 from dura.presentation.detail import facts, summary
@@ -48,6 +47,8 @@ from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.views import timeline
 from dura_tui.views.all_views import KINDS
 from dura_tui.widgets.live_table import LiveTable, Row
+from support.clocks import ManualClock
+from support.stores import Address, plain
 from tui.harness import go_to, monitor, running, table, text, until
 
 pytestmark = pytest.mark.sqlite

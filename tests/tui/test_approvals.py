@@ -8,12 +8,14 @@ from contextlib import suppress
 import pytest
 from textual.widgets import TextArea
 
-from conftest import Address, ManualClock, at_once, claim, rows
 from dura import DurableEngine, WorkflowSuspended
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.queries.events import event_kind
 from dura_tui.widgets.editor import harmless
+from support.claims import at_once, claim
+from support.clocks import ManualClock
+from support.stores import Address, rows
 from tui.harness import Screen, go_to, header, monitor, rows_shown, running, says, table, text, tick, until
 
 

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura_tui.dialogs.reading import help_lines
 from dura_tui.settings.config import Settings, parse
 from dura_tui.settings.keys import KEYS, MOVING, displayed
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address
 from tui.harness import fill, monitor, running, says, table, text, until, view
 
 FIXTURES = Path(__file__).parent.parent / "fixtures"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from conftest import Address, ManualClock, plain
 from dura import DurableEngine
 from dura.errors import InvalidValue
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import AuditPage, AuditQuery, Condition, Want
 from dura_tui.settings.view_filters import VIEW_FILTERS
+from support.clocks import ManualClock
+from support.stores import Address, plain
 from tui.harness import gone, monitor, rows_shown, running, says, table, until
 
 

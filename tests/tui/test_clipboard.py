@@ -11,12 +11,14 @@ from random import Random
 
 import pytest
 
-from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.display import printable
 from dura_tui.settings.config import Settings
 from dura_tui.terminal import clipboard
-from odd_values import odd_value
+from support.clocks import ManualClock
+from support.odd_values import odd_value
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, go_to, monitor, running, says
 

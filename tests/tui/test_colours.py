@@ -7,13 +7,15 @@ from itertools import combinations
 import pytest
 from rich.color import Color, ColorSystem
 
-from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.presentation import cells
 from dura.states import State
 from dura_tui.settings.config import THEMES
 from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.settings.theme import OURS, after
+from support.clocks import ManualClock
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running, says
 

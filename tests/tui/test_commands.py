@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 
 from cli.shop import stock
-from conftest import dump, rows
 from dura import DurableEngine
 from dura.actor import present_actor
 from dura.cli import main
@@ -28,7 +27,8 @@ from dura_tui.actions.bulk import BulkOrder, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.views.targets import target_of
-from scheduling import scheduled
+from support.scheduling import scheduled
+from support.stores import dump, rows
 
 NAMES = ('it\'s "q" $x `y` \\', "-dash", "a\x1b[31m\nb\tc", "ü ☃ \u202e", "x=y --payload=1", "*", "~")
 

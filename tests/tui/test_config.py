@@ -8,11 +8,13 @@ from pathlib import Path
 import pytest
 from textual.keys import _character_to_key
 
-from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura_tui.command.arguments import make_parser
 from dura_tui.settings.config import Settings, SettingsError, default_text, load, parse
 from dura_tui.settings.keys import DEFAULT_KEYMAP, KEYS, MOVING, as_textual, displayed
+from support.clocks import ManualClock
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running, says, table, text, until, view
 

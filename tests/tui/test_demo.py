@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from conftest import wait_until
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.presentation.verdict import problems
@@ -16,6 +15,7 @@ from dura.records import TaskQuery, TaskRow, Want
 from dura.states import SleepCause
 from dura_tui.demo import DemoStore
 from dura_tui.reading.preload import OVERVIEW
+from support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import wait_until
 from dura_tui.demo import DemoStore, history, store
+from support.waiting import wait_until
 
 
 class Complaints(logging.Handler):

@@ -7,9 +7,11 @@ from contextlib import suppress
 import pytest
 from textual.widgets import Input
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from dura_tui.actions.payload import parse_payload
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import monitor, running, says, text
 
 

@@ -9,8 +9,10 @@ import pytest
 from textual.events import Paste
 from textual.widgets import Input, TextArea
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import go_to, monitor, running, says, text, until
 
 pytestmark = pytest.mark.sqlite

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from textual.widgets import Input
 
-from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura_tui.settings.keys import VIEW_KEYS, ViewKey
 from dura_tui.views.filtered import FilteredView
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address
 from tui.harness import Screen, fill, gone, monitor, running, says, table, text, until, view
 
 

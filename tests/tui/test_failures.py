@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from textual.widgets import Static
 
-from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura.filters import parse
 from dura.monitor import Monitor
@@ -21,6 +20,9 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.views.failures import _conditions
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address, rows
 from tui.harness import (
     Screen,
     fail_in_step,

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from conftest import Address, ManualClock, rows
 from dura import Context, Dura, GiveUp, Question
 from dura.cli import main
 from dura.testing import Sandbox
-from sandboxes import sandbox_on
+from support.clocks import ManualClock
+from support.sandboxes import sandbox_on
+from support.stores import Address, rows
 from tui.harness import Screen, caught_up, go_to, rows_shown, running, says, table, until
 
 if TYPE_CHECKING:

@@ -11,11 +11,11 @@ import pytest
 from textual.message import Message
 
 import dura_tui.reading.feed
-from conftest import wait_until
 from dura.records import Snapshot, StoreFile, Throughput, Want
 from dura_tui.reading.feed import Feed
 from dura_tui.reading.messages import NothingChanged, ReadFailed, SnapshotArrived
 from dura_tui.reading.sparing import SparingReader
+from support.waiting import wait_until
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 EMPTY = Snapshot(

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from conftest import Address
 from dura import DurableEngine
 from dura.filters import FIELDS, TASK_FIELDS, parse
 from dura.monitor import Monitor
 from dura.records import CountRow, Want
 from dura_tui.settings.keys import VIEWS
 from dura_tui.settings.view_filters import VIEW_FILTERS, complete, known_words, total
+from support.stores import Address
 
 WORDS = {
     "name": ["import_a", "import_b", "two words", "reimport"],

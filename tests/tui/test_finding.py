@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 from textual.widgets import OptionList
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.address import is_server
 from dura.store.queries.read_transaction import ReadTransaction
@@ -21,6 +20,9 @@ from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.settings.view_filters import VIEW_FILTERS
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.state import StateView
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import (
     Screen,
     Shop,

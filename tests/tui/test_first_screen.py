@@ -10,7 +10,6 @@ from typing import Any, NoReturn
 import pytest
 from textual.message import Message
 
-from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura.clock import system_clock
 from dura.errors import StoreNotFound
@@ -19,6 +18,9 @@ from dura.records import Want
 from dura_tui.reading.feed import Feed
 from dura_tui.reading.messages import NothingChanged, SnapshotArrived
 from dura_tui.reading.preload import OVERVIEW, FirstLook
+from support.clocks import ManualClock
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running
 

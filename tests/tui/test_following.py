@@ -6,13 +6,15 @@ import json
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.lifecycle.transitions import LONGEST_LOG, note_progress
 from dura_tui.views.detail import DetailView
 from dura_tui.widgets.live_table import LiveTable
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import fail_in_step, go_to, running, says, table, text, until, view
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "/srv/shop/imports.py", line 41, in parse\n    int(row["price"])\n'

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 from textual.widgets import Button, Input, TextArea
 
-from conftest import Address, ManualClock, rows
 from dura import DurableEngine
 from dura.address import is_server
+from support.clocks import ManualClock
+from support.stores import Address, rows
 from tui.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
 from tui.settling import LONGEST
 from tui.test_actions import audit, run_of

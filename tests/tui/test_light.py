@@ -10,10 +10,12 @@ from typing import Any
 import pytest
 from textual.geometry import Region
 
-from conftest import Address, ManualClock, wait_until
 from dura import DurableEngine
 from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.widgets.live_table import LiveTable
+from support.clocks import ManualClock
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, go_to, monitor, running, table, text, tick
 

@@ -6,9 +6,11 @@ from datetime import timedelta
 
 import pytest
 
-from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura_tui.views import selections
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address, rows
 from tui.harness import (
     EVENT,
     Screen,

@@ -6,10 +6,12 @@ from contextlib import suppress
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine, WorkflowSuspended
 from dura_tui.settings.keys import VIEW_KEYS
-from scheduling import scheduled
+from support.claims import claim
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address
 from tui.harness import go_to, monitor, running, says, table, text, until
 
 EVIL = "[b]x[/] [/no]\x1b[2J"

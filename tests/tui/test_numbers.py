@@ -10,10 +10,11 @@ from typing import Final
 
 import pytest
 
-from conftest import TABLES, Address, ManualClock, plain, rows
 from dura import DurableEngine
 from dura.address import is_server
 from dura.presentation.text import compact
+from support.clocks import ManualClock
+from support.stores import TABLES, Address, plain, rows
 from tui import in_sql
 from tui.harness import Screen, running, says, text, until, view
 from tui.in_sql import FAILED, Lines, Store

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura_tui.cli import main
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import EVENT, Shop, fill
 
 NO_TEXTUAL = """

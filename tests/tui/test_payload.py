@@ -12,7 +12,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from textual.widgets import TextArea
 
-from conftest import Address, ManualClock, rows
 from dura import DurableEngine
 from dura.codec import encode
 from dura.jsontext import laid_out
@@ -22,7 +21,9 @@ from dura_tui.actions.merging import merged
 from dura_tui.actions.payload import PayloadError, beginnings, first_gap, keys_of, parse_payload, values_of
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.widgets.editor import harmless
-from odd_values import odd_value
+from support.clocks import ManualClock
+from support.odd_values import odd_value
+from support.stores import Address, rows
 from tui.harness import Screen, go_to, monitor, running, says, text, until
 from tui.test_approvals import wait
 

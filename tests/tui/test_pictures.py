@@ -16,11 +16,11 @@ from typing import Final
 import pytest
 from textual.widgets import Input, TextArea
 
-from conftest import dump
 from dura.presentation import cells
 from dura_tui.app import DuraApp
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import VIEW_KEYS
+from support.stores import dump
 from tui.fixed_store import NOW, SHOWN_PATH, Fixed, make
 from tui.harness import Screen, table, until
 from tui.picture import Styled, take, written

@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-import asking
-from conftest import Address, ManualClock, rows
 from dura import Handle
 from dura.cli import main
 from dura.monitor import Monitor
@@ -19,7 +17,10 @@ from dura.testing import Sandbox
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.views.targets import target_of
-from sandboxes import sandbox_on
+from support import asking
+from support.clocks import ManualClock
+from support.sandboxes import sandbox_on
+from support.stores import Address, rows
 from tui.harness import Screen, go_to, gone, monitor, running, says, table, text, until
 
 if TYPE_CHECKING:

@@ -6,10 +6,12 @@ from datetime import timedelta
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import QueueRow, Want
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import go_to, running, says, table, tick, until
 
 

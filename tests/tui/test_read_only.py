@@ -7,14 +7,15 @@ from pathlib import Path
 import pytest
 from textual.binding import Binding
 
-from conftest import Address, ManualClock, dump
 from dura import DurableEngine
 from dura.address import is_server
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.settings.keys import KEYS, VIEW_KEYS
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address, dump
 from tui.harness import Screen, Shop, fill, go_to, monitor, running, says, table, text, until, view
 
 pytestmark = pytest.mark.sqlite

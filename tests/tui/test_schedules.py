@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from conftest import Address, ManualClock
 from dura import DurableEngine, Monitor
 from dura.records import Want
 from dura_tui.views.tabs import tabs, used
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address
 from tui.harness import go_to, running, says, table, until
 
 

@@ -7,7 +7,6 @@ import json
 import pytest
 from textual.widgets import Input, TextArea
 
-from conftest import Address, ManualClock, dump
 from dura import DurableEngine
 from dura.redaction import MARK, Redaction
 from dura_tui.actions.operators import Operator
@@ -15,7 +14,9 @@ from dura_tui.actions.payload import parse_payload
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.cli import main
 from dura_tui.settings.keys import VIEW_KEYS
-from secret_store import SECRET, fill
+from support.clocks import ManualClock
+from support.secret_store import SECRET, fill
+from support.stores import Address, dump
 from tui.harness import Screen, go_to, monitor, running, says, table, text, until, view
 
 pytestmark = pytest.mark.sqlite

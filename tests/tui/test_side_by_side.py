@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura.display import short_id
 from dura.records import Want
 from dura_tui.app import DuraApp
 from dura_tui.views import panes
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import Screen, fill, go_to, monitor, running, says, table, text, until, view
 
 pytestmark = pytest.mark.sqlite

@@ -6,12 +6,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from conftest import Address, ManualClock
 from dura import DurableEngine
 from dura.records import NamespaceRow, StateRow
 from dura_tui.views.namespaces import branches
 from dura_tui.views.state import RecentChanges
 from dura_tui.widgets.text_view import TextView, marked
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import gone, monitor, running, says, table, text, tick, until
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

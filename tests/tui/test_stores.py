@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from textual.events import Key
 
-from conftest import Address, ManualClock, plain, rows, wait_until
 from dura import DurableEngine
 from dura.address import short_name
 from dura_tui.cli import main
@@ -17,6 +16,9 @@ from dura_tui.reading.open_store import short_names
 from dura_tui.settings.alerts import parse_alert
 from dura_tui.settings.bookmark import Bookmark
 from dura_tui.settings.config import Settings
+from support.clocks import ManualClock
+from support.stores import Address, plain, rows
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import Screen, fill, go_to, monitor, running, says, table, text, until
 

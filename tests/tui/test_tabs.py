@@ -8,13 +8,15 @@ from dataclasses import replace
 import pytest
 from rich.cells import cell_len
 
-from conftest import Address, ManualClock, started
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
 from dura_tui.settings.keys import VIEW_KEYS, VIEWS
 from dura_tui.views.tabs import ALWAYS_USED, tabs, used
 from dura_tui.widgets.bars import tab_line
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import ask, header, monitor, running, says
 
 pytestmark = pytest.mark.sqlite

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, wait_until
 from dura import DurableEngine
 from dura_tui.terminal.hangup import HUNG_UP
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 
 pytestmark = [pytest.mark.crash, pytest.mark.sqlite]

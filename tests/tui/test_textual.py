@@ -20,9 +20,10 @@ from textual.app import App
 from textual.geometry import Region
 
 import dura_tui
-from conftest import Address, wait_until
 from dura import DurableEngine
 from dura_tui.terminal import drawing
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 
 

@@ -7,11 +7,13 @@ from itertools import product
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import DurableEngine
 from dura.presentation import cells
 from dura.records import AttemptRow, CheckpointRow, Loss, TaskDetail, TaskRow, Waiter
 from dura_tui.views import timeline
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 from tui.harness import Shop, fill, go_to, running, says, table, text, until, view
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)

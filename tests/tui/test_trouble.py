@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from textual.message import Message
 
-from conftest import ManualClock
 from dura import DurableEngine
 from dura_tui.actions.requests import Outcome
 from dura_tui.app import DuraApp
 from dura_tui.reading.messages import ActionDone
+from support.clocks import ManualClock
 from tui.harness import Shop, fill, monitor, running, says, until
 
 

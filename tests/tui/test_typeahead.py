@@ -10,13 +10,15 @@ from textual.app import ComposeResult
 from textual.events import Key
 from textual.widgets import Input, Static
 
-from conftest import Address, ManualClock, rows, wait_until
 from dura import DurableEngine, Monitor
 from dura.records import Snapshot
 from dura_tui.app import DuraApp
 from dura_tui.dialogs.emit import EmitDialog
 from dura_tui.terminal import typeahead
 from dura_tui.terminal.typeahead import Typeahead
+from support.clocks import ManualClock
+from support.stores import Address, rows
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running, says, until, view
 from tui.settling import LONGEST

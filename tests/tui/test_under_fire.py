@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, rows, wait_until
 from dura import DurableEngine
+from support.stores import Address, rows
+from support.waiting import wait_until
 from tui.tmux import FOUND, Tmux
 
 pytestmark = [

@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from textual.widgets import TextArea
 
-from conftest import Address, ManualClock, rows
 from dura import DurableEngine
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import ActionRequest
+from support.clocks import ManualClock
+from support.stores import Address, rows
 from tui.harness import Screen, fill, go_to, gone, monitor, running, says, table, text, until
 from tui.test_actions import audit, type_over
 

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from rich.text import Text
 
-from conftest import Address, ManualClock, claim, plain, started
 from dura import DurableEngine
 from dura.address import is_server
 from dura.records import Snapshot
@@ -16,7 +15,10 @@ from dura_tui.settings.keys import KEYS, VIEW_KEYS
 from dura_tui.views import overview
 from dura_tui.views.tasks import TasksView
 from dura_tui.widgets.live_table import LiveTable
-from scheduling import scheduled
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.scheduling import scheduled
+from support.stores import Address, plain
 from tui.harness import (
     EVENT,
     Shop,

@@ -12,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, claim, wait_until
 from dura import DurableEngine, RetryStrategy
 from dura.states import State
 from dura_tui.command.watch import NOT_FOUND, OUTCOMES, TIMED_OUT
+from support.claims import claim
+from support.stores import Address
+from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.test_once import NO_TEXTUAL
 

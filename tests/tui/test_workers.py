@@ -8,11 +8,13 @@ import sys
 
 import pytest
 
-from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura.cli import main as dura
 from dura.monitor import Monitor
 from dura.records import Want, WorkerRow
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address, rows
 from tui.harness import go_to, gone, monitor, running, says, table, text, tick, until
 
 

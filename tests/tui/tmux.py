@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import mkdtemp
 
-from conftest import wait_until
+from support.waiting import wait_until
 
 FOUND = shutil.which("tmux")
 """Where tmux is; None where it is not."""

@@ -21,7 +21,7 @@ if __name__ in ("__main__", "__mp_main__"):
 from dura import DurableEngine, StoreError, run_workers
 from dura.monitor import Monitor
 from dura.store.sqlite import connections, forks
-from threads import together
+from support.threads import together
 from workers.storm import spawn_some
 
 R = TypeVar("R")

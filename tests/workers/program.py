@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from conftest import wait_until
 from dura import DurableEngine
+from support.waiting import wait_until
 
 POOL_PROGRAM = Path(__file__).with_name("pool_program.py")
 

@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from dura import DurableEngine
-from threads import together
+from support.threads import together
 
 THREADS: Final = 3
 

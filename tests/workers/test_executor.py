@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from conftest import ManualClock
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, process_task
+from support.clocks import ManualClock
 
 
 def claimed(engine: DurableEngine, **spawn: Any) -> ClaimedTask:

@@ -15,8 +15,9 @@ from typing import Any
 
 import pytest
 
-from conftest import rows, wait_until
 from dura import Dura, DurableEngine, InvalidValue
+from support.stores import rows
+from support.waiting import wait_until
 
 HANGING = ["to_thread", "own_executor", "shared_executor", "process_executor", "joined_thread"]
 GIVEN_BACK = [("pending", 1)]

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from conftest import Address, rows
+from support.stores import Address, rows
 
 _PROGRAM = """
 import os, sys

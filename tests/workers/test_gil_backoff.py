@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from conftest import wait_until
 from dura.workers.gil_backoff import GilBackoff, interpreter_is_busy
+from support.waiting import wait_until
 
 
 class Clock:

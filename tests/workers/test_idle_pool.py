@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, at_once, wait_until
 from dura import ClaimedTask, DurableEngine, StoreBusy, run_workers
 from dura.store.operations.claim import ClaimRequest
+from support.claims import at_once
+from support.stores import Address
+from support.waiting import wait_until
 
 NEVER = 3600.0
 """Seconds between two polls: whoever is not woken does not come."""

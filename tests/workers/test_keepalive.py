@@ -7,8 +7,9 @@ import threading
 
 import pytest
 
-from conftest import ManualClock, wait_until
 from dura import ClaimedTask, DurableEngine, InvalidValue, keep_alive
+from support.clocks import ManualClock
+from support.waiting import wait_until
 
 
 def claimed(engine: DurableEngine) -> ClaimedTask:

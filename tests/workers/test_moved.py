@@ -8,9 +8,9 @@ import threading
 
 import pytest
 
-from conftest import wait_until
 from dura import AsyncContext, Context, Dura, StoreMoved, run_worker
 from dura.store.core.marks import Mark, mark_of, set_mark
+from support.waiting import wait_until
 
 PROGRAM = """
 import sys

@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, commits, files_beside, lock_out, plain, wait_until
 from dura import ClaimedTask, DurableEngine, Heartbeat, InvalidValue, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Want
@@ -20,6 +19,8 @@ from dura.store.operations.claim import ClaimRequest
 from dura.workers import threads
 from dura.workers.signals import SignalCounter
 from dura.workers.worker import Worker
+from support.stores import Address, commits, files_beside, lock_out, plain
+from support.waiting import wait_until
 from workers.options import options_of
 
 

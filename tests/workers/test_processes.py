@@ -19,12 +19,13 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, plain, rows, wait_until
 from dura import DurableEngine, Heartbeat, InvalidValue, PoolFailed, run_workers
 from dura.clock import system_clock
 from dura.workers import processes
 from dura.workers.processes import BEAT, READY, ProcessSlot, _obey, partition, run_child
 from dura.workers.signals import SignalCounter
+from support.stores import Address, plain, rows
+from support.waiting import wait_until
 from workers.options import options_of
 from workers.pool_program import HANDLERS, pid
 from workers.program import Ledger

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, files_beside, plain, wait_until
 from dura import DurableEngine
+from support.stores import Address, files_beside, plain
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.crash, pytest.mark.skipif(not hasattr(os, "fork"), reason="forks")]
 

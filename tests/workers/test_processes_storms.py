@@ -11,9 +11,9 @@ from itertools import chain
 
 import pytest
 
-from conftest import Address, files_beside, rows
-from counts import Count
 from dura import DurableEngine
+from support.counts import Count
+from support.stores import Address, files_beside, rows
 from workers.storm import Ending, come_and_go, storm
 
 PROCESSES = 4

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, plain, wait_until
 from docs.pages import DOCS, blocks
 from dura import DurableEngine
+from support.stores import Address, plain
+from support.waiting import wait_until
 from workers.program import POOL_PROGRAM, Ledger, Program
 
 pytestmark = pytest.mark.crash

@@ -11,9 +11,10 @@ from types import FrameType
 
 import pytest
 
-from conftest import Address, wait_until
 from dura import ClaimedTask, DurableEngine, run_workers
 from dura.workers.signals import SignalCounter
+from support.stores import Address
+from support.waiting import wait_until
 
 HANG = 30.0
 

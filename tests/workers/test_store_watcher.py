@@ -10,8 +10,9 @@ import threading
 
 import pytest
 
-from conftest import Address, wait_until
 from dura import DurableEngine, run_worker, run_workers
+from support.stores import Address
+from support.waiting import wait_until
 
 
 def test_a_pool_whose_stop_event_was_set_before_it_started_ends(store: DurableEngine) -> None:

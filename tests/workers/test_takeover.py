@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, ManualClock, commits, plain, rows, wait_until
 from dura import DurableEngine
 from dura.address import is_server
 from dura.clock import FOREVER
@@ -20,6 +19,9 @@ from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.lifecycle.holders import LeaseHolder
 from dura.workers import takeover
+from support.clocks import ManualClock
+from support.stores import Address, commits, plain, rows
+from support.waiting import wait_until
 from workers.program import Ledger, Program
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="locks of open file descriptions")

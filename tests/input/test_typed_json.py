@@ -9,7 +9,7 @@ import pytest
 
 from dura.text_files import decode_text
 from dura.typed_json import InvalidJson, decode_json_file, read_json
-from odd_values import odd_text, odd_value
+from support.odd_values import odd_text, odd_value
 
 
 def test_what_python_prints_reads_back() -> None:

@@ -15,15 +15,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from conftest import Address, ManualClock, claim, started
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.filters import FIELDS, TASK_FIELDS, parse
 from dura.monitor import Monitor
 from dura.records import Condition, FailureKey, Snapshot, TaskQuery, TaskRow, Want
 from dura.states import State
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address
 
-FIXTURE = Path(__file__).parent / "fixtures" / "store-1.3.0.db"
+FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 
 @pytest.fixture

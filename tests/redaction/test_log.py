@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 import dura
-from conftest import started
 from dura import ClaimedTask, DurableEngine, process_task
 from dura.display import printable
 from dura.log import _make_safe, logger_of
-from odd_values import odd_text
+from support.claims import started
+from support.odd_values import odd_text
 
 SECRET = "hunter2"
 

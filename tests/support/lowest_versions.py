@@ -7,7 +7,7 @@ import tomllib
 from itertools import chain
 from pathlib import Path
 
-project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
+project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
 for requirement in chain(project["dependencies"], *project["optional-dependencies"].values()):
     if ">=" not in requirement:
         sys.exit(f"pyproject.toml: {requirement} needs a lower bound, with >=")

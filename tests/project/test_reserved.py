@@ -12,7 +12,7 @@ from dura.checks import check_step_name
 from dura.reserved import RESERVED_STEPS, StateNamespace, wait_target
 from dura.states import OutcomeKind
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "reference" / "schema.md").read_text("utf-8")
 NAME = r"dura\.[a-z.]*[a-z]"
 NAMES = {

@@ -11,7 +11,7 @@ import pytest
 
 import dura
 from dura.locks import Lock, RLock
-from interrupting import Interrupted
+from support.interrupting import Interrupted
 
 
 def is_free(lock: Lock | RLock) -> bool:

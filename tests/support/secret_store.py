@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
-from conftest import started
 from dura import DurableEngine, WorkflowSuspended
 from dura.store.lifecycle.transitions import note_progress
+from support.claims import started
 
 SECRET = "hunter2-qX7"
 

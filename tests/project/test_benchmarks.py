@@ -13,7 +13,7 @@ import pytest
 
 from dura import DurableEngine
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 EACH_IN_A_FORK = """
 import os, sqlite3, sys, threading

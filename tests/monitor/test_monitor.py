@@ -17,11 +17,14 @@ from pathlib import Path
 
 import pytest
 
-from conftest import Address, ManualClock, claim, plain, started, wait_until
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import StoreNotFound, StoreTooNew
 from dura.monitor import Monitor
 from dura.records import ClaimedTask, Snapshot, TaskQuery, Want
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, plain
+from support.waiting import wait_until
 
 EVERYTHING = Want(
     leases=100,

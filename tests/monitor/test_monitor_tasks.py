@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, plain, started
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, plain
 
 STATES = (None, "pending", "running", "sleeping", "completed", "failed", "cancelled")
 

@@ -29,7 +29,7 @@ from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.actions.shell_commands import commands
 from dura_tui.command.arguments import make_parser
 from dura_tui.settings.bookmark import Bookmark, bookmark_command
-from odd_values import odd_text, odd_value
+from support.odd_values import odd_text, odd_value
 
 NOW = datetime(2026, 3, 1, 9, 30, 0, 1, tzinfo=UTC)
 

@@ -1,12 +1,12 @@
 #!/bin/sh
 # For root: makes targets of the Makefile as an ordinary user would, on a copy of the working tree.
 #
-#     tests/as_ordinary_user.sh test compat
+#     tests/support/as_ordinary_user.sh test compat
 #
 # The copy is in a folder with a space in its name, the home folder cannot be written, and Python is the system's own if
 # dura supports that. Tests that only root has run miss what goes wrong there.
 set -eu
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 command -v runuser >/dev/null || exec make "$@" # macOS has no runuser
 
 python=/usr/bin/python3

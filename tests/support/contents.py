@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Any
 
-from conftest import TABLES
+from support.stores import TABLES
 
 Rows = dict[str, list[tuple[Any, ...]]]
 

@@ -6,7 +6,6 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from conftest import ManualClock
 from dura import DurableEngine, EngineError, RetryStrategy
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.outcomes import Stored, of_group
@@ -14,7 +13,8 @@ from dura.store.operations import attempts, children, definitions, events, histo
 from dura.store.operations.checkpoints import Holder, Result, keep_all
 from dura.workers import takeover
 from model.limits import spawn_limited
-from scheduling import scheduled
+from support.clocks import ManualClock
+from support.scheduling import scheduled
 
 
 def everything(engine: DurableEngine, clock: ManualClock) -> None:

@@ -12,11 +12,13 @@ from itertools import product
 
 import pytest
 
-from conftest import Address, ManualClock, claim
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.monitor import Monitor
 from dura.records import AttemptRow, Snapshot, Want
 from dura_tui.views import timeline
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
 
 WANT = Want(leases=10, workers=True, queues=True)
 RETRY = RetryStrategy(kind="fixed", base_seconds=20, jitter_factor=0)

@@ -13,14 +13,15 @@ from typing import Any
 import pytest
 
 import dura.records
-from conftest import Address, claim
 from dura import DurableEngine, InvalidValue
 from dura.address import is_server
 from dura.monitor import Monitor
 from dura.records import AuditQuery, Snapshot, TaskQuery, Want
 from dura.records.redacted import _VALUES, redacted
 from dura.redaction import MARK, Redaction
-from secret_store import SECRET, fill
+from support.claims import claim
+from support.secret_store import SECRET, fill
+from support.stores import Address
 
 
 def look(path: Address, task_id: str, redaction: Redaction | None) -> list[Snapshot]:

@@ -14,7 +14,7 @@ from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Snapshot, TaskDetail, TaskQuery, TaskRow, Want
 
-FIXTURE = Path(__file__).parent / "fixtures" / "store-1.3.0.db"
+FIXTURE = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
 
 NOW = datetime(2026, 1, 5, 9, 12, tzinfo=UTC)
 """A moment after the fixture's story: `lost-lease` has run out, `delayed-and-due` is due."""

@@ -7,11 +7,13 @@ from typing import Any
 
 import pytest
 
-from conftest import Address, ManualClock, claim, rows
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.records.requests import Period
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address, rows
 
 
 def work(engine: DurableEngine, clock: ManualClock, *, wait: float, run: float, fails: bool = False) -> None:

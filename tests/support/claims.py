@@ -1,0 +1,32 @@
+"""Short ways to claimed tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from dura import ClaimedTask, DurableEngine
+
+R = TypeVar("R")
+
+
+def claim(engine: DurableEngine, **wanted: Any) -> ClaimedTask:
+    """Claim the best run, which has to be there."""
+    task = engine.claim_task(**{"worker_id": "w1", **wanted})
+    assert task is not None, "nothing to claim"
+    return task
+
+
+def started(engine: DurableEngine, *, lease: float = 60, **spawn: Any) -> ClaimedTask:
+    """Spawn a task and claim it; nothing else may be claimable."""
+    ref = engine.spawn_task(**{"name": "job", "params": None, **spawn})
+    task = claim(engine, timeout_secs=lease)
+    assert task.run_id == ref.run_id, "another run was claimable"
+    return task
+
+
+def at_once(engine: DurableEngine, call: Callable[[], R]) -> R:
+    """Make all engine calls of `call` in one transaction: thousands of them are then quick."""
+    result: list[R] = []
+    engine.update_state(namespace="test", key="at once", fn=lambda _: result.append(call()))
+    return result[0]
