@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import test_monitor_tasks
 from lists import test_verdict
 from lists.test_verdict import Look, fail, lines
 
@@ -26,7 +25,7 @@ from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
 from dura.store.sqlite.versions import statements
 from dura_tui.views.all_views import make_views
-from monitor import test_monitor
+from monitor import test_monitor, test_monitor_tasks
 from monitor.test_monitor import EVERYTHING, park
 from monitor.test_monitor_tasks import MANY
 from sqlite.conftest import RELEASE_1_3_0
