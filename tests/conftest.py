@@ -19,7 +19,7 @@ from dura import DurableEngine
 from dura.store.queries.read_transaction import ReadTransaction
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
-from support.stores import Address, NewStore
+from support.stores import Address, NewStore, rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -157,3 +157,11 @@ def store(path: Address) -> Iterator[DurableEngine]:
     yield engine
     assert engine.check() == ()
     engine.close()
+
+
+@pytest.fixture
+def drops_orders(server: LocalServer | None) -> Iterator[None]:
+    """For tests that create the table `orders`, since all tests share the server's database."""
+    yield
+    if server is not None:
+        rows(server.url, "DROP TABLE IF EXISTS public.orders")

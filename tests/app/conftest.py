@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 from dura import Dura
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
-from support.stores import rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -34,16 +33,3 @@ def app(sandbox: Sandbox) -> Dura:
 def done() -> list[object]:
     """What the functions of the test have done, in order."""
     return []
-
-
-@pytest.fixture
-def drops_orders(server: LocalServer | None) -> Iterator[None]:
-    """For tests that create the table `orders`, since all tests share the server's database."""
-    yield
-    if server is not None:
-        rows(server.url, "DROP TABLE IF EXISTS public.orders")
-
-
-def stored(app: Dura, sql: str) -> list[tuple[Any, ...]]:
-    """What the store of an application holds."""
-    return rows(app.engine.db_path, sql)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from app.conftest import stored
+from app.stored import stored
 from dura import ActionRefused, AsyncContext, Context, Dura, DurableEngine, GiveUp, Question, TaskFailed
 from dura.store.upkeep.damaged_runs import fail_damaged_runs, find_damaged_runs
 from dura.testing import Sandbox

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from app.conftest import stored
+from app.stored import stored
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Question, StepFailed
 from dura.testing import Sandbox
 

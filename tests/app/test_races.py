@@ -8,7 +8,7 @@ from contextlib import suppress
 import anyio
 import pytest
 
-from app.conftest import stored
+from app.stored import stored
 from dura import AsyncContext, Dura, GiveUp, RetryAfter, Step
 
 

@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from app.conftest import stored
+from app.stored import stored
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, RetryStrategy, TaskFailed
 from dura.app.matching import match_items
 

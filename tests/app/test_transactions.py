@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from app.conftest import stored
+from app.stored import stored
 from dura import AsyncContext, Context, Dura, Step, TaskFailed, Transaction, TransactionError
 from dura.address import is_server
 from dura.app.task import Task

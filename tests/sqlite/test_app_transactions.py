@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from app import conftest as fixtures
 from app import test_using
 from app.test_using import INSERT, Atomic, counts
 from dura import Dura, DurableEngine, NotADuraStore, StoreBusy, TransactionError
@@ -19,7 +18,6 @@ from support.waiting import wait_until
 # Fixtures of the shared tests.
 atomic = test_using.atomic
 shop = test_using.shop
-drops_orders = fixtures.drops_orders
 
 
 def test_a_write_that_would_wait_for_its_own_thread_names_the_remedy(

@@ -20,10 +20,10 @@ from engine import test_counts
 from engine.test_counts import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command
-from sqlite.conftest import RELEASE_1_3_0
 from support.claims import started
 from support.clocks import ManualClock
 from support.counts import Count
+from support.old_store import RELEASE_1_3_0
 from support.stores import plain, rows
 from support.waiting import wait_until
 

@@ -18,9 +18,9 @@ from dura.records import TaskQuery, Want
 from dura.store.core import schema_version
 from dura.store.sqlite import versions
 from hostile.entry_points import EVERYTHING
-from sqlite.conftest import RELEASE_1_3_0
 from support.claims import started
 from support.clocks import ManualClock
+from support.old_store import RELEASE_1_3_0
 from support.stores import dump, plain, rows
 
 ADDED = {

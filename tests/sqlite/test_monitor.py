@@ -28,9 +28,9 @@ from dura_tui.views.all_views import make_views
 from monitor import test_monitor, test_monitor_tasks
 from monitor.test_monitor import EVERYTHING, park
 from monitor.test_monitor_tasks import MANY
-from sqlite.conftest import RELEASE_1_3_0
 from support.claims import started
 from support.clocks import ManualClock
+from support.old_store import RELEASE_1_3_0
 from support.stores import Address, plain
 from tui.harness import fill
 from tui.test_queues import found

@@ -9,8 +9,8 @@ from pathlib import Path
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.settings.alerts import Alarms, parse_alert
-from sqlite.conftest import RELEASE_1_3_0
 from support.clocks import ManualClock
+from support.old_store import RELEASE_1_3_0
 from support.stores import dump
 from tui import test_finding, test_trouble
 from tui.harness import gone, monitor, running, says, table, text, tick, until, view

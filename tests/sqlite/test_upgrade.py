@@ -19,9 +19,9 @@ import pytest
 
 from dura import ActionRefused, DurableEngine, StoreNeedsUpgrade
 from dura.store.core.schema_version import VERSION
-from sqlite.conftest import RELEASE_1_3_0, runs_of, task_of
 from sqlite.openers import open_at
 from support.clocks import ManualClock
+from support.old_store import RELEASE_1_3_0, runs_of, task_of
 from support.stores import dump, plain, rows
 
 UPGRADED = "upgraded the store from dura 1.3.0"

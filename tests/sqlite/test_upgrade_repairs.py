@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from sqlite.conftest import runs_of, task_of
 from support.clocks import ManualClock
+from support.old_store import runs_of, task_of
 from support.stores import plain, rows
 
 FOREVER = "9999-12-31T23:59:59.999999+00:00"

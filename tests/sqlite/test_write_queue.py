@@ -17,7 +17,7 @@ import pytest
 
 from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
 from dura.clock import present
-from dura.store.core import backend, transaction
+from dura.store.core import backend, transaction, write_queue
 from dura.store.core.transaction import Transaction
 from dura.store.core.write_queue import WriteRequest
 from dura.store.sqlite import database as database_module
@@ -280,7 +280,7 @@ def test_a_full_disk_is_named_and_only_what_does_not_fit_is_lost(path: Path) -> 
 
 # --- Ctrl-C in the leader --------------------------------------------------------------------------------------------
 
-FILES = {backend.__file__, database_module.__file__, transaction.__file__}
+FILES = {backend.__file__, database_module.__file__, transaction.__file__, write_queue.__file__}
 
 
 def interrupted_at(number: int, call: Callable[[], Any]) -> tuple[bool, BaseException | None]:
