@@ -18,6 +18,7 @@ from dura.bounds import as_list
 from dura.clock import Clock, add_seconds, system_clock, to_text
 from dura.durations import Duration, in_seconds
 from dura.errors import InvalidValue, StoreNotFound, raised_by_dura, shown
+from dura.moments import parse_pause
 from dura.reserved import RESERVED, RESERVED_STEPS
 
 T = TypeVar("T")
@@ -170,8 +171,6 @@ def time_or_seconds(value: Duration | datetime, what: str) -> str | float:
     """Check when something ends. Returns a time in the store's format, or a duration in seconds."""
     if not isinstance(value, str | datetime):
         return seconds_of(value, what)
-    from dura.moments import parse_pause  # Few programs need it.
-
     try:
         pause = parse_pause(value)
     except raised_by_dura(ValueError) as error:

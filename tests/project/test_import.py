@@ -83,7 +83,7 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
     assert not {module for module in loaded if module.startswith("dura.app")}
 
 
-def test_an_application_without_limits_schedules_and_server_loads_nothing_of_them(tmp_path: Path) -> None:
+def test_an_application_without_schedules_and_server_loads_nothing_of_them(tmp_path: Path) -> None:
     program = (
         f"from dura import Dura; app = Dura({str(tmp_path / 'store.db')!r}); job = app.task(name='job')(lambda: 1)\n"
         "with app.workers(1): job.spawn().result()"
@@ -91,15 +91,8 @@ def test_an_application_without_limits_schedules_and_server_loads_nothing_of_the
     assert not {
         module
         for module in loaded_by(program)
-        if re.search("limit|schedule|timing|cron|postgres|copying", module)
+        if re.search("schedule|timing|cron|postgres|copying", module)
     }
-
-
-def test_an_application_without_transactions_loads_nothing_for_them(tmp_path: Path) -> None:
-    loaded = loaded_by(
-        f"from dura import Dura; Dura({str(tmp_path / 'store.db')!r}).task(name='job')(lambda: 1).spawn()"
-    )
-    assert not loaded & {"dura.app.transactions", "dura.store.sqlite.borrowed", "dura.store.sqlite.deadlock"}
 
 
 def test_import_dura_starts_no_thread_and_opens_no_file() -> None:
@@ -125,6 +118,13 @@ def test_a_name_that_is_not_there_is_reported_as_by_any_module() -> None:
         dura.DurableEngin  # type: ignore[attr-defined]  # noqa: B018
     with pytest.raises(ImportError, match="cannot import name 'DurableEngin' from 'dura'"):
         from dura import DurableEngin  # type: ignore[attr-defined]  # noqa: F401
+
+
+def test_the_table_of_keys_is_where_released_scripts_import_it():
+    from dura_tui import keys
+    from dura_tui.settings import keys as moved
+
+    assert (keys.FIXED, keys.grouped) == (moved.FIXED, moved.grouped)
 
 
 def test_all_sql_is_in_the_store() -> None:

@@ -22,6 +22,7 @@ from dura.app.handle import Handle
 from dura.app.handler import Handler
 from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, main_module_of
+from dura.app.transactions import Transaction, Writer, begin
 from dura.checks import check_integer, check_name, check_optional_name, seconds_of
 from dura.durations import Duration
 from dura.engine import DurableEngine
@@ -36,7 +37,6 @@ from dura.values import as_payload
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
     from dura.app.limit import Limit
-    from dura.app.transactions import Transaction, Writer
     from dura.health import Heartbeat
     from dura.store.operations import schedules
     from dura.timing import Cron, Every
@@ -140,8 +140,6 @@ class Dura:
             StoreBusy: The lock was not free in time.
             TransactionError: The thread has a transaction open already.
         """
-        from dura.app.transactions import begin
-
         return begin(self)
 
     def using(self, connection: object) -> Writer:
@@ -150,8 +148,6 @@ class Dura:
         Args:
             connection: To the store's database: one of `sqlite3`, psycopg or Django, or a `Connection` or `Session` of SQLAlchemy.
         """
-        from dura.app.transactions import Writer
-
         before = lent_connection.set(connection)
         try:
             return Writer(self, partial(self.engine.database.write_on, connection))

@@ -17,6 +17,7 @@ from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
+from dura.app.transactions import Transaction, as_step
 from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
@@ -29,8 +30,6 @@ if TYPE_CHECKING:
 
     from dura.app.handle import Handle
     from dura.app.task import Task
-    from dura.app.transactions import Transaction
-
 P = ParamSpec("P")
 F = ParamSpec("F")
 R = TypeVar("R")
@@ -122,8 +121,6 @@ class AsyncContext(BaseContext):
         **kwargs: P.kwargs,
     ) -> R:
         """A step whose changes are committed with its result. The function is an ordinary one, and runs on a thread."""
-        from dura.app.transactions import as_step
-
         return await self._step(as_step(self._run, self._read_step(step, fn, args, kwargs)))  # type: ignore[no-any-return]
 
     async def sleep(self, name: str, duration: Duration | datetime) -> None:

@@ -17,6 +17,7 @@ from dura.app.skipping import SKIPPED, Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
 from dura.app.timeouts import limited
+from dura.app.transactions import Transaction, as_step
 from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
 from dura.durations import Duration
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
 
     from dura.app.handle import Handle
     from dura.app.task import Task
-    from dura.app.transactions import Transaction
-
 P = ParamSpec("P")
 F = ParamSpec("F")
 R = TypeVar("R")
@@ -131,8 +130,6 @@ class Context(BaseContext):
 
         It holds SQLite's only write lock while the function runs. Otherwise it is like `step`, but cannot have a timeout.
         """
-        from dura.app.transactions import as_step
-
         return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs)))  # type: ignore[no-any-return]
 
     def on_failure(self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:

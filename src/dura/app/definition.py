@@ -10,6 +10,7 @@ from os.path import realpath
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dura.address import is_server
+from dura.app.limit import Limit, check_limit, key_of
 from dura.app.steps import ATTEMPTS
 from dura.checks import check_integer, check_name
 from dura.durations import Duration
@@ -18,7 +19,6 @@ from dura.values import Codec, Parameters, parameters, returns
 from dura.values.annotations import signature_of, text_of
 
 if TYPE_CHECKING:
-    from dura.app.limit import Limit
     from dura.engine import DurableEngine
 
 _CONTEXTS: Final = ("Context", "AsyncContext")
@@ -77,8 +77,6 @@ class Definition:
         self.deadline = deadline
         self.limit = limit
         if limit is not None:
-            from dura.app.limit import check_limit  # Only loaded by programs that have limits.
-
             check_limit(limit, self, others)
 
     def is_in(self, engine: DurableEngine) -> bool:
@@ -92,8 +90,6 @@ class Definition:
         """The key of its limit for these arguments; None if it has no limit."""
         if self.limit is None:
             return None
-        from dura.app.limit import key_of
-
         return key_of(self.limit, self, args, kwargs)
 
     @cached_property

@@ -26,10 +26,11 @@ from dura.store.lifecycle import lookup, outcomes, transitions
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import require_held
-from dura.store.operations import attempts, checkpoints, children, events, history
+from dura.store.operations import attempts, children, events, history
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
+from dura.store.operations.claim_steps import ClaimSteps, note_stored
 from dura.store.operations.history import Entry, History, Owed
 from dura.store.operations.insisting import LastingError, Tries, is_outage
 from dura.store.operations.restart import restart
@@ -49,6 +50,7 @@ class RunStore:
         "_known",
         "_live_until",
         "_restarts",
+        "_steps",
         "_version",
         "claim",
         "engine",
@@ -63,6 +65,7 @@ class RunStore:
         self.claim = claim
         self.task_id = task.task_id
         self.holder = Holder(task.run_id, task.claim_token, bool(claim.notes.ending))
+        self._steps = ClaimSteps(engine.database, task.task_id, self.holder, claim.notes)
         self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
         self._known = 0
         """How many outcomes earlier runs have stored."""
@@ -99,19 +102,14 @@ class RunStore:
             # The step must not build on one that a failover has lost.
             self.engine.database.read(self._require_steps)
             self._checked_break = latest
-        found = self.engine.database.read(
-            partial(checkpoints.look, task_id=self.task_id, step=step, holder=self.holder)
-        )
+        found = self._steps.read(step)
         if found is None:
             self._version, self._live_until = version, monotonic() + CACHE_SECONDS
         return found
 
     def keep_value(self, step: str, value: str) -> bool:
         """Store a plain value, in one statement with those of other runs. Returns False if the step had an outcome already."""
-        kept = self.engine._keep(self.task_id, step, value, self.holder, self.claim.notes)  # noqa: SLF001
-        if isinstance(kept, LeaseLost):
-            raise kept
-        return kept.value is value
+        return self._steps.keep(step, value).value is value
 
     def insisting(self, step: str, write: Callable[[], R]) -> R:
         """Store what has become of a step. It has had its effect: an outage, a lock or a full disk is no reason to repeat that.
@@ -155,10 +153,8 @@ class RunStore:
 
     def note_stored(self, stored: Mapping[str, Stored]) -> None:
         """Note outcomes that a failover could lose. Those of timers and cancelled calls are deleted in the usual course of a run."""
-        if self.engine.database.may_lose_commits:
-            self.claim.notes.stored.update(
-                (step, None) for step, each in stored.items() if each.kind not in _PASSING
-            )
+        lasting = (step for step, each in stored.items() if each.kind not in _PASSING)
+        note_stored(self.engine.database, self.claim.notes, lasting)
 
     def append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""

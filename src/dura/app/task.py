@@ -183,7 +183,7 @@ class Task(Generic[F, P, R]):
             new = new._replace(not_before=delay)
         if limit is None:
             return new
-        return new._replace(limit_key=self.definition.limit_key(args, kwargs) or "", limit_count=limit.count)
+        return new._replace(limit_key=self.definition.limit_key(args, kwargs), limit_count=limit.count)
 
 
 def _timedelta(duration: Duration | None, what: str) -> timedelta | None:

@@ -49,7 +49,7 @@ class Writer:
     def __init__(self, app: Application, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
         self._app = app
         self._write = write
-        self._parent = "", ""
+        self._parent: tuple[str, str] | tuple[None, None] = None, None
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`task.spawn(...)` in this transaction. If that is rolled back, the handle's task does not exist."""
@@ -81,7 +81,7 @@ class Transaction(Writer):
         super().__init__(app, self._join)
         self._database = app.engine.database
         self._tx = tx
-        self._parent = parent or ("", "")
+        self._parent = parent or (None, None)
 
     def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Execute one statement on the application's tables, and return its rows. The driver's errors are raised as they are.

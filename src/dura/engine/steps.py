@@ -22,13 +22,12 @@ from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, WorkflowSuspended
 from dura.notes import may_have_notes, without_notes
 from dura.reserved import SLEEP_EVENT
-from dura.store.core.transaction import claims_version
 from dura.store.lifecycle import outcomes
 from dura.store.lifecycle.outcomes import Stored
-from dura.store.lifecycle.transitions import next_renewal
 from dura.store.operations import checkpoints, events
-from dura.store.operations.checkpoints import Holder, Result, keep_all
+from dura.store.operations.checkpoints import Holder
 from dura.store.operations.claim import ClaimNotes, claim_notes
+from dura.store.operations.claim_steps import ClaimSteps, note_stored
 from dura.store.operations.insisting import Tries, may_last
 
 T = TypeVar("T")
@@ -68,24 +67,26 @@ class StepCalls(OpenedStore):
         self.database.storable_step(check_step_name(check_name(step_name, "step_name")))
         check_function(fn, "fn")
         holder, notes = self._holder(task_id, owner_run_id, claim_token)
-        # What the thread's own open transaction has changed is not in the step cache before it is committed.
-        if (
-            notes is None
-            or not notes.knows_unused(step_name, claims_version.value)
-            or self.database.in_transaction()
-        ):
-            found = self._look(task_id, step_name, holder, notes)
-            if found is not None:
-                return self._result(found.value, task_id, step_name)  # type: ignore[no-any-return]
+        steps = None if holder is None else ClaimSteps(self.database, task_id, holder, notes)
+        if steps is None:
+            found = self.database.read(
+                lambda connection: checkpoints.look(connection, task_id, step_name, None)
+            )
+        else:
+            found = steps.find(step_name)
+        if found is not None:
+            return self._result(found.value, task_id, step_name)  # type: ignore[no-any-return]
         value = fn()
         text = encode(value, f"the result of step {step_name!r} of task {task_id}")
         kept: Stored | LeaseLost
-        if holder is None:
+        if steps is None or holder is None:
             kept = self.database.write(
                 lambda tx: checkpoints.keep(tx, task_id, step_name, text, None, owner_run_id)
             )
+        elif notes is None:
+            kept = steps.keep(step_name, text)
         else:
-            kept = self._keep_or_insist(task_id, step_name, text, holder, notes)
+            kept = self._keep_or_insist(steps, step_name, text, holder)
         if isinstance(kept, LeaseLost):
             raise kept
         if kept.value is text and is_scalar(value):
@@ -117,60 +118,15 @@ class StepCalls(OpenedStore):
             raise InvalidValue("claim_token says whose claim it is only together with owner_run_id")
         return Holder(run_id, check_integer(claim_token, "claim_token")), None
 
-    def _look(
-        self, task_id: str, step_name: str, holder: Holder | None, notes: ClaimNotes | None
-    ) -> Stored | None:
-        """The step's result, if it has one. Else the used steps are cached, so that the next call need not read the store."""
-        before = claims_version.value
-        last_kept = None if notes is None else notes.last_kept
-        found = self.database.read(
-            lambda connection: checkpoints.look(connection, task_id, step_name, holder)
-        )
-        if notes is not None and found is None and not self.database.in_transaction():
-            steps = self.database.read(lambda connection: checkpoints.used(connection, task_id))
-            notes.cache_steps(steps, version=before, last_kept=last_kept)
-        return found
-
-    def _keep_or_insist(
-        self, task_id: str, step_name: str, value: str, holder: Holder, notes: ClaimNotes | None
-    ) -> Stored | LeaseLost:
+    def _keep_or_insist(self, steps: ClaimSteps, step_name: str, value: str, holder: Holder) -> Stored:
         """In a handler, a server that is away or has had a timeout is no reason to compute the step again."""
         try:
-            return self._keep(task_id, step_name, value, holder, notes)
+            return steps.keep(step_name, value)
         except StoreError as error:
-            if notes is None or not may_last(error) or self.database.in_transaction():
+            if not may_last(error) or self.database.in_transaction():
                 raise
         tries = Tries(self.database, holder.run_id, holder.token, f"the result of step {step_name!r}")
-        return tries.repeat(lambda: self._keep(task_id, step_name, value, holder, notes), may_last)
-
-    def _keep(
-        self, task_id: str, step_name: str, value: str, holder: Holder, notes: ClaimNotes | None
-    ) -> Stored | LeaseLost:
-        """Store a step's result. Returns what is stored, which another caller may have computed first."""
-        before = claims_version.value
-        run_id, token, _ = holder
-        known = notes or claim_notes(run_id, token)
-        if known.lease_seconds is not None and not known.renew_at:
-            known.renew_at = next_renewal(known.expires_at, known.lease_seconds)
-        result = Result(
-            step_name, value, run_id, task_id, token, notes is not None, known.lease_seconds, known.renew_at
-        )
-        try:
-            kept = self.database.write_together(keep_all, result)
-        except BaseException:
-            # The result may have been kept: Ctrl-C after the commit, or a disk that failed in it.
-            known.forget_steps()
-            raise
-        if isinstance(kept, Stored):
-            known.renew_at = kept.renew_at or known.renew_at
-            if notes is not None:
-                notes.add_step(step_name, version=before)
-            self._note_stored(known, step_name)
-        return kept
-
-    def _note_stored(self, notes: ClaimNotes, step_name: str) -> None:
-        if self.database.may_lose_commits and not self.database.in_transaction():  # That may be rolled back.
-            notes.stored[step_name] = None
+        return tries.repeat(lambda: steps.keep(step_name, value), may_last)
 
     def _result(self, stored: str | None, task_id: str, step_name: str) -> Any:
         return self._decoded(stored, f"the result of step {step_name!r} of task {task_id}")
@@ -306,7 +262,7 @@ class StepCalls(OpenedStore):
         if outcomes is None:
             self._end_claim(run_id)
             return None
-        self._note_stored(claim_notes(run_id, token), step_name)
+        note_stored(self.database, claim_notes(run_id, token), (step_name,))
         return outcomes[0]
 
     def _require_outside(self, task_id: str, step_name: str) -> None:

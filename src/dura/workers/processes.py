@@ -111,14 +111,7 @@ def partition(
         InvalidValue: A handler, or the engine's clock, cannot be pickled.
     """
     database = options.engine.database
-    open_engine = partial(
-        type(options.engine),
-        database.address,
-        clock=database._clock,  # noqa: SLF001
-        busy_timeout_ms=database._busy_timeout_ms,  # noqa: SLF001
-        synchronous=database._synchronous,  # noqa: SLF001
-        create=False,
-    )
+    open_engine = partial(type(options.engine), database.address, **database.options, create=False)
     for name, handler in options.handlers.items():
         _require_picklable(handler, f"the handler of {name!r}")
     _require_picklable(open_engine, "the engine's clock")

@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from time import monotonic
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from dura.address import without_password
 from dura.clock import Clock, present
@@ -79,6 +79,15 @@ class Backend(ABC):
         self._synchronous = synchronous
         # The store may be a copy of one in which this process has made claims.
         claims_version.value += 1
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The arguments with which another process opens the store in the same way."""
+        return {
+            "clock": self._clock,
+            "busy_timeout_ms": self._busy_timeout_ms,
+            "synchronous": self._synchronous,
+        }
 
     def write(
         self, operation: Callable[[Transaction], R], *, alone: bool = False, patience: float = math.inf

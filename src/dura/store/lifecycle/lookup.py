@@ -17,6 +17,7 @@ from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.counts import counts
 from dura.store.core.damage import fetch
+from dura.store.core.marks import Mark
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.outcomes import Stored, of_group_end, of_task
 
@@ -96,8 +97,6 @@ def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[st
             if mark is None:
                 del found[task_id]
             else:
-                from dura.store.core.marks import Mark  # Most programs never need it.
-
                 found[task_id] = Mark.parse(mark).refusal(path)
     return found
 

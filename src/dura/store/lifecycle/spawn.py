@@ -11,9 +11,9 @@ from dura.errors import KeyConflict
 from dura.records import TaskRef
 from dura.states import SleepCause, State
 from dura.store.core.transaction import Insert, Transaction
-from dura.store.lifecycle.waking import apply_limit
+from dura.store.lifecycle.limits import take_place
 
-_PENDING: Final = State.PENDING.value, ""
+_PENDING: Final = State.PENDING.value, None
 _DELAYED: Final = State.SLEEPING.value, SleepCause.DELAY.value
 
 
@@ -32,13 +32,10 @@ class NewTask(NamedTuple):
     steps: str | None
     max_reclaims: int | None
     undoes: int
-
-    # Empty and 0 are stored as NULL. `sqlite3` is slow to bind None: these four would add a tenth to the time of `spawn_many`.
-    parent_id: str = ""
-    parent_step: str = ""
-    limit_key: str = ""
-    limit_count: int = 0
-
+    parent_id: str | None = None
+    parent_step: str | None = None
+    limit_key: str | None = None
+    limit_count: int | None = None
     by_name: int = 0
     """1 if the first worker that has a definition of the task fills in its options (see `definitions`)."""
 
@@ -56,11 +53,11 @@ _COLUMNS: Final = NewTask._fields[: NewTask._fields.index("priority")]
 
 _TASKS: Final = Insert(
     f"INSERT INTO tasks ({', '.join(_COLUMNS)}, state, enqueue_at, deadline_at, attempts) VALUES %s",  # noqa: S608 - constants
-    f"({'?, ' * _COLUMNS.index('parent_id')}NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, ''), NULLIF(?, 0), ?, ?, ?, NULLIF(?, ''), 1)",
+    f"({'?, ' * len(_COLUMNS)}?, ?, ?, 1)",
 )
 _RUNS: Final = Insert(
     "INSERT INTO runs (run_id, task_id, attempt, state, available_at, priority, queue, sleep_cause) VALUES %s",
-    "(?, ?, 1, ?, ?, ?, ?, NULLIF(?, ''))",
+    "(?, ?, 1, ?, ?, ?, ?, ?)",
 )
 
 
@@ -92,7 +89,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 available_at = add_seconds(tx.now, new.delay_seconds) if new.delay_seconds else tx.now
                 if new.not_before:
                     available_at = max(new.not_before, tx.now)
-                deadline_at = ""
+                deadline_at = None
                 if new.deadline_seconds is not None:
                     deadline_at = add_seconds(tx.now, new.deadline_seconds)
                     available_at = min(available_at, deadline_at)
@@ -115,7 +112,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     if kept:
         tx.executemany("UPDATE tasks SET kept_for = ? WHERE task_id = ?", kept)
     for task_id in limited:
-        apply_limit(tx, task_id)
+        take_place(tx, task_id)
     return refs
 
 

@@ -42,11 +42,11 @@ from dura.store.core.counts import count_failure
 from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import RetryIndividually, Transaction
+from dura.store.lifecycle.limits import take_place
 from dura.store.lifecycle.waking import (
     LIMITED,
     RUN_COLUMNS,
     Run,
-    apply_limit,
     end_waits,
     make_pending,
     tell_linked,
@@ -355,7 +355,7 @@ def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> st
     tx.count_transition(run.queue, run.name, before, state)
     tx.workers_to_wake += 1
     if run.linked == LIMITED and not sleeps:
-        apply_limit(tx, run.task_id)
+        take_place(tx, run.task_id)
     return run_id
 
 

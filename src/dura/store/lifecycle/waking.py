@@ -13,6 +13,7 @@ from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED,
 from dura.states import State
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.limits import free_place, take_place
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
 from dura.store.lifecycle.outcomes import REMOVED, Stored, write
 
@@ -69,14 +70,7 @@ def make_pending(tx: Transaction, run: Run, before: State, *, available_at: str 
     tx.count_transition(run.queue, run.name, before, State.PENDING)
     tx.workers_to_wake += 1
     if run.linked == LIMITED:
-        apply_limit(tx, run.task_id)
-
-
-def apply_limit(tx: Transaction, task_id: str) -> None:
-    """Let a task that has a limit, and has just become pending, sleep unless there is a place for it."""
-    from dura.store.lifecycle.limits import take_place  # Only loaded by programs that have limits.
-
-    take_place(tx, task_id)
+        take_place(tx, run.task_id)
 
 
 class Woken(NamedTuple):
@@ -162,8 +156,6 @@ def tell_linked(tx: Transaction, task_id: str) -> None:
         "SELECT parent_id, parent_step, limit_key FROM tasks WHERE task_id = ?", (task_id,)
     ).fetchone()
     if limit_key is not None:
-        from dura.store.lifecycle.limits import free_place
-
         free_place(tx, task_id, limit_key)
     if parent is None:
         return

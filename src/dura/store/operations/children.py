@@ -72,6 +72,7 @@ def spawn_children(
             )
     [refs] = spawn(tx, [missing])
     for each, ref in zip(missing, refs, strict=True):
+        assert each.parent_step is not None
         known[each.parent_step] = outcome = of_spawn(ref.task_id, in_step=in_step)
         write(tx, parent_id, each.parent_step, outcome, holder.run_id, new[each.parent_step][1])
     return known

@@ -126,9 +126,6 @@ def take_turns(
 
 def _settle_all(tx: Transaction, settlements: Sequence[Settlement | None]) -> list[EngineError | None]:
     """Settle runs. Returns for each why it could not be settled."""
-    if len(settlements) == 1 and (only := settlements[0]) is not None:
-        tx.lock_runs([only.run_id])
-        return [_settle(tx, only)]
     tx.lock_runs([one.run_id for one in settlements if one is not None])
     completed = [one for one in settlements if one is not None and one.result is not None]
     together = len(completed) > 1

@@ -7,6 +7,7 @@ from typing import Final
 from dura.clock import add_seconds, seconds_between
 from dura.states import State
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.limits import change_key
 from dura.store.lifecycle.lookup import refuse_ending
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT
@@ -53,7 +54,5 @@ def restart(
         (params, tx.now, deadline, run.task_id),
     )
     if limit_key is not None:
-        from dura.store.lifecycle.limits import change_key  # Only loaded by programs that have limits.
-
         change_key(tx, run.task_id, limit_key)
     add_attempt(tx, run, State.RUNNING, tx.now)

@@ -212,6 +212,10 @@ def _decoded(text: str) -> Schedule:
         column: value for column, value in row["task"].items() if column in NewTask._fields
     }
     task |= dict.fromkeys(_OF_ONE_TASK, "") | {"params": encode(task["params"], "the params")}
+    # Earlier versions wrote "" and 0 for these.
+    task |= {
+        name: task.get(name) or None for name in ("parent_id", "parent_step", "limit_key", "limit_count")
+    }
     return Schedule(
         app=row["app"],
         timing=Cron(row["cron"], tz=row["tz"], missed=missed)

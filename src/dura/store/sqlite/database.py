@@ -37,9 +37,12 @@ from dura.store.core.schema_version import VERSION
 from dura.store.core.transaction import RetryIndividually, Transaction, claims_version
 from dura.store.core.write_queue import Batch, WriteQueue, WriteRequest, by_operation
 from dura.store.sqlite import liveness, upkeep
+from dura.store.sqlite.borrowed import borrow
 from dura.store.sqlite.connections import Connections, ConnectionSlot, execute_when_free, with_foreign_keys
+from dura.store.sqlite.deadlock import holds_write_lock
 from dura.store.sqlite.faults import translate_error, translating_errors
 from dura.store.sqlite.forks import opening_and_closing, owners
+from dura.store.sqlite.store_watcher import StoreWatcher
 from dura.store.sqlite.versions import NEWER_OR_MARKED, has_application_tables, refuse_write
 from dura.store.sqlite.wal import WriteAheadLog
 
@@ -117,8 +120,6 @@ class Database(Backend):
     def _waits_for_itself(self) -> bool:
         with suppress(StoreError, sqlite3.Error):
             if self.read(has_application_tables):
-                from dura.store.sqlite.deadlock import holds_write_lock
-
                 return holds_write_lock(self.path)
         return False
 
@@ -336,8 +337,6 @@ class Database(Backend):
 
     def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:
         """Run an operation in the transaction of a connection of the application, which commits it; see `borrowed`."""
-        from dura.store.sqlite.borrowed import borrow
-
         with borrow(connection, self.path) as own:
             transaction = Transaction(own, self.now(), self.due_timer, counted_by_triggers=has_triggers(own))
             result = operation(transaction)
@@ -373,8 +372,6 @@ class Database(Backend):
             raise
 
     def watcher(self) -> AbstractContextManager[Watcher]:
-        from dura.store.sqlite.store_watcher import StoreWatcher  # Most commands have no use for it.
-
         return StoreWatcher(self)
 
     def pool_lock(self) -> PoolLock:

@@ -6,7 +6,7 @@ SQLite does not say who holds the lock. So a thread that has waited for a while 
 - SQLAlchemy's connections and sessions in local variables of its callers, and its own scoped sessions;
 - those of `sqlite3` that no other thread may use, in variables of its callers or in attributes of those.
 
-If it finds none, it goes on waiting until the busy timeout.
+If it finds none, or the search fails, it goes on waiting until the busy timeout.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import inspect
 import sqlite3
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import Any
 
@@ -23,16 +23,24 @@ from dura.store.core.frameworks import is_a
 from dura.store.sqlite.borrowed import is_connected_to
 
 
-def open_transactions(path: str) -> Iterator[sqlite3.Connection]:
-    """The calling thread's connections to the file on which the application has begun a transaction."""
-    for connection in _own_connections():
-        if _in_transaction(connection) and is_connected_to(connection, path):
-            yield connection
+def has_open_transaction(path: str) -> bool:
+    """Whether the application has begun a transaction on one of the calling thread's connections to the file."""
+    return _any_transaction(path, lambda _: True)
 
 
 def holds_write_lock(path: str) -> bool:
     """Whether the calling thread holds the file's write lock on a connection of the application."""
-    return any(map(_is_writing, open_transactions(path)))
+    return _any_transaction(path, _is_writing)
+
+
+def _any_transaction(path: str, matches: Callable[[sqlite3.Connection], bool]) -> bool:
+    try:
+        return any(
+            _in_transaction(each) and is_connected_to(each, path) and matches(each)
+            for each in _own_connections()
+        )
+    except Exception:  # noqa: BLE001 - the search touches the application's objects and private parts of libraries
+        return False
 
 
 def _own_connections() -> Iterator[Any]:

@@ -104,9 +104,9 @@ def _usable_version(connection: sqlite3.Connection, path: str, *, adopt: bool) -
 
 
 def _refuse_open_transaction(path: str) -> None:
-    from dura.store.sqlite.deadlock import open_transactions
+    from dura.store.sqlite.deadlock import has_open_transaction
 
-    if any(open_transactions(path)):
+    if has_open_transaction(path):
         raise TransactionError(
             f"{path}: dura cannot add or upgrade its tables while this thread has a transaction open on the database. "
             f"Nothing was written. Run `dura upgrade --adopt {quoted_path(path)}` first, or open the store when the program "

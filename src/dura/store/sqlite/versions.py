@@ -18,6 +18,7 @@ from dura.errors import NotADuraStore
 from dura.reserved import FAILURE_KEY, GROUP_KEY, StateNamespace
 from dura.shell import quoted_path
 from dura.store.core import schema_version
+from dura.store.core.marks import mark_of
 
 FIRST_WITH_ALL_COUNTERS: Final = 6
 """Older ones did not keep all numbers that are in `counts`."""
@@ -160,8 +161,6 @@ def refuse_newer(connection: sqlite3.Connection, path: str) -> None:
 
 def refuse_write(connection: sqlite3.Connection, path: str, *, ignores_mark: bool = False) -> None:
     """Raise `StoreTooNew` or `StoreMoved` for what `NEWER_OR_MARKED` has found."""
-    from dura.store.core.marks import mark_of  # Most programs never need it.
-
     refuse_newer(connection, path)
     if not ignores_mark and (mark := mark_of(connection)) is not None:
         raise mark.refusal(path)

@@ -16,6 +16,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.counts import counting_trigger, rebuild
 from dura.store.core.damage import Column, any_text, columns_of
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.limits import fill_places
 
 _CHUNK: Final = 1_000
 """Rows that are searched together."""
@@ -106,8 +107,6 @@ def _pass_on_places(tx: Transaction) -> list[DamagedRun]:
     """Give free places to the tasks that wait for them. Those may be damaged too, so it first fails all such runs, and returns them."""
     if tx.execute("SELECT 1 FROM waits WHERE step_name = ? LIMIT 1", (LIMIT_STEP,)).fetchone() is None:
         return []
-    from dura.store.lifecycle.limits import fill_places  # Only loaded by programs that have limits.
-
     failed = []
     while more := [run for run in find_damaged_runs(tx.connection) if _fail(tx, run)]:
         failed += more
