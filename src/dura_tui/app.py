@@ -33,6 +33,7 @@ from dura_tui.reading.messages import (
     ActionDone,
     BulkProgress,
     CopyAsked,
+    FromStore,
     NothingChanged,
     ReadFailed,
     SnapshotArrived,
@@ -126,8 +127,8 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         ]
         self.store = self.stores[0]
         """The one that is shown."""
-        for store in self.stores:
-            store.main = MainScreen(self, store)
+        self._screens: dict[object, MainScreen] = {store: MainScreen(self, store) for store in self.stores}
+        """The main screen of each store."""
         if len(self.stores) > 1:
             for number in range(len(self.stores)):
                 self.add_mode(str(number), self.get_default_screen)
@@ -156,7 +157,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
     @property
     def main(self) -> MainScreen:
         """The screen below whatever dialog is open."""
-        return self.store.main
+        return self._screens[self.store]
 
     def now(self) -> datetime:
         return self.store.now()
@@ -203,15 +204,18 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         self.store = store
         self.switch_mode(str(number))
         store.come_back()
-        if store.main.is_running:
-            store.main.came_back()
+        if self.main.is_running:
+            self.main.came_back()
         late, store.late = store.late, []
         for message in late:
             self.on_action_done(message)
 
+    def _sender(self, message: FromStore) -> OpenStore:
+        return self._screens[message.sender].store
+
     def on_store_judged(self, message: StoreJudged) -> None:
         """Mark a store that has problems, and ring the bell for an alert of one in the background."""
-        store = message.store
+        store = self._sender(message)
         store.problems, store.unreadable = message.problems, message.unreadable
         if store is not self.store and message.snapshot is not None and store.alarms.look(message.snapshot):
             self._ring()
@@ -226,12 +230,13 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
 
     def begin(self, store: OpenStore) -> None:
         """Start reading a store, and updating the countdowns. Its main screen calls this once its views are loaded."""
-        store.begin(store.main.want())
+        main = self._screens[store]
+        store.begin(main.want())
         if store is self.stores[0]:
             self.set_interval(_SLOW_TICK_SECONDS if self.settings.slow else _TICK_SECONDS, self.tick)
-            self.app_resume_signal.subscribe(store.main, self._resumed)
+            self.app_resume_signal.subscribe(main, self._resumed)
             if self.keymap.as_textual():
-                self.screen_change_signal.subscribe(store.main, self._fit_keys, immediate=True)
+                self.screen_change_signal.subscribe(main, self._fit_keys, immediate=True)
             if self.settings.warning:
                 self.notify(self.settings.warning, severity="warning", markup=False, timeout=_WARNING_SECONDS)
 
@@ -366,7 +371,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
     def on_snapshot_arrived(self, message: SnapshotArrived) -> None:
         if not self.is_running:
             return
-        store = message.store
+        store = self._sender(message)
         store.snapshot, store.trouble = message.snapshot, None
         store.operator.snapshot = message.snapshot
         if store.alarms.look(message.snapshot):
@@ -377,7 +382,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
 
     def on_nothing_changed(self, message: NothingChanged) -> None:
         """The screen is up to date."""
-        store = message.store
+        store = self._sender(message)
         recovered, store.trouble = store.trouble is not None, None
         if store is self.store:
             store.looked_at = message.at
@@ -386,7 +391,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
 
     def on_read_failed(self, message: ReadFailed) -> None:
         """Show the reason, and keep the data that was read before."""
-        message.store.trouble = message.reason
+        self._sender(message).trouble = message.reason
         if self.is_running:
             self.main.draw_lines()
 
@@ -396,11 +401,11 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         """Show how an action ended, and read what has changed."""
         if not self.is_running:
             return
-        store = message.store
+        store = self._sender(message)
         if store is not self.store:
             store.late.append(message)
             return
-        store.main.report(message.outcome)
+        self.main.report(message.outcome)
         if message.on_done is not None:
             message.on_done(message.outcome)
             self.follow_on()
@@ -413,8 +418,10 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         tally = message.tally
         message.on_progress(tally)
         if tally.ended:
-            message.store.main.report(Outcome(tally.action, done=not tally.trouble, text=tally.line))
-            message.store.feed.read_now()
+            self._screens[message.sender].report(
+                Outcome(tally.action, done=not tally.trouble, text=tally.line)
+            )
+            self._sender(message).feed.read_now()
 
     # --- copying -----------------------------------------------------------------------------------------------------
 

@@ -1,15 +1,58 @@
-"""The running app, for screens, views and dialogs. They know its type, but do not load it."""
+"""What the main screen, views and dialogs may use of the app, which stands above them."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from datetime import datetime
+from typing import Protocol, cast
 
 from textual.widget import Widget
 
-if TYPE_CHECKING:
-    from dura_tui.app import DuraApp
+from dura.records import Snapshot
+from dura_tui.actions.operators import Operator
+from dura_tui.reading.open_store import OpenStore
+from dura_tui.settings.alerts import Alarms
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.config import Settings
+from dura_tui.settings.keys import Keymap
+from dura_tui.widgets.bars import Freshness
 
 
-def dura_app(widget: Widget) -> DuraApp:
+class RunningApp(Protocol):
+    """`DuraApp`, which documents these members."""
+
+    settings: Settings
+    keymap: Keymap
+    demo: bool
+    start: Bookmark
+    stores: list[OpenStore]
+    store: OpenStore
+
+    @property
+    def path(self) -> str: ...
+    @property
+    def operator(self) -> Operator: ...
+    @property
+    def alarms(self) -> Alarms: ...
+    @property
+    def snapshot(self) -> Snapshot | None: ...
+    @property
+    def trouble(self) -> str | None: ...
+    @property
+    def frozen(self) -> bool: ...
+    def now(self) -> datetime: ...
+    def freshness(self) -> Freshness: ...
+    def begin(self, store: OpenStore) -> None: ...
+    def read_rest(self) -> None: ...
+    async def ready(self) -> None: ...
+    def want_changed(self) -> None: ...
+    def read_now(self) -> None: ...
+    def freeze(self, frozen: bool) -> None: ...
+    def start_drawing(self) -> None: ...
+    def draw_anew(self) -> None: ...
+    def next_theme(self) -> None: ...
+    def drop_rest_of_text(self) -> None: ...
+
+
+def dura_app(widget: Widget) -> RunningApp:
     """The app that a widget is in."""
-    return cast("DuraApp", widget.app)
+    return cast("RunningApp", widget.app)

@@ -14,7 +14,7 @@ from types import ModuleType
 import pytest
 
 from docs.pages import DOCS, ROOT
-from dura_tui.settings.keys import VIEWS
+from dura_tui.settings.view_specs import VIEWS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
 CHARTS = {"benchmarks", "benchmarks-claims"}

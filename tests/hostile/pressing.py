@@ -21,11 +21,12 @@ from textual.widgets import Button, Input, TextArea
 from dura_tui import dialogs
 from dura_tui.actions.payload import first_gap
 from dura_tui.dialogs.dialog import Dialog
-from dura_tui.settings.keys import KEYS, VIEW_KEYS
+from dura_tui.settings.keys import KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from tui.harness import Screen, Shop, go_to, monitor, table, text, until, view
 from tui.settling import settled
 
-VIEWS: Final = (*(each.key for each in VIEW_KEYS), "detail")
+VIEWS: Final = (*(each.key for each in VIEW_SPECS), "detail")
 
 _ROUNDS: Final = 3
 """Confirmations that may follow each other: a form, what it would do, and the number of tasks."""
@@ -124,7 +125,7 @@ async def arrive(pilot: Screen, number: str, task_id: str) -> None:
     if number == "detail":
         if at != "detail":
             await show(pilot, number, task_id)
-    elif at != next(each.name for each in VIEW_KEYS if each.key == number):
+    elif at != next(each.name for each in VIEW_SPECS if each.key == number):
         await hit(pilot, number)
     if number == "4" and task_id in table(pilot).keys:
         table(pilot).move_to(task_id)

@@ -22,7 +22,7 @@ from dura.presentation.changes import AUDIT, Change, changes
 from dura.presentation.verdict import Problem, problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.cli import main as dura_tui
-from dura_tui.settings.view_filters import VIEW_FILTERS
+from dura_tui.settings.view_specs import VIEW_FILTERS
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address

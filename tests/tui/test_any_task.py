@@ -43,9 +43,8 @@ from dura.records import (
     WorkerRow,
 )
 from dura.states import SleepCause, State
-from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS, VIEWS
 from dura_tui.views import timeline
-from dura_tui.views.all_views import KINDS
 from dura_tui.widgets.live_table import LiveTable, Row
 from support.clocks import ManualClock
 from support.stores import Address, plain
@@ -206,9 +205,9 @@ async def test_every_view_shows_any_look_at_a_store(
     size: tuple[int, int], path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=size) as pilot:
-        await until(pilot, lambda: set(KINDS) <= set(monitor(pilot).main.panes.views))
+        await until(pilot, lambda: set(VIEWS) <= set(monitor(pilot).main.panes.views))
         views = monitor(pilot).main.panes.views
-        assert set(views) == {*KINDS, "detail"} == {*(view.name for view in VIEW_KEYS), "detail"}
+        assert set(views) == {*VIEWS, "detail"}
 
         @settings(max_examples=25, **FEW)
         @given(any_of(Snapshot), MOMENTS.filter(bool))
@@ -223,7 +222,7 @@ async def test_every_view_shows_any_look_at_a_store(
             warnings.simplefilter("ignore", HypothesisWarning)
             shown()
         await pilot.pause()
-        for view in VIEW_KEYS:
+        for view in VIEW_SPECS:
             await pilot.press(view.key)
             assert max(map(cell_len, text(pilot).splitlines())) <= size[0]
 
@@ -281,7 +280,7 @@ async def test_a_file_of_1_3_0_with_values_that_are_none_is_shown(
                         (wrong[(start + place) % len(wrong)], rowid),
                     )
     async with running(store, clock) as pilot:
-        for view in VIEW_KEYS:
+        for view in VIEW_SPECS:
             await pilot.press(view.key)
             await until(pilot, lambda: monitor(pilot).main.view.snapshot is not None)
             assert monitor(pilot).trouble is None, view.name

@@ -11,8 +11,8 @@ from dura import DurableEngine
 from dura.presentation import cells
 from dura.states import State
 from dura_tui.settings.config import THEMES
-from dura_tui.settings.keys import VIEW_KEYS
 from dura_tui.settings.theme import OURS, after
+from dura_tui.settings.view_specs import VIEW_SPECS
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until
@@ -116,7 +116,7 @@ def test_without_colours_no_colour_is_written_in_any_view_or_dialog(path: Addres
     terminal = Terminal("-m", "dura_tui", path, environment={"NO_COLOR": "1"})
     try:
         wait_until(lambda: "charge_order" in terminal.shown().text)
-        for view in VIEW_KEYS:
+        for view in VIEW_SPECS:
             terminal.press(view.key)
             wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
         for keys, words in (

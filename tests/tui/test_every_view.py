@@ -5,7 +5,7 @@ from __future__ import annotations
 from textual.widgets import Input
 
 from dura import DurableEngine
-from dura_tui.settings.keys import VIEW_KEYS, ViewKey
+from dura_tui.settings.view_specs import VIEW_SPECS, ViewSpec
 from dura_tui.views.filtered import FilteredView
 from support.clocks import ManualClock
 from support.scheduling import scheduled
@@ -13,7 +13,7 @@ from support.stores import Address
 from tui.harness import Screen, fill, gone, monitor, running, says, table, text, until, view
 
 
-async def opened(pilot: Screen, key: ViewKey) -> None:
+async def opened(pilot: Screen, key: ViewSpec) -> None:
     await pilot.press(key.key)
     await until(pilot, lambda: view(pilot).id == key.name and view(pilot).snapshot is not None)
 
@@ -25,7 +25,7 @@ async def test_every_view_opens_explains_itself_and_is_filtered_sorted_left_and_
     engine.wake_task(shop.backed_off, actor="ann@desk")
     scheduled(engine)
     async with running(path, clock) as pilot:
-        for key in VIEW_KEYS:
+        for key in VIEW_SPECS:
             await opened(pilot, key)
             await until(pilot, lambda: table(pilot).row_count > 0)
 

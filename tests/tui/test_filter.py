@@ -12,8 +12,8 @@ from dura import DurableEngine
 from dura.filters import FIELDS, TASK_FIELDS, parse
 from dura.monitor import Monitor
 from dura.records import CountRow, Want
-from dura_tui.settings.keys import VIEWS
-from dura_tui.settings.view_filters import VIEW_FILTERS, complete, known_words, total
+from dura_tui.settings.view_filters import complete, known_words, total
+from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 from support.stores import Address
 
 WORDS = {

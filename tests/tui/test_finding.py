@@ -16,8 +16,7 @@ from dura.address import is_server
 from dura.store.queries.read_transaction import ReadTransaction
 from dura_tui.cli import begin_with, main
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command
-from dura_tui.settings.keys import VIEW_KEYS
-from dura_tui.settings.view_filters import VIEW_FILTERS
+from dura_tui.settings.view_specs import VIEW_FILTERS, VIEW_SPECS
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.state import StateView
 from support.claims import claim
@@ -365,7 +364,7 @@ async def test_every_list_can_be_sorted_by_each_of_its_columns(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(110, 30)) as pilot:
-        for key in VIEW_KEYS:
+        for key in VIEW_SPECS:
             if key.name not in VIEW_FILTERS or key.name == "state":
                 continue
             await pilot.press(key.key)

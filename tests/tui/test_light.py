@@ -11,7 +11,7 @@ import pytest
 from textual.geometry import Region
 
 from dura import DurableEngine
-from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.widgets.live_table import LiveTable
 from support.clocks import ManualClock
 from support.stores import Address
@@ -105,7 +105,7 @@ def test_drawing_differences_shows_what_drawing_everything_shows(engine: Durable
     fill(engine)
     terminal, looks = start(0, "usual", size=(100, 30))
     wait_until(lambda: "charge_order" in terminal.shown().text)
-    for view in (*VIEW_KEYS, *reversed(VIEW_KEYS)):
+    for view in (*VIEW_SPECS, *reversed(VIEW_SPECS)):
         terminal.press(view.key)
         wait_until(lambda view=view: f"{view.key} {view.label}" in terminal.shown().text)  # type: ignore[misc]
     terminal.press("v")

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from dura import DurableEngine, WorkflowSuspended
-from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from support.claims import claim
 from support.clocks import ManualClock
 from support.scheduling import scheduled
@@ -62,7 +62,7 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
     failed, waiting = evil
     scheduled(engine, name=EVIL)
     async with running(path, clock, size=size) as pilot:
-        for view in VIEW_KEYS:
+        for view in VIEW_SPECS:
             await pilot.press(view.key)
             await says(pilot, "[b]x[/]")
             assert "\x1b" not in text(pilot)

@@ -19,7 +19,7 @@ from textual.widgets import Input, TextArea
 from dura.presentation import cells
 from dura_tui.app import DuraApp
 from dura_tui.settings.config import Settings
-from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from support.stores import dump
 from tui.fixed_store import NOW, SHOWN_PATH, Fixed, make
 from tui.harness import Screen, table, until
@@ -48,7 +48,7 @@ _FAILED: Final = "✗ failed import_catalog"
 _WAITING: Final = "◐ sleeping charge_order"
 
 VIEWS: Final = (
-    *(Scene(view.name, view.key) for view in VIEW_KEYS if not view.optional),
+    *(Scene(view.name, view.key) for view in VIEW_SPECS if not view.optional),
     Scene("failures-by-step", "7 t"),
     Scene("detail", "4", _FAILED, "enter"),
     Scene("timeline", "t"),

@@ -12,7 +12,8 @@ from dura.address import is_server
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
-from dura_tui.settings.keys import KEYS, VIEW_KEYS
+from dura_tui.settings.keys import KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address, dump
@@ -100,14 +101,14 @@ KEYS_PRESSED = (
 
 def test_the_keys_pressed_here_are_all_there_are() -> None:
     bound = {key for entry in KEYS for key in entry.keys.split(",")}
-    assert bound - set(KEYS_PRESSED) <= {view.key for view in VIEW_KEYS}
+    assert bound - set(KEYS_PRESSED) <= {view.key for view in VIEW_SPECS}
 
 
 async def test_no_key_changes_the_store(path: Address, shop: Shop, clock: ManualClock) -> None:
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
         await says(pilot, "READ-ONLY")
-        for number in (*(view.key for view in VIEW_KEYS), "detail"):
+        for number in (*(view.key for view in VIEW_SPECS), "detail"):
             await show(pilot, shop, number)
             for action in ACTIONS.values():
                 await pilot.press(action.hotkey)

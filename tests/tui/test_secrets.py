@@ -13,7 +13,7 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.payload import parse_payload
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.cli import main
-from dura_tui.settings.keys import VIEW_KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from support.clocks import ManualClock
 from support.secret_store import SECRET, fill
 from support.stores import Address, dump
@@ -33,7 +33,7 @@ def failed(engine: DurableEngine) -> str:
 async def all_views(pilot: Screen, task_id: str) -> str:
     """What the views show, one after the other, a task and the keys of a namespace among them."""
     seen = []
-    for key in VIEW_KEYS:
+    for key in VIEW_SPECS:
         await pilot.press(key.key)
         await until(pilot, lambda: table(pilot).row_count > 0 or "No" in text(pilot))
         seen.append(text(pilot))

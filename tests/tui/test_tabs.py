@@ -11,7 +11,7 @@ from rich.cells import cell_len
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura_tui.settings.keys import VIEW_KEYS, VIEWS
+from dura_tui.settings.view_specs import VIEW_SPECS, VIEWS
 from dura_tui.views.tabs import ALWAYS_USED, tabs, used
 from dura_tui.widgets.bars import tab_line
 from support.claims import started
@@ -31,11 +31,11 @@ def strip(width: int, active: str, shown: Collection[str] = VIEWS) -> str:
 
 @pytest.mark.parametrize("width", [40, 60, 80, 100, 120, 140, 200])
 def test_the_strip_fits_and_names_the_view_in_front_in_a_whole_word(width: int) -> None:
-    for active in VIEW_KEYS:
+    for active in VIEW_SPECS:
         line = strip(width, active.name)
         assert cell_len(line) <= width
         assert f" {active.key} {active.label} " in line
-        left_out = any(view.label not in line for view in VIEW_KEYS)
+        left_out = any(view.label not in line for view in VIEW_SPECS)
         assert line.endswith(" v more") == left_out
 
 
@@ -48,7 +48,7 @@ def test_what_calls_for_somebody_is_shown_with_its_number_at_80_cells(active: st
 
 def test_with_room_for_all_everything_is_counted() -> None:
     line = strip(200, "overview")
-    assert all(f" {view.key} {view.label} " in line for view in VIEW_KEYS)
+    assert all(f" {view.key} {view.label} " in line for view in VIEW_SPECS)
     assert all(count in line for count in COUNTS.values())
 
 

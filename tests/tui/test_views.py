@@ -11,7 +11,8 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura.records import Snapshot
 from dura_tui.app import DuraApp
-from dura_tui.settings.keys import KEYS, VIEW_KEYS
+from dura_tui.settings.keys import KEYS
+from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.views import overview
 from dura_tui.views.tasks import TasksView
 from dura_tui.widgets.live_table import LiveTable
@@ -368,7 +369,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
     scheduled(engine)
     async with running(path, clock, size=size) as pilot:
         opened = {"1": "?v", "2": "x", "3": "c", "5": "e", "7": "R", "8": "e"}
-        for number in (view.key for view in VIEW_KEYS):
+        for number in (view.key for view in VIEW_SPECS):
             keys = opened.get(number, "")
             await pilot.press(number)
             await until(pilot, lambda: table(pilot).row_count > 0)
@@ -394,7 +395,7 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
             pilot,
             "2  Leases",
             "which worker holds which run",
-            *(view.label for view in VIEW_KEYS if not view.optional),
+            *(view.label for view in VIEW_SPECS if not view.optional),
         )
         await pilot.press("4")
         await says(pilot, "1 to 8 of 8")

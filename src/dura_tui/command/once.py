@@ -7,41 +7,18 @@ from typing import Any, Final
 
 from dura.filters import parse
 from dura.presentation.documents import status_document
-from dura.presentation.lists.audit import AUDIT
 from dura.presentation.lists.events import EVENTS
-from dura.presentation.lists.failures import FAILED_ATTEMPTS, FAILURE_GROUPS
-from dura.presentation.lists.queues import COUNTS, QUEUES
+from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
-from dura.presentation.lists.schedules import SCHEDULES
 from dura.presentation.lists.state import NAMESPACES
-from dura.presentation.lists.tasks import AGE_ORDERS, TASKS
-from dura.presentation.lists.workers import WORKERS
+from dura.presentation.lists.tasks import AGE_ORDERS
 from dura.presentation.printing import Page
 from dura.presentation.summary import summary
 from dura.presentation.table import Table, together, want_all
 from dura.presentation.verdict import with_verdict
 from dura.records import TASK_SORTS, Snapshot, Want
 from dura_tui.settings.bookmark import InvalidBookmark
-from dura_tui.settings.view_filters import VIEW_FILTERS
-
-_TABLES: Final[dict[str, tuple[Table[Any], ...]]] = {
-    "overview": (COUNTS, QUEUES, WORKERS, FAILED_ATTEMPTS),
-    "leases": (LEASES,),
-    "sleeping": (SLEEPING,),
-    "tasks": (TASKS,),
-    "events": (EVENTS,),
-    "state": (NAMESPACES,),
-    "failures": (FAILURE_GROUPS, FAILED_ATTEMPTS),
-    "approvals": (APPROVALS,),
-    "workers": (WORKERS,),
-    "queues": (QUEUES,),
-    "audit": (AUDIT,),
-    "schedules": (SCHEDULES,),
-}
-"""The lists of each view."""
-
-_FILTERED_ON_SCREEN: Final = ("workers", "queues", "state", "schedules")
-"""Views that read everything; the monitor itself leaves out what does not match."""
+from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 
 _BESIDE_OVERVIEW: Final = (LEASES, SLEEPING, EVENTS, NAMESPACES, FAILURE_GROUPS, APPROVALS)
 """Lists that the overview has in JSON only."""
@@ -56,8 +33,8 @@ _ALWAYS_IN_JSON: Final = (
 def _tables(view: str | None) -> tuple[Table[Any], ...]:
     """The lists of a view, or those of all views."""
     if view is not None:
-        return _TABLES[view]
-    return tuple(dict.fromkeys(table for tables in _TABLES.values() for table in tables))
+        return VIEWS[view].tables
+    return tuple(dict.fromkeys(table for each in VIEWS.values() for table in each.tables))
 
 
 def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
@@ -69,14 +46,14 @@ def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
     """
     if view is None:
         return with_verdict(want_all(_tables(None), 20))
-    if view not in _TABLES:
-        raise InvalidBookmark(f"there is no view {view!r}: use one of {', '.join(_TABLES)}")
+    if view not in VIEWS:
+        raise InvalidBookmark(f"there is no view {view!r}: use one of {', '.join(VIEWS)}")
     sort = AGE_ORDERS.get(sort, sort) if view == "tasks" else sort
     if sort and (view != "tasks" or sort.removeprefix("-") not in TASK_SORTS):
         raise InvalidBookmark(f"only tasks can be printed in another order: by {', '.join(TASK_SORTS)}")
     filtered = VIEW_FILTERS.get(view)
-    if line and (filtered is None or view in _FILTERED_ON_SCREEN):
-        others = [name for name in VIEW_FILTERS if name not in _FILTERED_ON_SCREEN]
+    if line and (filtered is None or filtered.on_screen):
+        others = [name for name, each in VIEW_FILTERS.items() if not each.on_screen]
         raise InvalidBookmark(
             f"the view {view!r} is printed without a filter: only {', '.join(others)} have one"
         )

@@ -15,7 +15,8 @@ from textual.widgets.option_list import Option
 
 from dura.presentation.table import Column
 from dura_tui.dialogs.dialog import Dialog, Paragraph
-from dura_tui.settings.keys import VIEW_KEYS, displayed
+from dura_tui.settings.keys import displayed
+from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.widgets.bars import Tab
 
 Choice = tuple[str, str, Text]
@@ -76,7 +77,7 @@ def view_dialog(tabs: Sequence[Tab], shown: str) -> ChoiceDialog:
             ),
         )
         for tab in tabs
-        for view in VIEW_KEYS
+        for view in VIEW_SPECS
         if view.name == tab.name
     ]
     return ChoiceDialog("Views", choices, shown, "a view's key or enter goes there · esc leaves")

@@ -14,20 +14,22 @@ from dura_tui.actions.requests import Outcome
 if TYPE_CHECKING:
     from dura.presentation.verdict import Problem
     from dura_tui.actions.bulk import Tally
-    from dura_tui.reading.open_store import OpenStore
 
 
 class FromStore(Message):
     """A message about one store. `OpenStore.post` sends it."""
 
-    store: OpenStore
+    sender: object
+    """The open store."""
 
 
 class _Latest(FromStore):
     """A message that replaces a waiting one of its class about the same store."""
 
     def can_replace(self, message: Message) -> bool:
-        return isinstance(message, FromStore) and type(message) is type(self) and message.store is self.store
+        return (
+            isinstance(message, FromStore) and type(message) is type(self) and message.sender is self.sender
+        )
 
 
 class SnapshotArrived(_Latest):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from textual.message import Message
 
@@ -24,18 +24,12 @@ from dura_tui.reading.preload import FirstLook, Source
 from dura_tui.settings.alerts import Alarms
 from dura_tui.settings.config import Settings
 
-if TYPE_CHECKING:
-    from dura_tui.screen.main_screen import MainScreen
-
 _JUDGED_EVERY: Final = 10
 """How many of the monitor's periods pass between two checks. During a storm of failures, one takes 0.2 s of processor time."""
 
 
 class OpenStore:
     """A store, with what the monitor knows of it."""
-
-    main: MainScreen
-    """The screen below whatever dialog is open for this store."""
 
     def __init__(
         self,
@@ -96,7 +90,7 @@ class OpenStore:
 
     def post(self, message: FromStore) -> bool:
         """Give the app a message about this store, from any thread. Returns False if the app has ended."""
-        message.store = self
+        message.sender = self
         return self._post(message)
 
     # --- being shown -------------------------------------------------------------------------------------------------

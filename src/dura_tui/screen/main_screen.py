@@ -25,11 +25,13 @@ from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Outcome, Target
 from dura_tui.dialogs.dialog import Dialog, Result
 from dura_tui.reading.messages import CopyAsked
+from dura_tui.reading.open_store import OpenStore
+from dura_tui.running_app import RunningApp
 from dura_tui.screen.hints import hints
 from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
-from dura_tui.settings.keys import KEYS, PALETTE, VIEWS
-from dura_tui.settings.view_filters import VIEW_FILTERS
+from dura_tui.settings.keys import KEYS, PALETTE
+from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 from dura_tui.views.panes import Panes
 from dura_tui.views.tabs import ALWAYS_USED, tabs, used
 from dura_tui.views.view import View
@@ -47,8 +49,6 @@ from dura_tui.widgets.live_table import LiveTable
 from dura_tui.widgets.store_line import store_line
 
 if TYPE_CHECKING:
-    from dura_tui.app import DuraApp
-    from dura_tui.reading.open_store import OpenStore
     from dura_tui.views.tasks import TasksView
 
 _OUTCOME_SECONDS: Final = 12.0
@@ -62,7 +62,7 @@ class MainScreen(Screen[None]):
         Binding(key.keys, key.action, key.help, show=False, id=key.id) for key in KEYS
     ]
 
-    def __init__(self, dura_app: DuraApp, store: OpenStore) -> None:
+    def __init__(self, dura_app: RunningApp, store: OpenStore) -> None:
         super().__init__()
         self.dura_app = dura_app
         self.store = store  # The app's `store` is the one that is shown now.

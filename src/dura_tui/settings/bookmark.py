@@ -7,8 +7,7 @@ from dataclasses import dataclass
 
 from dura.filters import parse
 from dura.shell import command, quoted_path
-from dura_tui.settings.keys import VIEWS
-from dura_tui.settings.view_filters import VIEW_FILTERS
+from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 
 
 @dataclass(frozen=True, slots=True)

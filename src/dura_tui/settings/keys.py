@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Final
 
 from dura_tui.actions.registry import ACTIONS
+from dura_tui.settings.view_specs import VIEW_SPECS, ViewSpec
 
 # --- what keys are called ---------------------------------------------------------------------------------------------
 
@@ -71,37 +72,6 @@ def displayed(key: str) -> str:
 # --- the keys ---------------------------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class ViewKey:
-    """A view: its key and its names."""
-
-    name: str
-    key: str
-    label: str
-    help: str
-    optional: bool = False
-    """Whether tabs and the list of views leave it out unless the store uses it."""
-
-
-VIEW_KEYS: Final = (
-    ViewKey("overview", "1", "Overview", "totals, throughput, workers, the file"),
-    ViewKey("leases", "2", "Leases", "which worker holds which run, and until when"),
-    ViewKey("sleeping", "3", "Sleeping", "what parked runs wait for, and until when"),
-    ViewKey("tasks", "4", "Tasks", "the list, filtered and sorted"),
-    ViewKey("events", "5", "Events", "awaited with their waiters, and emitted"),
-    ViewKey("state", "6", "State", "namespaces, keys and values"),
-    ViewKey("failures", "7", "Failures", "similar failures, how often, latest message"),
-    ViewKey("approvals", "8", "Approvals", "requests to be answered, the oldest first"),
-    ViewKey("workers", "9", "Workers", "which are alive, what each runs, and how fast"),
-    ViewKey("queues", "0", "Queues", "depth, oldest due, rates, time to drain"),
-    ViewKey("audit", "a", "Audit", "who did what to which task, when and why"),
-    ViewKey("schedules", "h", "Schedules", "when each is due, and its latest tasks", optional=True),
-)
-"""The views in the order of their keys."""
-
-VIEWS: Final = tuple(view.name for view in VIEW_KEYS)
-
-
 @dataclass(frozen=True)
 class Key:
     """A key and what it does."""
@@ -143,7 +113,10 @@ def _group(group: str, *keys: tuple[str, str, str, str]) -> tuple[Key, ...]:
 KEYS: Final = (
     *_group(
         "Views",
-        *((view.key, f"view('{view.name}')", view.label, f"{view.label}: {view.help}") for view in VIEW_KEYS),
+        *(
+            (view.key, f"view('{view.name}')", view.label, f"{view.label}: {view.help}")
+            for view in VIEW_SPECS
+        ),
         ("v", "views", "Views", "All views in a list, with their keys"),
         (":", "jump", "Jump", "Find a task by any part of its key or id"),
         ("-", "last_view", "Last view", "The view before this one"),
@@ -280,7 +253,7 @@ class Keymap:
         key = self._by_action.get(action.removeprefix("screen."))
         return self.shown(key) if key is not None else None
 
-    def for_view(self, view: ViewKey) -> str:
+    def for_view(self, view: ViewSpec) -> str:
         """The key of a view, as the tabs show it; empty if it has none."""
         return self.first(f"view('{view.name}')") or ""
 

@@ -1,4 +1,4 @@
-"""How each view is filtered: its fields, what its free text matches, and what Tab completes."""
+"""Help with a filter line: what Tab completes, and how many tasks match it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from dura.filters import FIELDS, TASK_FIELDS, quoted
+from dura.filters import FIELDS, quoted
 from dura.records import Condition, CountRow, Snapshot
 from dura.states import State
 from dura_tui.actions.registry import ACTIONS
@@ -18,48 +18,6 @@ Words = Mapping[str, Sequence[str]]
 
 _MOST_CANDIDATES: Final = 50
 _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
-_RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts", "parent")
-
-
-@dataclass(frozen=True, slots=True)
-class ViewFilter:
-    """How a view is filtered."""
-
-    fields: tuple[str, ...]
-    text: str
-    """What free text matches."""
-    example: str = ""
-
-    @property
-    def placeholder(self) -> str:
-        """What the empty line says."""
-        return f"{self.example}, or {self.text}" if self.example else self.text
-
-
-VIEW_FILTERS: Final = {
-    "tasks": ViewFilter(TASK_FIELDS, "part of an id, key or parameter", "state:failed name:import_* age>5m"),
-    "leases": ViewFilter(
-        (*_RUN_FIELDS, "worker"), "part of an id, key or parameter", "name:import_* worker:web1* attempts>1"
-    ),
-    "sleeping": ViewFilter(
-        (*_RUN_FIELDS, "event"), "part of an id, key or parameter", "name:import_* event:approved age>1h"
-    ),
-    "approvals": ViewFilter(
-        (*_RUN_FIELDS, "event"), "part of a question or an event's name", "name:refund_* queue:mail"
-    ),
-    "failures": ViewFilter(
-        ("name", "queue", "state", "id", "key", "error", "age", "attempts", "parent"),
-        "part of an id, key or parameter",
-        "name:import_* error:timeout -state:failed",
-    ),
-    "audit": ViewFilter(("actor", "action", "target"), "part of a reason", "actor:ann action:requeue"),
-    "events": ViewFilter((), "part of an event's name"),
-    "workers": ViewFilter((), "part of a worker's id"),
-    "queues": ViewFilter((), "part of a queue's name"),
-    "schedules": ViewFilter((), "part of a schedule's name"),
-    "state": ViewFilter((), "part of a key"),
-}
-"""By view. The overview and a task's detail have no filter of their own."""
 
 
 def known_words(snapshot: Snapshot | None) -> Words:

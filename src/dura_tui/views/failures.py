@@ -17,7 +17,7 @@ from dura.records import Condition, FailureGroup, FailureGroups, FailureKey, Sna
 from dura.states import State
 from dura_tui.actions.requests import Found, Selection, Target
 from dura_tui.format import clip_middle
-from dura_tui.settings.view_filters import VIEW_FILTERS
+from dura_tui.settings.view_specs import VIEW_FILTERS
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.views.selections import together
 from dura_tui.views.view import Hint, View

@@ -21,7 +21,8 @@ from dura.records import AuditPage, AuditQuery, Condition, Snapshot, TaskPage, T
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip_middle
 from dura_tui.running_app import dura_app
-from dura_tui.settings.view_filters import VIEW_FILTERS, Completion, ViewFilter, complete, known_words
+from dura_tui.settings.view_filters import Completion, complete, known_words
+from dura_tui.settings.view_specs import VIEW_FILTERS, ViewFilter
 from dura_tui.views.selections import listed
 from dura_tui.views.view import Hint, View, show_records
 from dura_tui.widgets.bars import Line

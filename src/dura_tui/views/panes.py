@@ -14,7 +14,8 @@ from textual.timer import Timer
 from dura.presentation.table import together
 from dura.records import Snapshot, Want
 from dura_tui.running_app import dura_app
-from dura_tui.settings.keys import VIEWS
+from dura_tui.settings.view_specs import VIEWS
+from dura_tui.views.all_views import make_views
 from dura_tui.views.overview import OverviewView
 from dura_tui.views.view import View
 from dura_tui.widgets.live_table import LiveTable
@@ -35,12 +36,12 @@ class Panes(Horizontal):
 
     def __init__(self) -> None:
         """Begin with the overview. The other views take longer to make, so `add_others` does that later."""
-        overview = OverviewView(id=VIEWS[0])
+        overview = OverviewView(id="overview")
         super().__init__(overview, id="body")
-        self.views: dict[str, View] = {VIEWS[0]: overview}
-        self.tab = self.previous_tab = VIEWS[0]
+        self.views: dict[str, View] = {"overview": overview}
+        self.tab = self.previous_tab = "overview"
         """The view whose tab is marked, and the one before it. A task's detail has no tab."""
-        self.shown = VIEWS[0]
+        self.shown = "overview"
         """The view that has the keys: that of the tab, or `detail`."""
         self._has_room = False
         """Whether a list and a task fit beside each other."""
@@ -54,10 +55,12 @@ class Panes(Horizontal):
     async def add_others(self) -> None:
         """Make all other views."""
         # Loading them takes as long as loading the rest of the monitor.
-        from dura_tui.views.all_views import make_views
         from dura_tui.views.detail import DetailView
 
-        others = {**make_views(VIEWS[1:]), "detail": DetailView(id="detail")}
+        others = {
+            **make_views(name for name in VIEWS if name not in self.views),
+            "detail": DetailView(id="detail"),
+        }
         for view in others.values():
             view.display = False
         await self.mount(*others.values())

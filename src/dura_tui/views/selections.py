@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dura.display import plural
 from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura_tui.actions.requests import Found, Selection, Target
 from dura_tui.views.targets import target_of
-
-if TYPE_CHECKING:
-    from dura_tui.views.view import View
 
 PART: Final = 500
 """Marked tasks that are checked in one read."""
@@ -24,13 +21,11 @@ MOST: Final = 5_000
 """Rows of a list without pages, if all are selected."""
 
 
-def marked(view: View, records: Sequence[Any]) -> Selection | None:
+def marked(noun: str, found: Iterable[Target | None]) -> Selection | None:
     """The targets of marked rows; None if none of them can be acted on."""
-    found = (view.target_of(record) for record in records)
     targets = list(dict.fromkeys(target for target in found if target is not None))
     if not targets:
         return None
-    noun = view.NOUN
     title = plural(len(targets), f"marked {noun}")
     groups = [target.many for target in targets if target.many is not None]
     if groups:

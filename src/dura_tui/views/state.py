@@ -23,7 +23,8 @@ from dura.reserved import RESERVED
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
 from dura_tui.running_app import dura_app
-from dura_tui.settings.view_filters import VIEW_FILTERS, complete
+from dura_tui.settings.view_filters import complete
+from dura_tui.settings.view_specs import VIEW_FILTERS
 from dura_tui.views.namespaces import Branch, branches
 from dura_tui.views.selections import listed
 from dura_tui.views.view import Hint, View

@@ -7,14 +7,9 @@ from typing import Final
 
 from dura.presentation.text import counted
 from dura.records import Snapshot
-from dura_tui.settings.keys import DEFAULT_KEYMAP, VIEW_KEYS, Keymap
+from dura_tui.settings.keys import DEFAULT_KEYMAP, Keymap
+from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.widgets.bars import Tab
-
-_BY_IMPORTANCE: Final = (
-    "overview", "failures", "approvals", "tasks", "workers", "queues", "schedules", "leases", "sleeping",
-    "audit", "events", "state",
-)  # fmt: skip
-"""The order in which an operator who is called at night needs them."""
 
 _URGENT_SECONDS: Final = 30.0
 """From this time before a lease expires until it is taken care of, the leases are as important as failures."""
@@ -22,7 +17,7 @@ _URGENT_SECONDS: Final = 30.0
 _ALERTS: Final = {"approvals": "bold yellow", "failures": "bold red"}
 """Views whose counts need attention."""
 
-ALWAYS_USED: Final = frozenset({"overview", "failures", "tasks", "workers", "queues", "leases"})
+ALWAYS_USED: Final = frozenset(view.name for view in VIEW_SPECS if view.always_used)
 """Views that are useful for every store."""
 
 
@@ -37,7 +32,7 @@ def tabs(
 ) -> list[Tab]:
     """A tab for each view; its count is from the same snapshot as its list. `shown` are those that are used."""
     counts: dict[str, str] = {}
-    ranks = {name: rank for rank, name in enumerate(_BY_IMPORTANCE)}
+    ranks = {view.name: view.rank for view in VIEW_SPECS}
     if snapshot is not None:
         totals, more = snapshot.totals(), not snapshot.counts_exact
         counts = {
@@ -60,7 +55,7 @@ def tabs(
             _ALERTS.get(view.name, ""),
             view.name in shown,
         )
-        for view in VIEW_KEYS
+        for view in VIEW_SPECS
         if view.name in shown or not view.optional
     ]
 

@@ -157,7 +157,9 @@ class View(Vertical):
         table = self.marking()
         if table is None or not table.marks:
             return None
-        return self.matching() if table.marks.everything else marked(self, table.marks.records)
+        if table.marks.everything:
+            return self.matching()
+        return marked(self.NOUN, map(self.target_of, table.marks.records))
 
     def describe_marks(self) -> str:
         """What is marked, for the status line."""

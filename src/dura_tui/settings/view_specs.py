@@ -1,0 +1,196 @@
+"""Every view of the monitor: keys, tabs, filters, bookmarks and `--once` are all made from this table.
+
+Nothing here loads Textual. The class that draws a view is named, and loaded after the first screen.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dura.filters import TASK_FIELDS
+from dura.presentation.lists.audit import AUDIT
+from dura.presentation.lists.events import EVENTS
+from dura.presentation.lists.failures import FAILED_ATTEMPTS, FAILURE_GROUPS
+from dura.presentation.lists.queues import COUNTS, QUEUES
+from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
+from dura.presentation.lists.schedules import SCHEDULES
+from dura.presentation.lists.state import NAMESPACES
+from dura.presentation.lists.tasks import TASKS
+from dura.presentation.lists.workers import WORKERS
+from dura.presentation.table import Table
+
+
+@dataclass(frozen=True, slots=True)
+class ViewFilter:
+    """How a view is filtered."""
+
+    fields: tuple[str, ...]
+    text: str
+    """What free text matches."""
+    example: str = ""
+    on_screen: bool = False
+    """Whether the view reads everything and leaves out what does not match, which `--once` cannot do."""
+
+    @property
+    def placeholder(self) -> str:
+        """What the empty line says."""
+        return f"{self.example}, or {self.text}" if self.example else self.text
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ViewSpec:
+    """A view."""
+
+    name: str
+    key: str
+    help: str
+    drawn_by: str
+    """Its class, as `module:Class` in `dura_tui.views`."""
+    tables: tuple[Table[Any], ...]
+    """The lists that `--once` prints for it."""
+    filter: ViewFilter | None = None
+    rank: int
+    """Where there is no room for all tabs, those with the lowest ranks stay."""
+    always_used: bool = False
+    """Whether it is useful for every store. Others get a tab once they have something to show."""
+    optional: bool = False
+    """Whether the list of views leaves it out too until then."""
+
+    @property
+    def label(self) -> str:
+        """Its title."""
+        return self.name.capitalize()
+
+
+_RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts", "parent")
+_OF_A_TASK: Final = "part of an id, key or parameter"
+
+VIEW_SPECS: Final = (
+    ViewSpec(
+        name="overview",
+        key="1",
+        help="totals, throughput, workers, the file",
+        drawn_by="overview:OverviewView",
+        tables=(COUNTS, QUEUES, WORKERS, FAILED_ATTEMPTS),
+        rank=0,
+        always_used=True,
+    ),
+    ViewSpec(
+        name="leases",
+        key="2",
+        help="which worker holds which run, and until when",
+        drawn_by="runs:LeasesView",
+        tables=(LEASES,),
+        filter=ViewFilter((*_RUN_FIELDS, "worker"), _OF_A_TASK, "name:import_* worker:web1* attempts>1"),
+        rank=7,
+        always_used=True,
+    ),
+    ViewSpec(
+        name="sleeping",
+        key="3",
+        help="what parked runs wait for, and until when",
+        drawn_by="runs:SleepingView",
+        tables=(SLEEPING,),
+        filter=ViewFilter((*_RUN_FIELDS, "event"), _OF_A_TASK, "name:import_* event:approved age>1h"),
+        rank=8,
+    ),
+    ViewSpec(
+        name="tasks",
+        key="4",
+        help="the list, filtered and sorted",
+        drawn_by="tasks:TasksView",
+        tables=(TASKS,),
+        filter=ViewFilter(TASK_FIELDS, _OF_A_TASK, "state:failed name:import_* age>5m"),
+        rank=3,
+        always_used=True,
+    ),
+    ViewSpec(
+        name="events",
+        key="5",
+        help="awaited with their waiters, and emitted",
+        drawn_by="events:EventsView",
+        tables=(EVENTS,),
+        filter=ViewFilter((), "part of an event's name"),
+        rank=10,
+    ),
+    ViewSpec(
+        name="state",
+        key="6",
+        help="namespaces, keys and values",
+        drawn_by="state:StateView",
+        tables=(NAMESPACES,),
+        filter=ViewFilter((), "part of a key", on_screen=True),
+        rank=11,
+    ),
+    ViewSpec(
+        name="failures",
+        key="7",
+        help="similar failures, how often, latest message",
+        drawn_by="failures:FailuresView",
+        tables=(FAILURE_GROUPS, FAILED_ATTEMPTS),
+        filter=ViewFilter(
+            ("name", "queue", "state", "id", "key", "error", "age", "attempts", "parent"),
+            _OF_A_TASK,
+            "name:import_* error:timeout -state:failed",
+        ),
+        rank=1,
+        always_used=True,
+    ),
+    ViewSpec(
+        name="approvals",
+        key="8",
+        help="requests to be answered, the oldest first",
+        drawn_by="runs:ApprovalsView",
+        tables=(APPROVALS,),
+        filter=ViewFilter(
+            (*_RUN_FIELDS, "event"), "part of a question or an event's name", "name:refund_* queue:mail"
+        ),
+        rank=2,
+    ),
+    ViewSpec(
+        name="workers",
+        key="9",
+        help="which are alive, what each runs, and how fast",
+        drawn_by="workers:WorkersView",
+        tables=(WORKERS,),
+        filter=ViewFilter((), "part of a worker's id", on_screen=True),
+        rank=4,
+        always_used=True,
+    ),
+    ViewSpec(
+        name="queues",
+        key="0",
+        help="depth, oldest due, rates, time to drain",
+        drawn_by="queues:QueuesView",
+        tables=(QUEUES,),
+        filter=ViewFilter((), "part of a queue's name", on_screen=True),
+        rank=5,
+        always_used=True,
+    ),
+    ViewSpec(
+        name="audit",
+        key="a",
+        help="who did what to which task, when and why",
+        drawn_by="audit:AuditView",
+        tables=(AUDIT,),
+        filter=ViewFilter(("actor", "action", "target"), "part of a reason", "actor:ann action:requeue"),
+        rank=9,
+    ),
+    ViewSpec(
+        name="schedules",
+        key="h",
+        help="when each is due, and its latest tasks",
+        drawn_by="schedules:SchedulesView",
+        tables=(SCHEDULES,),
+        filter=ViewFilter((), "part of a schedule's name", on_screen=True),
+        rank=6,
+        optional=True,
+    ),
+)
+"""In the order of their keys."""
+
+VIEWS: Final = {view.name: view for view in VIEW_SPECS}
+
+VIEW_FILTERS: Final = {view.name: view.filter for view in VIEW_SPECS if view.filter is not None}
+"""The overview and a task's detail have no filter of their own."""
