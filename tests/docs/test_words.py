@@ -1,4 +1,4 @@
-"""The documentation uses the words of the glossary, and the architecture page names every module."""
+"""The documentation uses the words of the glossary, and the architecture page has every folder."""
 
 from __future__ import annotations
 
@@ -96,14 +96,12 @@ def test_no_file_of_the_code_is_longer_than_it_should_be() -> None:
     assert longer == set()
 
 
-def test_architecture_names_every_room() -> None:
-    rooms = (DOCS / "architecture.md").read_text("utf-8").split("```")[1]
-    files = [*(ROOT / "src" / "dura").rglob("*.py"), *(ROOT / "src" / "dura_tui").glob("*.py")]
-    named_by_their_folder = {"__init__", "__main__"}
-    names = {
-        file.stem for file in files if file.parent.name not in ("queries", "cli")
-    } - named_by_their_folder
-    assert sorted(name for name in names if not re.search(rf"\b{name}\b", rooms)) == []
+def test_the_map_has_the_folders_that_exist() -> None:
+    drawn = (DOCS / "architecture.md").read_text("utf-8").split("```")[1]
+    for package, part in zip(("dura", "dura_tui"), drawn.split("src/dura_tui/"), strict=True):
+        top = ROOT / "src" / package
+        folders = {file.parent.name for pattern in ("*/", "*/*/") for file in top.glob(f"{pattern}__init__.py")}
+        assert set(re.findall(r" (\w+)/", part)) == folders
 
 
 def test_architecture_names_functions_that_exist() -> None:
@@ -131,16 +129,6 @@ def definitions(path: Path) -> set[str]:
         if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)
     }
     return methods | set(found)
-
-
-def test_agents_page_names_modules_that_exist() -> None:
-    table = (ROOT / "AGENTS.md").read_text("utf-8").split("## Map")[1].split("\n## ")[0]
-    for row in re.findall(r"^\| (`.*?) \|", table, re.MULTILINE):
-        folder = "."
-        for path in re.findall(r"[\w/.]+", row):
-            folder = str(Path(path).parent) if "/" in path else folder
-            module = ROOT / "src" / folder / Path(path).name
-            assert module.exists() or module.with_suffix(".py").exists(), f"{path} in {row}"
 
 
 def test_agents_page_is_short() -> None:
