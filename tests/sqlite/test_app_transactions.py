@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from app import test_using
 from app.test_using import INSERT, Atomic, counts
 from dura import Dura, DurableEngine, NotADuraStore, StoreBusy, TransactionError
-from support.stores import plain
+from support.stores import lock_out, plain
 from support.waiting import wait_until
 
 # Fixtures of the shared tests.
@@ -54,6 +56,23 @@ def test_a_thread_that_only_reads_waits_for_the_lock_of_another(
         execute("SELECT * FROM orders").fetchall()
         with pytest.raises(StoreBusy):
             engine.emit_event(event_name="paid")
+
+
+def test_a_search_for_the_own_lock_that_fails_has_found_nothing(shop, path, monkeypatch):
+    class Connections:
+        def __init__(self):
+            self.settings = {}
+
+        def all(self, **_):
+            raise RuntimeError("another version of Django")
+
+    monkeypatch.setitem(sys.modules, "django.db", SimpleNamespace(connections=Connections()))
+    with (
+        closing(DurableEngine(path, busy_timeout_ms=150)) as engine,
+        lock_out(path),
+        pytest.raises(StoreBusy),
+    ):
+        engine.emit_event(event_name="paid")
 
 
 def test_a_transaction_that_has_read_an_old_state_is_told_how_to_begin(shop: Dura, path: Path) -> None:
