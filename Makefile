@@ -8,7 +8,9 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 # Without compiling, which would take most of the time: the tests import only a small part of their packages.
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
-PYTEST := $(BIN)/pytest -n $(TEST_PROCESSES) --dist loadgroup
+# In memory, if there is room. `make soak` uses the disk, and so does `TMPDIR=/tmp make test`.
+TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
+PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) --dist loadgroup
 
 SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
     tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
@@ -131,7 +133,7 @@ counts: $(STAMP) ## Update the table in docs/reliability.md
 	$(BIN)/python docs/counts.py .pytest_cache/counts.json
 
 compat: $(STAMP) ## Run the tests of dura 1.3.0 against this engine
-	$(BIN)/python tests/compat/run.py
+	$(TEST_FILES) $(BIN)/python tests/compat/run.py
 
 keys: $(STAMP) ## Update the table of keys in docs/monitor.md
 	$(BIN)/python docs/keys.py

@@ -54,8 +54,9 @@ class LocalServer:
     """Runs inside a `with` block. The arguments are settings of the server."""
 
     def __init__(self, **settings: object) -> None:
-        # Not in TMPDIR: the path of a socket must be short.
-        self.folder = Path(tempfile.mkdtemp(prefix="dura-pg-", dir="/tmp"))
+        # Not in TMPDIR, but in memory if that is: the path of a socket must be short.
+        parent = "/dev/shm" if Path(tempfile.gettempdir()).is_relative_to("/dev/shm") else "/tmp"
+        self.folder = Path(tempfile.mkdtemp(prefix="dura-pg-", dir=parent))
         self.settings = {"listen_addresses": "", "unix_socket_directories": self.folder, **settings}
         self.url = f"postgresql://dura@/postgres?host={self.folder}"
         self._numbers = count(1)

@@ -13,14 +13,15 @@ python=/usr/bin/python3
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=python3
 
 home=$(mktemp -d "${TMPDIR:-/tmp}/dura check.XXXXXX")
-trap 'rm -rf "$home"' EXIT
+files=$(mktemp -d "$(tests/support/temporary_folder.sh)/dura check.XXXXXX")
+trap 'rm -rf "$home" "$files"' EXIT
 trap 'exit 1' HUP INT TERM
-chmod 755 "$home"
-mkdir "$home/dura" "$home/tmp"
+chmod 755 "$home" "$files"
+mkdir "$home/dura"
 git -c safe.directory='*' ls-files -z --cached --others --exclude-standard | tar -c --null -T - | tar -x -C "$home/dura"
-chown -R nobody "$home/dura" "$home/tmp"
+chown -R nobody "$home/dura" "$files"
 
 cd "$home/dura"
 unset MAKEFLAGS XDG_CACHE_HOME XDG_CONFIG_HOME
-runuser -u nobody -- env -u SHELL USER=nobody LOGNAME=nobody HOME="$home" TMPDIR="$home/tmp" \
+runuser -u nobody -- env -u SHELL USER=nobody LOGNAME=nobody HOME="$home" TMPDIR="$files" \
     PATH=/usr/local/bin:/usr/bin:/bin PIP_NO_CACHE_DIR=1 make PYTHON="$python" "$@"
