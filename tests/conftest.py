@@ -66,7 +66,17 @@ def _runs_on_postgres(item: pytest.Item) -> bool:
     return takes_a_store or item.path.parent.name == "postgres"
 
 
+def _shares_a_fixture_of_its_module(item: pytest.Item) -> bool:
+    return isinstance(item, pytest.Function) and any(
+        definitions[-1].scope == "module" for definitions in item._fixtureinfo.name2fixturedefs.values()
+    )
+
+
+@pytest.hookimpl(tryfirst=True)  # Before xdist reads the groups.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    # Otherwise each process would set the fixture up again.
+    for item in filter(_shares_a_fixture_of_its_module, items):
+        item.add_marker(pytest.mark.xdist_group(item.path.stem))
     if config.getoption("--postgres"):
         items[:] = filter(_runs_on_postgres, items)
     if not config.getoption("--hosted"):

@@ -17,7 +17,7 @@ from dura import DurableEngine
 from hostile.mutations import age, trace
 from hostile.other_user import Visitor, shared_folder, visitor
 
-pytestmark = [pytest.mark.root, pytest.mark.xdist_group("visitor")]
+pytestmark = pytest.mark.root
 
 WRITER = """
 import os, sys

@@ -20,8 +20,6 @@ from support.stores import Address
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-pytestmark = pytest.mark.xdist_group("released stores")
-
 
 @dataclass(frozen=True)
 class Finished:

@@ -17,9 +17,13 @@ import pytest
 def wait_until(condition: Callable[[], object], *, within: float = 60.0) -> None:
     """Wait for a fact, not for a time; give up with an error."""
     deadline = time.monotonic() + within
-    while not condition():
+    while True:
+        before = time.thread_time()
+        if condition():
+            return
         assert time.monotonic() < deadline, "the condition did not come true in time"
-        time.sleep(0.01)
+        # A costly condition, such as a snapshot, must leave the processor to what it waits for.
+        time.sleep(min(max(0.01, 10 * (time.thread_time() - before)), 0.1))
 
 
 def with_own_disks(program: Path, folder: Path, *, within: float) -> str:
