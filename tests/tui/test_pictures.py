@@ -42,20 +42,22 @@ class Scene:
     """What the row says that the cursor is then put on; empty to leave it where it is."""
     more: str = ""
     """Pressed last."""
+    wide: bool = False
+    """Whether a wide screen has another layout, and so a picture of its own: panes side by side, or more columns."""
 
 
 _FAILED: Final = "✗ failed import_catalog"
 _WAITING: Final = "◐ sleeping charge_order"
 
 VIEWS: Final = (
-    *(Scene(view.name, view.key) for view in VIEW_SPECS if not view.optional),
-    Scene("failures-by-step", "7 t"),
-    Scene("detail", "4", _FAILED, "enter"),
-    Scene("timeline", "t"),
-    Scene("timeline-latest", "t"),
-    Scene("detail-waiting", "t escape", _WAITING, "enter"),
-    Scene("timeline-waiting", "t"),
-    Scene("detail-running", "2", "import_catalog", "enter t t"),
+    *(Scene(view.name, view.key, wide=True) for view in VIEW_SPECS if not view.optional),
+    Scene("failures-by-step", "7 t", wide=True),
+    Scene("detail", "4", _FAILED, "enter", wide=True),
+    Scene("timeline", "t", wide=True),
+    Scene("timeline-latest", "t", wide=True),
+    Scene("detail-waiting", "t escape", _WAITING, "enter", wide=True),
+    Scene("timeline-waiting", "t", wide=True),
+    Scene("detail-running", "2", "import_catalog", "enter t t", wide=True),
     Scene("filtered", "4 slash n a m e : i m * enter"),
     Scene("marked", "escape space space"),
     Scene("all-marked", "3 asterisk"),
@@ -84,18 +86,18 @@ DIALOGS: Final = (
     Scene("set", "escape E"),
 )
 QUESTIONS: Final = (
-    Scene("questions", "8"),
+    Scene("questions", "8", wide=True),
     Scene("question", "", "Refund", "enter"),
     Scene("question-answered", "n"),
     Scene("question-form", "escape escape", "hotel", "enter"),
     Scene("question-refused", "tab x"),
-    Scene("detail-question", "escape t"),
+    Scene("detail-question", "escape t", wide=True),
 )
-SCHEDULES: Final = (Scene("schedules", "h"), Scene("run-now", "N"))
+SCHEDULES: Final = (Scene("schedules", "h", wide=True), Scene("run-now", "N"))
 STEPS: Final = (
-    Scene("sleeping-retries", "3"),
-    Scene("detail-throttled", "", "sync_contacts", "enter"),
-    Scene("detail-abandoned", "escape 4", "ship_order", "enter"),
+    Scene("sleeping-retries", "3", wide=True),
+    Scene("detail-throttled", "", "sync_contacts", "enter", wide=True),
+    Scene("detail-abandoned", "escape 4", "ship_order", "enter", wide=True),
     Scene("requeue-abandoned", "R"),
 )
 _TOURS: Final = {
@@ -168,8 +170,14 @@ class Stage:
         return take(self.app)
 
 
+def pictured(scenes: Sequence[Scene], size: tuple[int, int]) -> list[Scene]:
+    """The scenes that have a picture of this size."""
+    return [scene for scene in scenes if scene.wide or size == SIZES[0]]
+
+
 async def walk(path: Path, scenes: Sequence[Scene], theme: str, size: tuple[int, int]) -> dict[str, Styled]:
-    """Pictures of all these scenes, by name."""
+    """Pictures of these scenes, by name, up to the last one that is stored in this size."""
+    scenes = scenes[: scenes.index(pictured(scenes, size)[-1]) + 1]
     source = Fixed(path)
     app = DuraApp(
         SHOWN_PATH, clock=lambda: NOW, open_source=lambda: source, settings=Settings(refresh=60, theme=theme)
@@ -203,7 +211,6 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("views", (80, 24), THEMES),
         ("views", (200, 50), THEMES),
         ("dialogs", (80, 24), THEMES),
-        ("dialogs", (200, 50), THEMES[:1]),
         ("questions", (80, 24), THEMES),
         ("questions", (200, 50), THEMES[:1]),
         ("steps", (80, 24), THEMES[:1]),
@@ -225,7 +232,7 @@ async def test_every_view_and_dialog_looks_as_it_did(
     walks = {theme: await walk(path, _TOURS[tour], theme, size) for theme in themes}
     pictures = {
         scene.name: written({theme: taken[scene.name] for theme, taken in walks.items()})
-        for scene in _TOURS[tour]
+        for scene in pictured(_TOURS[tour], size)
     }
     folder = PICTURES / f"{size[0]}x{size[1]}"
     if os.environ.get("DURA_TEST_PICTURES") == "take":
@@ -239,7 +246,7 @@ async def test_every_view_and_dialog_looks_as_it_did(
 @pytest.mark.parametrize("size", SIZES, ids=["80x24", "200x50"])
 def test_every_stored_picture_is_taken(size: tuple[int, int]) -> None:
     stored = {file.stem for file in (PICTURES / f"{size[0]}x{size[1]}").iterdir()}
-    assert stored == {scene.name for tour in _TOURS.values() for scene in tour}
+    assert stored == {scene.name for tour in _TOURS.values() for scene in pictured(tour, size)}
 
 
 def test_the_store_in_the_pictures_is_the_same_each_time(tmp_path: Path) -> None:
