@@ -7,8 +7,10 @@ import gc
 import os
 import random
 import signal
+import sys
 import threading
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -376,7 +378,16 @@ def test_ctrl_c_while_a_fork_waits_for_an_operation_blocks_nobody(engine: Durabl
     )
     slow.start()
     assert inside.wait(60)
-    raised = threading.Event()
+    raised, forked = threading.Event(), threading.Event()
+
+    def fork_waits() -> bool:
+        stack = traceback.walk_stack(sys._current_frames()[threading.main_thread().ident])
+        return any(frame.f_code.co_name == "before_fork" for frame, _ in stack)
+
+    def interrupt_the_fork() -> None:
+        # With a server, a fork does not wait.
+        wait_until(lambda: fork_waits() or forked.is_set())
+        os.kill(os.getpid(), signal.SIGINT)
 
     def handle(number: int, frame: FrameType | None) -> None:
         raised.set()
@@ -384,14 +395,14 @@ def test_ctrl_c_while_a_fork_waits_for_an_operation_blocks_nobody(engine: Durabl
 
     before = signal.signal(signal.SIGINT, handle)
     try:
-        # The fork is the next time that this thread waits.
-        interrupt = threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT))
+        interrupt = threading.Thread(target=interrupt_the_fork)
         interrupt.start()
         with suppress(KeyboardInterrupt):
             child = os.fork()
             if child == 0:
                 os._exit(0)
             os.waitpid(child, 0)
+            forked.set()
             interrupt.join()
         assert raised.wait(60)
     finally:

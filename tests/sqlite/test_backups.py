@@ -17,6 +17,7 @@ import pytest
 
 from dura import DurableEngine, EngineError, StoreBusy, run_workers
 from dura.monitor import Monitor
+from dura.store.sqlite import connections
 from engine.test_restore import copy
 from sqlite.openers import spawn_at
 from support.claims import claim, started
@@ -168,16 +169,20 @@ def without_log(tmp_path: Path, path: Path) -> Path:
     return path
 
 
-def test_opening_waits_for_whoever_reads_a_store_without_a_log(without_log: Path) -> None:
+def test_opening_waits_for_whoever_reads_a_store_without_a_log(
+    without_log: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     opened: list[DurableEngine] = []
+    refused = threading.Event()
     with plain(without_log) as other:
         other.execute("BEGIN")
         other.execute("SELECT count(*) FROM tasks").fetchall()
         with pytest.raises(StoreBusy, match="keeps a transaction open"):
             DurableEngine(without_log, busy_timeout_ms=50)
         opening = threading.Thread(target=lambda: opened.append(DurableEngine(without_log)))
+        monkeypatch.setattr(connections, "sleep", lambda seconds: (refused.set(), time.sleep(seconds)))
         opening.start()
-        opening.join(0.2)
+        assert refused.wait(60)
         assert not opened
         other.execute("COMMIT")
         opening.join(60)

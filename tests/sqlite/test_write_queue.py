@@ -212,6 +212,14 @@ def test_who_waits_while_its_operation_is_being_run_learns_how_it_ended(
         assert inside.wait(60)
         return wait(request, 0.0)
 
+    def is_taken(request: WriteRequest[Any]) -> bool:
+        """A follower whose time is over asks this before it gives up."""
+        answer = taken(request)
+        late.set()
+        return answer
+
+    taken, late = WriteRequest.taken, threading.Event()
+    monkeypatch.setattr(WriteRequest, "taken", is_taken)
     monkeypatch.setattr(engine.database._queue, "wait", wait_impatiently)
     # However long the leader's own operation takes, it serves the follower too.
     monkeypatch.setattr(database_module, "_LONGEST_BATCH", 3600.0)
@@ -220,7 +228,7 @@ def test_who_waits_while_its_operation_is_being_run_learns_how_it_ended(
     follower = held.call(spawner(engine, "follower"))
     held._release.set()
     assert inside.wait(60)
-    follower.thread.join(0.3)
+    assert late.wait(60)
     assert follower.thread.is_alive(), "it is in the transaction of the leader, and must not give up"
     go_on.set()
     assert leader.ended().error is None

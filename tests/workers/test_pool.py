@@ -8,6 +8,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -408,20 +409,26 @@ def test_a_run_that_is_being_claimed_at_exit_is_given_back_too(
     """Another process gives a run back, and a worker of one that ends as well has begun to look before it was told."""
     task = store.spawn_task(name="job", params=None)
     options = options_of(store)
-    claimed, never = threading.Event(), threading.Event()
+    claimed, awaited = threading.Event(), threading.Event()
     claim = store.claim_next
 
     def claim_slowly(wanted: ClaimRequest) -> ClaimedTask | None:
         found = claim(wanted)
         claimed.set()
-        never.wait(0.5)
+        assert awaited.wait(60)
         return found
+
+    def await_claim(timeout: float) -> bool:
+        worker.claim_lock = lock
+        awaited.set()
+        return lock.acquire(timeout=timeout)
 
     monkeypatch.setattr(store, "claim_next", claim_slowly)
     worker = Worker(options, worker_id="w", max_priority=None)
     thread = threading.Thread(target=worker.work)
     thread.start()
     assert claimed.wait(60)
+    lock, worker.claim_lock = worker.claim_lock, SimpleNamespace(acquire=await_claim)
     options.stop_event.set()
     threads.give_back([worker], os.getpid(), patience=60.0)
     assert state_of(store, task.task_id) == "pending"
