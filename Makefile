@@ -144,13 +144,11 @@ images: $(STAMP) ## Update the images in docs/images
 pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 	DURA_TEST_PICTURES=take $(BIN)/pytest -n 2 tests/tui/test_pictures.py
 
-bench: postgres ## Compare dura with other queues (three hours), and update docs/benchmarks.md
-	@$(PYTHON) -m benchmarks --scale large --publish
-	@$(PYTHON) -m benchmarks.long_tasks --scale large --publish
-	@$(BIN)/python -m benchmarks.postgres --scale large --publish
+bench: postgres ## Compare dura with other queues (about 20 minutes), and update docs/benchmarks.md
+	@$(BIN)/python -m benchmarks --publish
 
-bench-quick: ## The same in small (about three minutes), without the update
-	@$(PYTHON) -m benchmarks --scale quick
+bench-quick: postgres ## The same in small (about two minutes), without the update
+	@$(BIN)/python -m benchmarks --scale quick
 
 clean: ## Remove the virtual environment and caches
 	rm -rf $(VENV) .pytest_cache .hypothesis .mypy_cache .ruff_cache .import_linter_cache

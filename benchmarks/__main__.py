@@ -1,88 +1,121 @@
-"""Measure dura beside other queues: `python -m benchmarks` prints the table as Markdown and saves the results as JSON."""
+"""Measure dura beside other queues, or beside an earlier commit, and print a table. See docs/benchmarks.md."""
 
 from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Sequence
+import time
 from pathlib import Path
+from typing import Final
 
-from benchmarks import plot
-from benchmarks.environments import ROOT, cache_folder
+from benchmarks.environments import ROOT, Environments, Unavailable, cache_folder, git
 from benchmarks.report import publish, report
 from benchmarks.results import Results, load_results
-from benchmarks.row import SCALES, Row
-from benchmarks.rows import ROWS
-from benchmarks.runner import measure
-from benchmarks.systems import ALL
+from benchmarks.row import ROUNDS, SCALES, Row
+from benchmarks.rows import PUBLISHED, ROWS
+from benchmarks.runner import Runner, say, stores_folder
+from benchmarks.systems import System
+
+PAGE: Final = ROOT / "docs" / "benchmarks.md"
+PUBLISHED_RESULTS: Final = ROOT / "benchmarks" / "results.json"
 
 
 def main() -> int:
-    """Run what the arguments ask for."""
-    options = _parser().parse_args()
+    """Run what the arguments ask for. Returns 1 if a measurement failed."""
+    options = _options()
     if options.list:
-        print("\n".join(f"{row.id:16} {row.title}" for row in ROWS))
+        for row in ROWS.values():
+            print(f"{row.id:16} {row.title}{'' if row in PUBLISHED else ' (not published)'}")
         return 0
-    results = load_results(options.read) if options.read else measure_chosen(options, ROWS, "benchmarks")
-    print(report(results))
-    if options.publish:
-        publish("results", report(results))
-        images = ROOT / "docs" / "images"
-        (images / "benchmarks.svg").write_text(plot.bars(results))
-        (images / "benchmarks-claims.svg").write_text(plot.lines(results))
-    return 1 if any(cell.failed for cell in results.cells) else 0
+    if options.rewrite:
+        publish(load_results(PUBLISHED_RESULTS), PAGE)
+        return 0
+    results = Results()
+    try:
+        _measure(options, results)
+    except KeyboardInterrupt:
+        say("\nInterrupted.")
+    finally:
+        if results.rows:
+            print(report(results))
+        done = {name for name, row in results.rows.items() if not any(each.failures for each in row.series)}
+        if left := [name for name in options.rows if name not in done]:
+            say(f"Not measured in every round. To repeat these, use --rows {' '.join(left)}")
+    return 1 if left else 0
 
 
-def measure_chosen(options: argparse.Namespace, rows: Sequence[Row], name: str, **facts: str) -> Results:
-    """Measure the rows and systems that the arguments ask for."""
-    return measure(
-        [row for row in rows if not options.rows or row.id in options.rows],
-        name=name,
-        scale=options.scale,
-        rounds=options.rounds,
-        systems=options.systems,
-        python=options.python,
-        cache=options.cache,
-        into=options.into,
-        facts=facts,
-    )
+def _measure(options: argparse.Namespace, results: Results) -> None:
+    """Add the rows to `results`, and save each at once."""
+    plan = {name: _systems(ROWS[name], options) for name in options.rows}
+    path = PUBLISHED_RESULTS if options.publish else options.cache / "last-run.json"
+    saved = load_results(path) if options.publish else Results()
+    environments = Environments(options.cache, options.python)
+    with stores_folder(options.cache) as folder:
+        # Before the first row, so that a missing package does not end a long run halfway.
+        for system in dict.fromkeys(system for systems in plan.values() for system in systems):
+            try:
+                environments.interpreter(system)
+            except Unavailable as reason:
+                raise SystemExit(f"{system.title}: {reason}. Leave it out with --peers.") from None
+        runner = Runner(folder, environments, options.scale)
+        began = time.monotonic()
+        for number, (name, systems) in enumerate(plan.items(), start=1):
+            say(f"{number:2}/{len(plan)}  {name:16}", end="")
+            result = runner.run(ROWS[name], systems, options.rounds or ROUNDS[options.scale])
+            results.rows[name] = saved.rows[name] = result
+            saved.machine |= runner.facts
+            saved.save(path)
+            if options.publish:
+                publish(saved, PAGE)
+            say("  {}:{:02}".format(*divmod(round(time.monotonic() - began), 60)))
+    say(f"Saved in {path}" + (f" and {PAGE}" if options.publish else ""))
 
 
-def common_arguments(parser: argparse.ArgumentParser, rows: Sequence[Row] = ROWS) -> None:
-    """The arguments that `benchmarks.ablation` and `benchmarks.postgres` have too."""
-    parser.add_argument(
-        "--rows", nargs="+", metavar="ROW", choices=[row.id for row in rows], help="only these rows"
-    )
-    parser.add_argument(
-        "--scale", choices=SCALES, default="full", help="size and duration: %(choices)s (default: full)"
-    )
-    parser.add_argument("--rounds", type=int, metavar="N", help="how often each system is measured")
-    parser.add_argument(
-        "--python", metavar="PATH", help="the interpreter for all systems (default: a Python 3.13)"
-    )
-    parser.add_argument(
-        "--cache",
-        type=Path,
-        default=cache_folder(),
-        metavar="DIR",
-        help="environments, stores and results, on a real disk (default: $DURA_BENCH_CACHE or the user's cache)",
-    )
-    parser.add_argument("--into", type=Path, metavar="FILE", help="add the results to this file")
-    parser.add_argument("--read", type=Path, metavar="FILE", help="measure nothing, report saved results")
-    parser.add_argument("--publish", action="store_true", help="write the tables into docs/benchmarks.md")
+def _systems(row: Row, options: argparse.Namespace) -> list[System]:
+    wanted = options.peers
+    if wanted is None:
+        wanted = [] if options.against else [peer.id for peer in row.peers]
+    earlier = [row.ours.at(options.against)] if options.against else []
+    return [row.ours, *earlier, *(peer for peer in row.peers if peer.id in wanted)]
+
+
+def _options() -> argparse.Namespace:
+    parser = _parser()
+    options = parser.parse_args()
+    if options.rounds is not None and options.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    if options.publish and (options.scale != "full" or options.against or options.peers is not None):
+        parser.error("--publish needs the full scale and all peers, and cannot be combined with --against")
+    if options.against:
+        commit = git("rev-parse", "--verify", "--short", f"{options.against}^{{commit}}")
+        if commit is None:
+            parser.error(f"--against: this repository has no commit {options.against}")
+        options.against = commit
+    options.cache = options.cache.resolve()
+    return options
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    common_arguments(parser)
-    parser.add_argument(
-        "--systems",
-        nargs="+",
-        metavar="SYSTEM",
-        choices=[system.id for system in ALL if not system.on_server],
-        help="only these systems: %(choices)s",
+    add = parser.add_argument
+    peers = sorted({peer.id for row in ROWS.values() for peer in row.peers})
+    published = [row.id for row in PUBLISHED]
+    add("--list", action="store_true", help="list the rows")
+    add("--rows", nargs="+", metavar="ROW", choices=ROWS, default=published, help="default: the published")
+    add("--peers", nargs="*", metavar="PEER", choices=peers, help="only these, or none: %(choices)s")
+    add("--against", metavar="COMMIT", help="compare with this commit instead of the peers")
+    add("--scale", choices=SCALES, default="full", help="size and duration (default: full)")
+    add("--rounds", type=int, metavar="N", help=f"how often to measure (default: {ROUNDS['full']} at full)")
+    add("--publish", action="store_true", help="update benchmarks/results.json and docs/benchmarks.md")
+    add("--rewrite", action="store_true", help="measure nothing; write the page from benchmarks/results.json")
+    add("--python", metavar="PATH", help="the interpreter for all systems (default: a Python 3.13)")
+    add(
+        "--cache",
+        type=Path,
+        default=cache_folder(),
+        metavar="DIR",
+        help="for environments and stores, on a real disk (default: $DURA_BENCH_CACHE or the user's cache)",
     )
-    parser.add_argument("--list", action="store_true", help="list the rows")
     return parser
 
 

@@ -1,11 +1,10 @@
-"""Inserts many tasks by SQL: ten million take minutes, where spawning them would take most of an hour.
+"""Inserts many tasks by SQL: a million take under a minute, where running them would take several.
 
-The rows are those that the engine would have left, this one or dura 1.3.0. Its CHECKs, indexes and triggers stay active.
+The rows are those that the engine would have left. Its CHECKs and indexes stay active.
 """
 
 from __future__ import annotations
 
-import os
 import sqlite3
 import time
 from collections.abc import Mapping
@@ -21,43 +20,37 @@ _SECOND: Final = 10_000
 """Tasks spawned in each second, and inserted by each statement."""
 
 _FAR: Final = "2099-%m-%dT%H:%M:%S"
-"""When leases expire and sleeping tasks are due."""
+"""When the waits of sleeping tasks time out."""
 
-_LARGEST_CACHE: Final = 4 * 2**30
-"""Bytes. With random ids, inserts change all pages of an index, so these should fit into memory."""
-
-ORDERED_IDS: Final = (
-    "printf('%012x7%03x8', :ms + i / 10, i % 10 * 2)",
-    "printf('%012x7%03x8', :ms + i / 10, i % 10 * 2 + 1)",
-    15,
-)
-"""The beginning of a task's and a run's id, which sort by time, and the number of random digits that follow."""
-
-RANDOM_IDS: Final = ("''", "''", 32)
+_CACHE_KIB: Final = 256 * 1024
 
 _MADE: Final = "CREATE TEMP TABLE made (i INTEGER PRIMARY KEY, task TEXT, run TEXT, at TEXT, far TEXT)"
 
+# Ids sort by time, as the engine's do.
 _MAKE: Final = """
     INSERT INTO made
     WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i + 1 < :count)
-    SELECT i, {task} || substr(lower(hex(randomblob(16))), 1, {digits}),
-           {run} || substr(lower(hex(randomblob(16))), 1, {digits}),
+    SELECT i, printf('%012x7%03x8', :ms + i / 10, i % 10 * 2) || substr(lower(hex(randomblob(8))), 2),
+           printf('%012x7%03x8', :ms + i / 10, i % 10 * 2 + 1) || substr(lower(hex(randomblob(8))), 2),
            :second || printf('.%06d+00:00', i * 100), :far || printf('.%06d+00:00', i * 100)
     FROM n
 """
 
-
-def mixed(tasks: int) -> dict[str, int]:
-    """Nine in ten tasks pending; half of the others sleeping, half completed."""
-    few = tasks // 20
-    return {"pending": tasks - 2 * few, "sleeping": few, "completed": few}
-
+_INTO_WAITS: Final = """
+    INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at)
+    SELECT run, 'wait', task, 'event ' || task, far FROM made ORDER BY i
+"""
 
 _COUNT: Final = """
     INSERT OR IGNORE INTO state (namespace, key, value, updated_at)
     VALUES ('dura.counts', json_array('default', 'plain', ?), ?, '')
 """
-"""For stores without triggers, which would have updated the counters."""
+
+
+def mixed(tasks: int) -> dict[str, int]:
+    """The states in a large store: a tenth of the tasks wait for events, and three tenths are pending."""
+    tenth = tasks // 10
+    return {"completed": tasks - 4 * tenth, "sleeping": tenth, "pending": 3 * tenth}
 
 
 def add(path: str, rows: Mapping[str, int]) -> None:
@@ -67,43 +60,40 @@ def add(path: str, rows: Mapping[str, int]) -> None:
 
     Args:
         path: A store whose tables exist and that nobody has open.
-        rows: How many tasks are to be in each state: pending; sleeping until 2099, with a higher priority; running, with
-            a lease until 2099; or completed.
+        rows: How many tasks are to be in each state: pending; completed; or sleeping, each on an event of its own
+            and with a higher priority.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     for pragma in ("journal_mode=DELETE", "journal_mode=OFF", "synchronous=OFF", "temp_store=MEMORY"):
         connection.execute(f"PRAGMA {pragma}").fetchone()
-    connection.execute(f"PRAGMA cache_size=-{_cache() // 1024}")
-    ours = "claim_token" in {row[1] for row in connection.execute("PRAGMA table_info(runs)")}
+    connection.execute(f"PRAGMA cache_size=-{_CACHE_KIB}")
     connection.execute(_MADE)
     connection.execute("BEGIN IMMEDIATE")
     done = 0
     for state, count in rows.items():
-        _add(connection, state, count, done, ours)
+        _add(connection, state, count, done)
         done += count
-    if ours:
-        connection.executemany(_COUNT, [(state, str(count)) for state, count in rows.items()])
+    connection.executemany(_COUNT, [(state, str(count)) for state, count in rows.items()])
     connection.execute("COMMIT")
     connection.execute("PRAGMA journal_mode=WAL").fetchone()
     connection.close()
 
 
-def _add(connection: sqlite3.Connection, state: str, count: int, already: int, ours: bool) -> None:
-    task, run, digits = ORDERED_IDS if ours else RANDOM_IDS
-    make = _MAKE.format(task=task, run=run, digits=digits)
-    into_tasks, into_runs = _into_tasks(state), _into_runs(state, ours=ours)
+def _add(connection: sqlite3.Connection, state: str, count: int, already: int) -> None:
     second = _BEGINNING + -(-already // _SECOND)
     for done in range(0, count, _SECOND):
         times = {"ms": second * 1000, "second": _written(second), "far": _written(second, _FAR)}
         connection.execute("DELETE FROM made")
-        connection.execute(make, {"count": min(_SECOND, count - done), **times})
-        connection.execute(into_tasks)
-        connection.execute(into_runs)
+        connection.execute(_MAKE, {"count": min(_SECOND, count - done), **times})
+        connection.execute(_into_tasks(state))
+        connection.execute(_into_runs(state))
+        if state == "sleeping":
+            connection.execute(_INTO_WAITS)
         second += 1
 
 
 def _into_tasks(state: str) -> str:
-    begun = "at" if state in ("running", "completed") else "NULL"
+    begun = "NULL" if state == "pending" else "at"
     ended, payload = ("at", "'null'") if state == "completed" else ("NULL", "NULL")
     return f"""
         INSERT INTO tasks (task_id, task_name, params, state, attempts, enqueue_at, first_started_at,
@@ -112,27 +102,17 @@ def _into_tasks(state: str) -> str:
     """  # noqa: S608 - constants
 
 
-def _into_runs(state: str, *, ours: bool) -> str:
-    begun, asleep = state in ("running", "completed"), state == "sleeping"
-    values = {"run_id": "run", "task_id": "task", "attempt": "1", "state": f"'{state}'"}
-    values |= {"available_at": "far" if asleep else "at", "priority": str(SLEEPERS_PRIORITY if asleep else 0)}
-    if begun:
-        values |= {"claimed_by": "'bench'", "started_at": "at"}
-    if state == "running" or (begun and not ours):  # the release leaves the lease to a run that has ended
-        values["claim_expires_at"] = "far"
+def _into_runs(state: str) -> str:
+    values = {"run_id": "run", "task_id": "task", "attempt": "1", "state": f"'{state}'", "available_at": "at"}
+    if state != "pending":
+        values |= {"started_at": "at", "claim_token": "1"}
     if state == "completed":
-        values |= {"completed_at": "at", "result": "'null'"}
-    if ours and begun:
-        values["claim_token"] = "1"
-    if ours and asleep:
-        values["sleep_cause"] = "'delay'"
+        values |= {"claimed_by": "'bench'", "completed_at": "at", "result": "'null'"}
+    if state == "sleeping":
+        values |= {"available_at": "far", "priority": str(SLEEPERS_PRIORITY)}
+        values |= {"sleep_cause": "'event'", "wake_event": "'event ' || task"}
     return f"INSERT INTO runs ({', '.join(values)}) SELECT {', '.join(values.values())} FROM made ORDER BY i"  # noqa: S608
 
 
 def _written(second: int, form: str = "%Y-%m-%dT%H:%M:%S") -> str:
     return time.strftime(form, time.gmtime(second))
-
-
-def _cache() -> int:
-    """The size of the page cache: a quarter of the memory, up to what ten million rows need."""
-    return min(_LARGEST_CACHE, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 4)

@@ -1,4 +1,4 @@
-"""The Python for all systems, and a virtual environment for each, created on first use."""
+"""The Python for all systems, and a virtual environment for each set of requirements, created on first use."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks.systems import BASELINE_ON_SERVER, ON_SERVER, System
+from benchmarks.systems import System
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 """The checkout."""
@@ -20,14 +20,10 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 _WANTED: Final = (3, 13)
 """dura 1.3.0 requires it, and all systems should run on the same version."""
 
-_OUR_STORES: Final = ("src/dura/ids.py", "src/dura/store/**/*.py", "src/dura/store/**/*.sql")
-_FILLERS: Final = ("benchmarks/bulk_rows.py", "benchmarks/adapters/*.py")
-"""Files that determine the contents of prepared stores."""
-
 _PYPI_SECONDS: Final = 600
 
 
-class Unavailable(Exception):  # noqa: N818 - the table says it, nobody handles it
+class Unavailable(Exception):  # noqa: N818 - a state, not an error
     """The system cannot be measured on this machine; the message says why."""
 
 
@@ -39,15 +35,14 @@ def cache_folder() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dura-benchmarks"
 
 
-def version_of(python: str | Path) -> tuple[int, int] | None:
-    """An interpreter's version; None if it does not run."""
-    script = "import sqlite3, sys; print(*sys.version_info[:2])"
+def _identity(python: str) -> str | None:
+    """An interpreter's version and location; None if it does not run."""
+    script = "import sqlite3, sys; print(sys.version, sys.base_prefix)"
     try:
         told = subprocess.run([python, "-c", script], capture_output=True, text=True, timeout=30, check=True)
     except (OSError, subprocess.SubprocessError):
         return None
-    major, minor = told.stdout.split()
-    return int(major), int(minor)
+    return told.stdout
 
 
 def _candidates() -> Iterator[str]:
@@ -74,9 +69,9 @@ class Environments:
         self._folder = cache / "environments"
         chosen = [python] if python else _candidates()
         for candidate in chosen:
-            version = version_of(candidate)
-            if version is not None:
-                self.python, self.version = candidate, version
+            identity = _identity(candidate)
+            if identity is not None:
+                self._python, self._identity = candidate, identity
                 return
         raise SystemExit(
             f"{python}: this interpreter does not run, or has no sqlite3. Give another with --python."
@@ -88,42 +83,26 @@ class Environments:
         Raises:
             Unavailable: The system does not run here.
         """
-        if self.version < system.least_python:
-            raise Unavailable("needs Python {}.{} or later".format(*system.least_python))
-        if not system.requirements:
-            return self.python
-        folder = self._folder / self._named(system, " ".join(system.requirements).encode())
+        if system.ours and self._python == sys.executable:
+            return self._python  # The project's environment has what dura needs.
+        digest = hashlib.sha256(" ".join([self._identity, *system.requirements]).encode()).hexdigest()
+        folder = self._folder / digest[:12]
         python, ready = folder / "bin" / "python", folder / "ready"
         if not ready.exists():
             print(f"Making an environment for {system.title} (once) ...", file=sys.stderr, flush=True)
             shutil.rmtree(folder, ignore_errors=True)
             options = ["--ignore-requires-python"] if system.ignores_python else []
-            _run([self.python, "-m", "venv", str(folder)])
+            _run([self._python, "-m", "venv", str(folder)])
             install = [str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-            _run([*install, *options, *system.requirements])
+            _run([*install, "--no-compile", *options, *system.requirements])
             ready.touch()
         return str(python)
 
-    def signature(self, system: System) -> str:
-        """A name that changes with everything that affects a system's stores."""
-        made_by = (
-            " ".join(system.requirements).encode() or (system.commit or "").encode() or _contents(_OUR_STORES)
-        )
-        return self._named(system, made_by + _contents(_FILLERS))
-
     def variables(self, system: System) -> dict[str, str]:
-        """The environment variables for a system's processes, which import `benchmarks` from this checkout.
-
-        Compiled modules are kept in the cache, so that the checkout stays clean.
-        """
-        paths = (
-            [str(self._source(system)), str(ROOT)]
-            if system in (ON_SERVER, BASELINE_ON_SERVER) or not system.requirements
-            else [str(ROOT)]
-        )
+        """The environment variables for a system's processes, which import `benchmarks` from this checkout."""
+        paths = [str(self._source(system)), str(ROOT)] if system.ours else [str(ROOT)]
         return {
             "PYTHONPATH": os.pathsep.join(paths),
-            "PYTHONPYCACHEPREFIX": str(self._folder / "compiled"),
             "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONWARNINGS": "ignore",
         }
@@ -142,15 +121,14 @@ class Environments:
                 Path(unpacked, "src").rename(folder)
         return folder
 
-    def _named(self, system: System, made_by: bytes) -> str:
-        digest = hashlib.sha256(made_by).hexdigest()[:8]
-        return f"{system.id}-py{self.version[0]}.{self.version[1]}-{digest}"
 
-
-def _contents(patterns: tuple[str, ...]) -> bytes:
-    """The contents of all files that match one of the patterns."""
-    paths = sorted(path for pattern in patterns for path in ROOT.glob(pattern))
-    return b"".join(path.read_bytes() for path in paths)
+def git(*arguments: str) -> str | None:
+    """The output of a git command in the checkout; None if it fails, as in a copy without history."""
+    try:
+        done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    return done.stdout.strip()
 
 
 def _run(command: list[str]) -> None:

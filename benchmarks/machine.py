@@ -5,24 +5,38 @@ from __future__ import annotations
 import os
 import platform
 import re
+import sqlite3
+import statistics
 import sys
+import time
+from contextlib import closing
 from pathlib import Path
 
 
 def facts(folder: Path) -> dict[str, str]:
     """Processor, memory, kernel, and the disk that holds the folder."""
     return {
-        "cores": str(os.cpu_count()),
-        "processor": _processor(),
+        "processor": f"{_processor()}, {os.cpu_count()} cores",
         "memory": _memory(),
-        "kernel": f"{platform.system()} {platform.release()}",
-        "disk": disk(folder),
+        "kernel": f"{platform.system()} {platform.release().partition('-')[0]}",
+        "disk": f"{disk(folder)}, {_commit_seconds(folder) * 1000:.2f} ms per commit",
     }
 
 
-def load() -> str:
-    """The load average of the last minute."""
-    return f"{os.getloadavg()[0]:.2f}"
+def _commit_seconds(folder: Path) -> float:
+    """How long a durable commit of one row takes with SQLite alone."""
+    took = []
+    with closing(sqlite3.connect(folder / "commits.db", isolation_level=None)) as connection:
+        connection.execute("PRAGMA journal_mode=WAL")
+        connection.execute("PRAGMA synchronous=FULL")
+        # A short log is overwritten in place, like that of a store in use. A growing one commits more slowly.
+        connection.execute("PRAGMA wal_autocheckpoint=20")
+        connection.execute("CREATE TABLE counter AS SELECT 0 AS value")
+        for _ in range(200):
+            began = time.perf_counter()
+            connection.execute("UPDATE counter SET value = value + 1")
+            took.append(time.perf_counter() - began)
+    return statistics.median(took)
 
 
 def disk(folder: Path) -> str:

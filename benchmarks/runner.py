@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,187 +13,133 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import machine
-from benchmarks.environments import ROOT, Environments, Unavailable
-from benchmarks.prepared import PreparedStores
-from benchmarks.results import Cell, Results, load_results
-from benchmarks.row import SECONDS, Row
-from benchmarks.systems import BARE, BY_ID, System
+from benchmarks.environments import ROOT, Environments, git
+from benchmarks.results import RowResult, Series
+from benchmarks.row import Row
+from benchmarks.systems import System
 
-_TIMEOUTS: Final = {"tiny": 60, "quick": 120, "full": 3_600, "large": 14_400}
-"""Seconds after which a cell is given up."""
+_PREPARING_SECONDS: Final = 600
+_MEASURING_SECONDS: Final = 120
+
+_FAILURES: Final = 2
+"""After so many failed rounds, a system is left out of the rest of its row."""
 
 
-class NoAnswer(Exception):  # noqa: N818 - the table prints it
+class NoAnswer(Exception):  # noqa: N818 - it is recorded, not raised further
     """A measured process ended without an answer; the message says why."""
 
 
-def measure(
-    rows: Sequence[Row],
-    *,
-    name: str,
-    scale: str,
-    rounds: int | None,
-    systems: Sequence[str] | None,
-    python: str | None,
-    cache: Path,
-    into: Path | None,
-    facts: dict[str, str] | None = None,
-) -> Results:
-    """Measure rows, and save the results after each, so that a long run can be interrupted.
-
-    Args:
-        rows: The rows.
-        name: How the file of results is called, with the date, if `into` is not given.
-        scale: How large the stores are and how long the workloads run.
-        rounds: How often each system is measured; by default what the row says.
-        systems: The ids of the systems; by default those of the row.
-        python: The interpreter for all systems.
-        cache: The folder for environments, stores and results.
-        into: A file of results to add to; it keeps its other rows.
-        facts: What to say about the machine besides the usual.
-    """
-    results = load_results(into) if into is not None and into.exists() else Results({})
-    path = into or cache / "results" / f"{name}-{results.started.replace(' ', '-').replace(':', '')}.json"
-    with _alone_in(cache):
-        runner = Runner(cache, Environments(cache, python), scale)
-        results.machine = machine.facts(runner.folder) | (facts or {})
-        results.load[:] = results.load[:1] or [machine.load()]
-        for number, row in enumerate(rows, start=1):
-            print(f"{number}/{len(rows)}  {row.title}", file=sys.stderr, flush=True)
-            results.replace(row.id, runner.run(row, systems, rounds))
-            results.load[1:] = [machine.load()]
-            results.save(path)
-    print(f"saved in {path}", file=sys.stderr)
-    return results
+def say(text: str, end: str = "\n") -> None:
+    """Show progress."""
+    print(text, end=end, file=sys.stderr, flush=True)
 
 
 @contextmanager
-def _alone_in(cache: Path) -> Iterator[None]:
-    """Refuse to run beside another benchmark, which would distort both."""
+def stores_folder(cache: Path) -> Iterator[Path]:
+    """An empty folder for the stores of one run. Refuses to run beside another benchmark, which would distort both."""
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise SystemExit(f"another benchmark is running with the cache {cache}") from None
-        yield
+        folder = cache / "stores"
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        _warn_if_in_memory(folder)
+        try:
+            yield folder
+        finally:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def _warn_if_in_memory(folder: Path) -> None:
+    if machine.in_memory(folder):
+        say(f"{folder} is in memory, where commits cost nothing: figures will mislead")
 
 
 class Runner:
-    """Runs cells on a real disk, below the cache."""
+    """Measures rows, with their stores in a folder."""
 
-    def __init__(self, cache: Path, environments: Environments, scale: str) -> None:
-        self.folder = cache / "stores"
-        self.folder.mkdir(parents=True, exist_ok=True)
-        if machine.in_memory(self.folder):
-            print(
-                f"{self.folder} is in memory, where commits cost nothing: figures will mislead",
-                file=sys.stderr,
-            )
-        self._prepared = PreparedStores(cache / "prepared")
-        self._prepared.remove_unused()
+    def __init__(self, folder: Path, environments: Environments, scale: str) -> None:
+        self.facts = machine.facts(folder)
+        """About the machine, and about the server once a row has used one."""
+        self._folder = folder
         self._environments = environments
         self._scale = scale
 
-    def run(self, row: Row, systems: Sequence[str] | None, rounds: int | None) -> list[Cell]:
+    def run(self, row: Row, systems: Sequence[System], rounds: int) -> RowResult:
         """Measure a row in all its rounds."""
-        wanted = [system for system in row.systems if systems is None or system.id in systems]
-        usual = {system.id: rounds or row.rounds_for(system, self._scale) for system in wanted}
-        cells: list[Cell] = []
-        for number in range(max(usual.values(), default=0)):
-            taking = [system for system in wanted if number < usual[system.id]]
-            first = number % len(taking)
-            taking = taking[first:] + taking[:first]
-            # Systems prepare their stores at the same time, unless only one store fits into memory.
-            alone = row.large and self._scale in ("full", "large")
-            for group in [[system] for system in taking] if alone else [taking]:
-                cells += self._run_together(row, number, group)
-        self._prepared.remove_large()
-        return cells
-
-    def _run_together(self, row: Row, number: int, systems: list[System]) -> list[Cell]:
-        """Let systems prepare at the same time, and measure one after the other (or together, if the row says so)."""
-        cells: list[Cell] = []
+        series = {system: Series(system.title, [{} for _ in range(rounds)]) for system in systems}
+        commit = _commit()
         with ExitStack() as stack:
-            processes: list[MeasuredProcess | str] = []
-            for system in systems:
-                folder = stack.enter_context(
-                    tempfile.TemporaryDirectory(dir=self.folder, ignore_cleanup_errors=True)
-                )
-                try:
-                    command, variables = self._command(row, system, f"{folder}/store.db")
-                except Unavailable as reason:
-                    processes.append(str(reason))
-                    continue
-                started = MeasuredProcess(command, variables, _TIMEOUTS[self._scale])
-                stack.callback(started.close)
-                processes.append(started)
-            measured = [process for process in processes if isinstance(process, MeasuredProcess)]
-            for each in measured:
-                each.wait_until_ready()
-            for each in measured if row.together else ():
-                each.begin()
-            for system, process in zip(systems, processes, strict=True):
-                cell = Cell(row.id, system.id, number, self._scale)
-                if isinstance(process, str):
-                    cell.skipped = process
-                else:
-                    _measure_one(process, cell, begin=not row.together)
-                if cell.failed:
-                    print(f"     {system.title} failed: {cell.failed}", file=sys.stderr, flush=True)
-                cells.append(cell)
-        return cells
+            server = stack.enter_context(self._server()) if row.ours.on_server else None
+            for number in range(rounds):
+                say(".", end="")
+                first = number % len(systems)
+                order = [*systems[first:], *systems[:first]]
+                taking = {each: series[each] for each in order if len(series[each].failures) < _FAILURES}
+                self._round(row, number, taking, server)
+        return RowResult(time.strftime("%Y-%m-%d"), commit, round(os.getloadavg()[0], 2), [*series.values()])
 
-    def _command(self, row: Row, system: System, path: str) -> tuple[list[str], dict[str, str]]:
-        """The command of a measured process, and its environment variables."""
-        environments = self._environments
-        spec: dict[str, Any] = {
+    @contextmanager
+    def _server(self) -> Iterator[str]:
+        """Run the PostgreSQL of the tests, with durable commits. Gives its address."""
+        from tests.postgres.server import LocalServer, programs  # Only these rows need psycopg here.
+
+        version = subprocess.check_output([programs() / "postgres", "--version"], text=True).split()[2]
+        with LocalServer(fsync="on", synchronous_commit="on", search_path="public") as server:
+            _warn_if_in_memory(server.folder)
+            self.facts["server"] = f"PostgreSQL {version}, {machine.disk(server.folder)}"
+            yield server.url
+
+    def _round(self, row: Row, number: int, systems: dict[System, Series], server: str | None) -> None:
+        """Let the systems prepare their stores at the same time, then measure one after the other."""
+        with ExitStack() as stack:
+            processes = []
+            for system in systems:
+                folder = tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True)
+                path = f"{stack.enter_context(folder)}/store.db"
+                processes.append(stack.enter_context(closing(self._start(row, system, path, server))))
+            for process in processes:
+                process.wait_until_ready()
+            for series, process in zip(systems.values(), processes, strict=True):
+                process.begin()
+                try:
+                    answer = process.answer()
+                except NoAnswer as reason:
+                    series.failures.append(str(reason))
+                    say(f"\n{series.title} failed: {reason}")
+                else:
+                    series.rounds[number] = answer["metrics"]
+                    series.python, series.sqlite = answer["python"], answer["sqlite"]
+                process.close()  # Nothing of it may run beside the next system.
+
+    def _start(self, row: Row, system: System, path: str, server: str | None) -> MeasuredProcess:
+        spec = {
             "system": system.id,
             "adapter": system.adapter,
-            "on_server": system.on_server,
-            "without": system.without,
-            "workload": "commits" if system is BARE else row.workload,
+            "journal": system.journal,
+            "server": server,
+            "workload": row.workload,
+            "options": row.options_for(system, self._scale),
             "path": path,
-            "prepared": str(self._prepared.folder),
-            "signature": environments.signature(system),
-            "wait": True,
-            "synchronous": row.synchronous,
-            "options": {"seconds": SECONDS["quick"] / 2}
-            if system is BARE
-            else row.options_for(system, self._scale),
+            "prepared": str(self._folder / "prepared"),
+            "second": False,
         }
-        if system.release is not None:
-            release = BY_ID[system.release]
-            spec["release"] = {
-                "command": [environments.interpreter(release), "-m", "benchmarks.child"],
-                "spec": {
-                    "system": release.id,
-                    "adapter": release.adapter,
-                    "signature": environments.signature(release),
-                },
-                "environment": environments.variables(release),
-            }
-        command = [environments.interpreter(system), "-m", "benchmarks.child", json.dumps(spec)]
-        return command, environments.variables(system)
+        command = [self._environments.interpreter(system), "-m", "benchmarks.child", json.dumps(spec)]
+        return MeasuredProcess(command, self._environments.variables(system))
 
 
-def _measure_one(process: MeasuredProcess, cell: Cell, *, begin: bool) -> None:
-    began = time.monotonic()
-    if begin:
-        process.begin()
-    try:
-        answer = process.answer()
-    except NoAnswer as reason:
-        cell.failed = str(reason)
-        return
-    cell.metrics, cell.durability = answer["metrics"], answer["durability"]
-    cell.python, cell.sqlite = answer["python"], answer["sqlite"]
-    cell.seconds = round(time.monotonic() - began, 3)
+def _commit() -> str:
+    """The commit that the working tree's source belongs to."""
+    changes = " with changes" if git("status", "--porcelain", "src") else ""
+    return (git("rev-parse", "--short", "HEAD") or "unknown") + changes
 
 
 class MeasuredProcess:
@@ -201,11 +148,9 @@ class MeasuredProcess:
     Args:
         command: Runs `benchmarks.child`.
         variables: Environment variables to add to ours.
-        timeout: Seconds that it may take to prepare, and again to measure.
     """
 
-    def __init__(self, command: list[str], variables: dict[str, str], timeout: float) -> None:
-        self._timeout = timeout
+    def __init__(self, command: list[str], variables: dict[str, str]) -> None:
         self._errors = tempfile.TemporaryFile("w+")  # noqa: SIM115 - `close` closes it
         self._process = subprocess.Popen(
             command,
@@ -220,6 +165,8 @@ class MeasuredProcess:
 
     def close(self) -> None:
         """End it, with every process that it started."""
+        if self._errors.closed:
+            return
         if self._process.poll() is None:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.communicate()
@@ -227,7 +174,7 @@ class MeasuredProcess:
 
     def wait_until_ready(self) -> None:
         """Wait until it has prepared its store, or has ended."""
-        self._line()
+        self._line(_PREPARING_SECONDS)
 
     def begin(self) -> None:
         """Let it measure."""
@@ -244,19 +191,19 @@ class MeasuredProcess:
         Raises:
             NoAnswer: It failed, or took too long.
         """
-        line = self._line()
+        line = self._line(_MEASURING_SECONDS)
         if line:
             return dict(json.loads(line))
         code = self._process.wait()
         if code == -signal.SIGKILL:
-            raise NoAnswer(f"no answer within {self._timeout:.0f} s")
+            raise NoAnswer("it took too long, or was killed")
         self._errors.seek(0)
         raise NoAnswer((self._errors.read().strip().splitlines() or [f"exit code {code}"])[-1])
 
-    def _line(self) -> str:
+    def _line(self, seconds: float) -> str:
         """Its next line; empty if it has ended or had to be killed."""
         assert self._process.stdout is not None
-        timer = threading.Timer(self._timeout, os.killpg, (self._process.pid, signal.SIGKILL))
+        timer = threading.Timer(seconds, os.killpg, (self._process.pid, signal.SIGKILL))
         timer.start()
         try:
             return self._process.stdout.readline()

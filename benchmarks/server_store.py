@@ -1,9 +1,9 @@
-"""A store on the server that `benchmarks.postgres` has started: a database of its own, named after the path that a file would have."""
+"""A store on the server that the runner has started: a database of its own, named after the path that a file would have."""
 
 from __future__ import annotations
 
 import hashlib
-import os
+from collections.abc import Callable
 from typing import Any
 
 import psycopg
@@ -15,41 +15,26 @@ class ServerStore(Store):
     """Every system begins with vacuumed tables, fresh statistics, and a checkpoint behind it."""
 
     def address(self) -> str:
-        return _address(_database(self.path))
+        return self._address(_database(self.path))
 
-    def build(self, rows: dict[str, int]) -> None:
-        from tests.postgres import bulk_rows  # It imports dura, which the peers do not have.
+    def _copy_prepared(self, name: str, make: Callable[[Store], None]) -> None:
+        template, database = _database(name), _database(self.path)
+        if not self._execute(f"SELECT 1 FROM pg_database WHERE datname = '{template}'"):  # noqa: S608 - a digest
+            self._execute(f"CREATE DATABASE {template}")
+            make(self._at(name))
+            self._execute("VACUUM ANALYZE", template)
+        self._execute(f"CREATE DATABASE {database} TEMPLATE {template}")
+        self.at_end.callback(self._execute, f"DROP DATABASE {database} WITH (FORCE)")
+        self._execute("CHECKPOINT")
 
-        self._create("template1")
-        with self._opened("FULL"):
-            bulk_rows.add(self.address(), rows)
-        _execute("VACUUM ANALYZE", _database(self.path))
-        _execute("CHECKPOINT")
+    def _address(self, database: str) -> str:
+        return str(self._spec["server"]).replace("/postgres?", f"/{database}?")
 
-    def _copy_prepared(self, title: str, make: Any) -> None:
-        name = f"{self.system}-{title}"
-        template = _database(name)
-        if not _execute(f"SELECT 1 FROM pg_database WHERE datname = '{template}'"):  # noqa: S608 - a digest
-            _execute(f"CREATE DATABASE {template}")
-            make(name)
-            _execute("VACUUM ANALYZE", template)
-        self._create(template)
-        _execute("CHECKPOINT")
-
-    def _create(self, template: str) -> None:
-        _execute(f"CREATE DATABASE {_database(self.path)} TEMPLATE {template}")
-        self.at_end.callback(_execute, f"DROP DATABASE {_database(self.path)} WITH (FORCE)")
+    def _execute(self, sql: str, database: str = "postgres") -> list[Any]:
+        with psycopg.connect(self._address(database), autocommit=True) as connection:
+            cursor = connection.execute(sql)
+            return cursor.fetchall() if cursor.description else []
 
 
 def _database(path: str) -> str:
     return f"store_{hashlib.sha256(path.encode()).hexdigest()[:16]}"
-
-
-def _address(database: str) -> str:
-    return os.environ["DURA_BENCH_SERVER"].replace("/postgres?", f"/{database}?")
-
-
-def _execute(sql: str, database: str = "postgres") -> list[Any]:
-    with psycopg.connect(_address(database), autocommit=True) as connection:
-        cursor = connection.execute(sql)
-        return cursor.fetchall() if cursor.description else []

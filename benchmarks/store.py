@@ -1,20 +1,21 @@
-"""The store that a workload measures: filling it, opening it, its files, and a second process that works on it."""
+"""The store that a workload measures: filling it, opening it, and a second process that works on it."""
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from benchmarks import bulk_rows
 from benchmarks.adapters import Adapter
-from benchmarks.prepared import PreparedStores
 from benchmarks.watching import Watch
 
 _WORKERS: Final = 8
@@ -23,9 +24,6 @@ _BULK: Final = 1000
 _ROW_BYTES: Final = 700
 """What a task takes on the disk, about."""
 
-_SPARE_BYTES: Final = 2 * 10**9
-"""What a large store must leave free on the disk."""
-
 
 class Store:
     """One system's store, in a folder of its own."""
@@ -33,18 +31,21 @@ class Store:
     def __init__(self, spec: dict[str, Any], adapter: type[Adapter], watch: Watch) -> None:
         self.system: str = spec["system"]
         self.path: str = spec["path"]
-        self.file = self.path
-        """The SQLite file, once opened."""
-        self.synchronous: str = spec["synchronous"]
         self.watch = watch
         self.at_end = ExitStack()
         """What to do after the workload."""
         self._spec = spec
         self._adapter = adapter
-        self._prepared = PreparedStores(Path(spec["prepared"]))
-        self._waits: bool = spec.get("wait", False)
-        """Whether to wait for the runner's word before measuring begins."""
-        self._fillings: list[tuple[int, Any, bool]] = []
+        self._wait_for_turn = cache(_wait_for_turn)
+
+    def beside(self, name: str) -> Self:
+        """Another store of the same system, in the same folder."""
+        return self._at(str(Path(self.path).with_name(f"{name}.db")))
+
+    def _at(self, path: str) -> Self:
+        other = copy.copy(self)
+        other.path = path
+        return other
 
     def address(self) -> str:
         """What the system opens."""
@@ -52,10 +53,9 @@ class Store:
 
     @contextmanager
     def open(self, *, workers: int = _WORKERS) -> Iterator[Any]:
-        """Open the store at the measured level of `synchronous`, and return the system's adapter."""
+        """Open the store with durable commits, and return the system's adapter."""
         self.begin()
-        with self._opened(self.synchronous, workers) as adapter:
-            self.file = adapter.file
+        with self._opened("FULL", workers) as adapter:
             yield adapter
             self.watch.read_back(mine=False)
 
@@ -69,89 +69,64 @@ class Store:
         finally:
             adapter.close()
 
-    def fill(self, count: int, *, params: Any = 0, steps: bool = False) -> None:
-        """Fill the store with tasks, spawned by the system itself, before it is opened. Can be called again."""
-        self._fillings.append((count, params, steps))
+    def fill(self, count: int, *, steps: bool = False) -> None:
+        """Fill the store with tasks, spawned by the system itself at its least durable level."""
 
-    def build(self, rows: dict[str, int]) -> None:
-        """Insert tasks by SQL: how many in which state. A store to be upgraded is built by the old release."""
-        self._need_disk(sum(rows.values()))
-        title = "-".join(f"{state}-{count}" for state, count in rows.items() if count)
-        self._copy_prepared(f"rows-{title}", lambda path: self._build(str(path), rows))
-
-    def begin(self) -> None:
-        """Have the store ready, and wait until it is this process's turn to measure. Opening the store calls this."""
-        if self._fillings:
-            fillings, self._fillings = self._fillings, []
-            title = "-".join(
-                f"{count}-{params}{'-steps' if steps else ''}" for count, params, steps in fillings
-            )
-            self._copy_prepared(f"filled-{title}", lambda path: self._fill(str(path), fillings))
-        if self._waits:
-            self._waits = False
-            print(json.dumps({"ready": True}), flush=True)
-            sys.stdin.readline()
-
-    def _copy_prepared(self, title: str, make: Any) -> None:
-        name = f"{self._spec['signature']}-{self._spec.get('without') or ''}-{title}"
-        self._prepared.copy(name, Path(self.path), make)
-
-    def _fill(self, path: str, fillings: list[tuple[int, Any, bool]]) -> None:
-        """Spawn the tasks, at the system's least durable level."""
-        with self._at(path), self._opened(self._adapter.fastest) as system:
-            for count, params, steps in fillings:
+        def make(store: Store) -> None:
+            with store._opened(self._adapter.fastest) as system:
                 if hasattr(system, "spawn_many"):
                     for start in range(0, count, _BULK):
-                        system.spawn_many([params] * min(_BULK, count - start), steps=steps)
+                        system.spawn_many([0] * min(_BULK, count - start), steps=steps)
                 else:
                     for _ in range(count):
-                        system.spawn(params, steps=steps)
+                        system.spawn(0, steps=steps)
 
-    def _build(self, path: str, rows: dict[str, int]) -> None:
-        release = self._spec.get("release")
-        if release is None:
-            with self._at(path), self._opened("FULL"):
-                pass
-            bulk_rows.add(path, rows)
-            return
-        spec = {**self._spec, **release["spec"], "path": path, "release": None, "wait": False}
-        subprocess.run(
-            [*release["command"], json.dumps({**spec, "workload": "builder", "options": {"rows": rows}})],
-            check=True,
-            env={**os.environ, **release["environment"]},
-            stdout=subprocess.DEVNULL,
-        )
-        with self._at(path), self._opened("FULL"):
-            pass  # opening it is the upgrade
+        self._copy_prepared(f"{self.system}-filled-{count}-{steps}", make)
 
-    @contextmanager
-    def _at(self, path: str) -> Iterator[None]:
-        """Use another path meanwhile."""
-        before, self.path = self.path, path
-        try:
-            yield
-        finally:
-            self.path = before
+    def build(self, rows: dict[str, int]) -> None:
+        """Insert tasks into a file of dura's by SQL: how many in which state."""
+
+        def make(store: Store) -> None:
+            self._adapter(store.path, "FULL", _WORKERS).close()
+            bulk_rows.add(store.path, rows)
+
+        self._need_disk(sum(rows.values()))
+        self._copy_prepared(f"{self.system}-built-{'-'.join(map(str, rows.values()))}", make)
+
+    def begin(self) -> None:
+        """Wait until it is this process's turn to measure. Opening the store calls this."""
+        if not self._spec["second"]:
+            self._wait_for_turn()
+
+    def _copy_prepared(self, name: str, make: Callable[[Store], None]) -> None:
+        """Copy a store that is made only once in a run, since that takes longer than most measurements."""
+        prepared = Path(self._spec["prepared"], name)
+        if not prepared.exists():
+            unfinished = Path(self.path).with_name("unfinished")
+            unfinished.mkdir()
+            make(self._at(str(unfinished / "store")))
+            prepared.parent.mkdir(exist_ok=True)
+            unfinished.rename(prepared)
+        for part in prepared.iterdir():
+            target = shutil.copyfile(part, self.path + part.name.removeprefix("store"))
+            # Writing the copy to the disk must not fall into a measurement.
+            with open(target, "rb") as copied:
+                os.fsync(copied.fileno())
 
     def _need_disk(self, tasks: int) -> None:
         folder = Path(self.path).parent
-        needed, free = 2 * tasks * _ROW_BYTES + _SPARE_BYTES, shutil.disk_usage(folder).free
+        needed, free = 3 * tasks * _ROW_BYTES, shutil.disk_usage(folder).free
         if free < needed:
             raise OSError(
                 f"{folder}: a store of {tasks:,} tasks and its copy need {needed / 1e9:.1f} GB, and {free / 1e9:.1f} "
                 "GB are free. Make room, or name another place with --cache."
             )
 
-    def files(self) -> tuple[int, int]:
-        """Bytes of the database file and of its write-ahead log."""
-        self.begin()
-        return _size(self.file), _size(f"{self.file}-wal")
-
     @contextmanager
     def second(self, workload: str, **options: Any) -> Iterator[SecondProcess]:
         """Run another workload on the same store, in a process of its own."""
         self.begin()
-        spec = {**self._spec, "path": self.path, "wait": False, "workload": workload, "options": options}
+        spec = {**self._spec, "path": self.path, "second": True, "workload": workload, "options": options}
         process = subprocess.Popen(
             [sys.executable, "-m", "benchmarks.child", json.dumps(spec)],
             stdin=subprocess.PIPE,
@@ -192,9 +167,11 @@ class SecondProcess:
             raise RuntimeError("the second process ended without an answer")
         return json.loads(line)
 
+    def kill(self) -> None:
+        """End it with SIGKILL."""
+        self._process.kill()
 
-def _size(path: str) -> int:
-    try:
-        return os.stat(path).st_size
-    except FileNotFoundError:
-        return 0
+
+def _wait_for_turn() -> None:
+    print(json.dumps("ready"), flush=True)
+    sys.stdin.readline()

@@ -1,4 +1,4 @@
-"""Sets and reads the durability of connections that a system opens by itself, and counts write locks.
+"""Sets and reads the durability of connections that a system opens by itself.
 
 It replaces `sqlite3.connect` in the measured process, so that it can set the level of `synchronous` for systems that have no
 option for it, and read it back from the connections that did the work.
@@ -13,8 +13,6 @@ import weakref
 from typing import Any, Final
 
 _LEVELS: Final = {0: "OFF", 1: "NORMAL", 2: "FULL", 3: "EXTRA"}
-_LOCKING: Final = ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE")
-_WRITING: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
 
 
 class Watch:
@@ -23,9 +21,6 @@ class Watch:
     def __init__(self) -> None:
         self.synchronous: str | None = None
         """The level to set on each new connection; None to leave it."""
-        self.tracing = False
-        """Whether new connections count their write locks."""
-        self.locks = 0
         self._connections: list[tuple[int, weakref.ref[sqlite3.Connection]]] = []
         self._levels: set[str] = set()
         self._journals: set[str] = set()
@@ -49,8 +44,6 @@ class Watch:
         self._connections.append((threading.get_ident(), weakref.ref(connection)))
         if self.synchronous is not None:
             connection.execute(f"PRAGMA synchronous={self.synchronous}")
-        if self.tracing:
-            connection.set_trace_callback(_counter(self, connection))
 
     def forget(self) -> None:
         """Forget the connections so far, which filled the store."""
@@ -69,17 +62,6 @@ class Watch:
             except module.Error:
                 continue  # closed, or bound to its thread, which has read it already
 
-    def ask(self, pragma: str) -> int:
-        """The value of a PRAGMA, from a connection that allows other threads."""
-        for _, reference in tuple(self._connections):
-            connection = reference()
-            if connection is not None:
-                try:
-                    return int(connection.execute(f"PRAGMA {pragma}").fetchone()[0])
-                except sys.modules["sqlite3"].Error:
-                    continue  # closed, or bound to its thread
-        raise RuntimeError(f"no connection can be asked for its {pragma}")
-
     def add(self, durability: dict[str, list[str]]) -> None:
         """Add the levels that another process has read."""
         self._levels.update(durability["synchronous"])
@@ -89,15 +71,11 @@ class Watch:
         """All levels that were read."""
         return {"synchronous": sorted(self._levels), "journal": sorted(self._journals)}
 
+    def verify(self, journal: str) -> None:
+        """Check that every connection that was read had `synchronous=FULL` and this journal mode.
 
-def _counter(watch: Watch, connection: sqlite3.Connection) -> Any:
-    held = weakref.ref(connection)
-
-    def note(statement: str) -> None:
-        text = statement.lstrip().upper()
-        open_connection = held()
-        alone = open_connection is not None and not open_connection.in_transaction
-        if text.startswith(_LOCKING) or (alone and text.startswith(_WRITING)):
-            watch.locks += 1
-
-    return note
+        Raises:
+            RuntimeError: One had not, or none was read.
+        """
+        if (self._levels, self._journals) != ({"FULL"}, {journal}):
+            raise RuntimeError(f"expected FULL and {journal}, but read back {self.durability()}")

@@ -18,14 +18,12 @@ class Adapter(Protocol):
 
     fastest: ClassVar[str]
     """The `synchronous` level at which the store is filled before anything is measured."""
-    file: str
-    """The SQLite file."""
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
         """Open the store, and create it if necessary.
 
         Args:
-            path: The file, the folder for a system that wants one, or the URL of a database.
+            path: The file, or the URL of a database.
             synchronous: The level that is asked for. Systems without such an option have had it executed on each new
                 connection already (`watching`), and need to do something only if they set a level of their own.
             workers: How many workers a pool will have, for systems that must know early.

@@ -1,10 +1,13 @@
-"""Absurd with the threads of its own worker, which claims in batches. It polls every 10 ms instead of every 250."""
+"""Absurd, polling every 10 ms instead of every 250.
+
+Each worker has a client, and so a connection, of its own. That is faster than the threads of one client, which share one.
+"""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from typing import Any, ClassVar
 
 import psycopg
@@ -23,7 +26,7 @@ class System:
     fastest: ClassVar[str] = "FULL"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        self.file = path
+        self._address = path
         self._app = Absurd(path, queue_name=_QUEUE)
         with psycopg.connect(path, autocommit=True) as connection:
             if connection.execute("SELECT to_regnamespace('absurd')").fetchone() == (None,):
@@ -35,15 +38,16 @@ class System:
 
     @contextmanager
     def pool(self, workers: int, job: Job) -> Iterator[None]:
-        self._app.register_task("task")(lambda params, context: job(params, context.step))
-        options = {"concurrency": workers, "poll_interval": _POLL_SECONDS}
-        pool = threading.Thread(target=self._app.start_worker, kwargs=options)
-        pool.start()
-        try:
+        with ExitStack() as stack:
+            for _ in range(workers):
+                client = stack.enter_context(closing(Absurd(self._address, queue_name=_QUEUE)))
+                client.register_task("task")(lambda params, context: job(params, context.step))
+                options = {"concurrency": 1, "poll_interval": _POLL_SECONDS}
+                worker = threading.Thread(target=client.start_worker, kwargs=options)
+                worker.start()
+                stack.callback(worker.join)
+                stack.callback(client.stop_worker)
             yield
-        finally:
-            self._app.stop_worker()
-            pool.join()
 
     def close(self) -> None:
         self._app.close()

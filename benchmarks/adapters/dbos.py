@@ -17,6 +17,7 @@ if sqlite3.sqlite_version_info < (3, 42):
     sys.modules["sqlite3.dbapi2"] = pysqlite3.dbapi2
 
 import asyncio
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
@@ -29,6 +30,7 @@ from benchmarks.turn import PAUSE_SECONDS, async_reply
 _QUEUE = "bench"
 _POLL_SECONDS = 0.01
 _jobs: list[Job] = []
+_has_job = threading.Event()
 
 
 @DBOS.step()  # type: ignore[untyped-decorator]
@@ -38,6 +40,7 @@ def _step(name: str, compute: Any) -> Any:
 
 @DBOS.workflow()  # type: ignore[untyped-decorator]
 def _task(params: Any) -> None:
+    _has_job.wait()  # DBOS recovers workflows at its launch, before `pool` is called.
     _jobs[-1](params, _step)
 
 
@@ -57,7 +60,6 @@ class System:
     fastest: ClassVar[str] = "OFF"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        self.file = path
         DBOS(
             config={
                 "name": "bench",
@@ -75,7 +77,8 @@ class System:
     @contextmanager
     def pool(self, workers: int, job: Job) -> Iterator[None]:
         _jobs.append(job)
-        DBOS.register_queue(_QUEUE, **self.queue_options(workers))
+        _has_job.set()
+        DBOS.register_queue(_QUEUE, polling_interval_sec=_POLL_SECONDS)
         yield
 
     @contextmanager
@@ -84,9 +87,6 @@ class System:
         workflow = {"turns": _turns}[shape]
         with asyncio.Runner() as runner:
             yield lambda size: runner.run(workflow(size))
-
-    def queue_options(self, workers: int) -> dict[str, float]:
-        return {"polling_interval_sec": _POLL_SECONDS}
 
     def close(self) -> None:
         DBOS.destroy()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from typing import Any, ClassVar
 
 from benchmarks.adapters import Job
@@ -18,19 +18,12 @@ class System(Engine):
     fastest: ClassVar[str] = "NORMAL"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        super().__init__(path, DurableEngine(path, synchronous=synchronous))
-
-    def pool(self, workers: int, job: Job) -> AbstractContextManager[None]:
-        return self._pool(job, worker_count=workers)
-
-    def spread(self, workers: int, processes: int, job: Job) -> AbstractContextManager[None]:
-        """Run a pool in several processes, which import the job."""
-        return self._pool(job, worker_count=workers, processes=processes, shutdown_grace_secs=0.1)
+        super().__init__(DurableEngine(path, synchronous=synchronous))
 
     @contextmanager
-    def _pool(self, job: Job, **options: Any) -> Iterator[None]:
+    def pool(self, workers: int, job: Job) -> Iterator[None]:
         stop = threading.Event()
-        terms = {"handle_signals": False, "stop_event": stop, **options}
+        terms = {"handle_signals": False, "stop_event": stop, "worker_count": workers}
         pool = threading.Thread(
             target=run_workers, args=(self.engine,), kwargs={"handlers": handlers(job), **terms}
         )

@@ -18,7 +18,7 @@ class System(Engine):
     fastest: ClassVar[str] = "OFF"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        super().__init__(path, DurableEngine(path))
+        super().__init__(DurableEngine(path))
 
     @contextmanager
     def pool(self, workers: int, job: Job) -> Iterator[None]:

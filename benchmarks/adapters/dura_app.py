@@ -19,7 +19,7 @@ class System(Engine):
     fastest: ClassVar[str] = "NORMAL"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        super().__init__(path, DurableEngine(path, synchronous=synchronous))
+        super().__init__(DurableEngine(path, synchronous=synchronous))
         self.app = Dura(path)
         self.app.use(self.engine)
 
@@ -71,6 +71,9 @@ class System(Engine):
 
         with self.workers(4):
             yield lambda size: self.app.tasks[shape].spawn(size).result(PATIENCE_SECONDS)
+
+    def spawn(self, params: Any, *, steps: bool = False) -> None:
+        self.spawn_many([params], steps=steps)
 
     def spawn_many(self, params: Sequence[Any], *, steps: bool = False) -> None:
         """Spawn several tasks in one call."""

@@ -17,7 +17,6 @@ class System:
     fastest: ClassVar[str] = "OFF"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        self.file = path
         self._huey = SqliteHuey(filename=path)
         self._job: Job | None = None
 
@@ -30,10 +29,6 @@ class System:
 
     def spawn(self, params: Any, *, steps: bool = False) -> None:
         self._plain(params)
-
-    def done(self) -> int:
-        """Minus the number of waiting tasks, since the store keeps no others."""
-        return -int(self._huey.pending_count())
 
     @contextmanager
     def pool(self, workers: int, job: Job) -> Iterator[None]:

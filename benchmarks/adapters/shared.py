@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -16,8 +15,7 @@ Handler = Callable[[DurableEngine, ClaimedTask], None]
 class Engine:
     """An open store of either version."""
 
-    def __init__(self, path: str, engine: DurableEngine) -> None:
-        self.file = path
+    def __init__(self, engine: DurableEngine) -> None:
         self.engine = engine
 
     def spawn(self, params: Any, *, steps: bool = False) -> None:
@@ -27,20 +25,12 @@ class Engine:
         """Claim a run, for an hour."""
         return self.engine.claim_task(worker_id="bench", timeout_secs=3600) is not None
 
-    def done(self) -> int:
-        """How many tasks are completed."""
-        return self.engine.task_counts_by_state().get("completed", 0)
-
-    def cleanup(self) -> int:
-        """Remove all tasks that have ended."""
-        return self.engine.cleanup(ttl=timedelta(0))
-
     def close(self) -> None:
         self.engine.close()
 
 
 def handlers(job: Job) -> Mapping[str, Handler]:
-    """The handlers of tasks with and without steps. Other processes can import them if they can import the job."""
+    """The handlers of tasks with and without steps."""
     return {"plain": partial(_plain, job), "steps": partial(_steps, job)}
 
 

@@ -1,51 +1,32 @@
-"""The time of a claim, by the size of the store."""
+"""The time of a claim in a large store, and in one that has only the tasks to be claimed."""
 
 from __future__ import annotations
 
 import statistics
 import time
-from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
+from benchmarks import bulk_rows
 from benchmarks.store import Store
 
-_BLOCKS, _BLOCK = 10, 20
-_WARMING = 20
-_CLAIMABLE = _WARMING + _BLOCKS * _BLOCK
-_LEAST = 3
-"""Claims that each block has, however long they take."""
-
-_PATIENCE = 0.5
-"""Seconds after which a block ends early."""
+_BLOCKS, _BLOCK = 20, 20
 
 
-def run(store: Store, *, mix: str, sizes: list[int]) -> dict[str, float]:
-    """`mix`: the state of most tasks. The sizes are measured in turn, in blocks of claims."""
-    paths = {size: str(Path(store.path).with_name(f"store-{size}.db")) for size in sizes}
-    for size, store.path in paths.items():
-        store.build({mix: size, "pending": max(size if mix == "pending" else 0, _CLAIMABLE)})
-    took: dict[int, list[float]] = {size: [] for size in sizes}
-    with ExitStack() as stack:
-        systems: dict[int, Any] = {}
-        for size, store.path in paths.items():
-            systems[size] = stack.enter_context(store.open())
-            _claims(systems[size], _WARMING)
-            store.watch.read_back(mine=True)
-        for _ in range(_BLOCKS):
-            for size, system in systems.items():
-                took[size] += _claims(system, _BLOCK)
-    medians = {size: statistics.median(seconds) for size, seconds in took.items()}
-    metrics = {f"claim {size}": seconds for size, seconds in medians.items()}
-    return {**metrics, "growth": max(medians.values()) / medians[sizes[0]]}
+def run(store: Store, *, size: int) -> dict[str, float]:
+    """The stores take turns, in blocks of claims. The first block of each only warms up."""
+    empty = store.beside("empty")
+    empty.build({"pending": (_BLOCKS + 1) * _BLOCK})
+    store.build(bulk_rows.mixed(size))
+    took: dict[str, list[float]] = {"an empty store": [], "large": []}
+    with empty.open() as small, store.open() as large:
+        for _ in range(_BLOCKS + 1):
+            took["an empty store"] += [_claim(small) for _ in range(_BLOCK)]
+            took["large"] += [_claim(large) for _ in range(_BLOCK)]
+    return {name: statistics.median(seconds[_BLOCK:]) for name, seconds in took.items()}
 
 
-def _claims(system: Any, count: int) -> list[float]:
-    """The duration of each claim, in seconds."""
-    took: list[float] = []
-    while len(took) < count and (len(took) < _LEAST or sum(took) < _PATIENCE):
-        began = time.perf_counter()
-        claimed = system.claim()
-        took.append(time.perf_counter() - began)
-        assert claimed
-    return took
+def _claim(system: Any) -> float:
+    began = time.perf_counter()
+    if not system.claim():
+        raise RuntimeError("there was no task to claim: build a larger store")
+    return time.perf_counter() - began

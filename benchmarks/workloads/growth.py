@@ -15,11 +15,14 @@ def run(store: Store, *, shape: str, size: int) -> dict[str, float]:
     with store.open() as system, system.long_task(shape) as complete:
         complete(1)
         before = _peak_bytes()
-        for name, count in (("small", size // 10), ("large", size)):
+        for time_key, memory_key, count in (
+            ("a tenth of the size", "memory for a tenth", size // 10),
+            ("large", "large memory", size),
+        ):
             began = time.perf_counter()
             complete(count)
-            metrics[name] = time.perf_counter() - began
-            metrics[f"{name} memory"] = _peak_bytes() - before
+            metrics[time_key] = time.perf_counter() - began
+            metrics[memory_key] = _peak_bytes() - before
     return metrics
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack
-from pathlib import Path
 
 from benchmarks.store import Store
 
@@ -13,16 +12,13 @@ _HEAD_START = 0.1
 
 
 def run(store: Store, *, seconds: float, tasks: int) -> dict[str, float]:
-    rates = {}
-    base = store.path
-    for pools, workers in ((1, 8), (4, 2)):
-        store.path = str(Path(base).with_name(f"store-{pools}.db"))
-        store.fill(tasks)
-        rates[pools] = together(store, pools, workers, seconds)
-    return {"one": rates[1], "four": rates[4], "share": rates[4] / rates[1]}
+    other = store.beside("other")
+    store.fill(tasks)
+    other.fill(tasks)
+    return {"1 process of 8": _together(store, 1, 8, seconds), "four": _together(other, 4, 2, seconds)}
 
 
-def together(store: Store, pools: int, workers: int, seconds: float) -> float:
+def _together(store: Store, pools: int, workers: int, seconds: float) -> float:
     with ExitStack() as stack:
         others = [stack.enter_context(store.second("pool", workers=workers)) for _ in range(pools)]
         for other in others:

@@ -1,4 +1,4 @@
-"""The benchmarks run, their large stores are sound, and their report is complete."""
+"""The benchmarks run, their large stores are sound, and their page says what was measured. No test judges a time."""
 
 from __future__ import annotations
 
@@ -14,146 +14,140 @@ import pytest
 from dura import DurableEngine
 
 ROOT = Path(__file__).parents[2]
+PAGE = ROOT / "docs" / "benchmarks.md"
 
-EACH_IN_A_FORK = """
-import os, sqlite3, sys, threading
-from benchmarks import mechanisms
-
-def work(path):
-    from dura import DurableEngine, run_workers
-    engine, stop = DurableEngine(path), threading.Event()
-    def handler(engine, task):
-        engine.checkpoint(task_id=task.task_id, step_name="a", fn=int)
-        engine.checkpoint(task_id=task.task_id, step_name="b", fn=int)
-        engine.spawn_task(name="last", params=None, idempotency_key="last")
-    handlers = {"job": handler, "last": lambda engine, task: stop.set()}
-    other = sqlite3.connect(path, check_same_thread=False)
-    other.execute("BEGIN IMMEDIATE")
-    threading.Timer(0.05, other.rollback).start()
-    engine.spawn_many([{"name": "job", "params": None}] * 5)
-    run_workers(engine, handlers=handlers, worker_count=2, handle_signals=False, stop_event=stop)
-
-for mechanism in mechanisms.MECHANISMS:
-    child = os.fork()
-    if child == 0:
-        mechanism.off()
-        work(f"{sys.argv[1]}/{mechanism.id}.db")
-        os._exit(len(mechanisms.unused))
-    assert os.waitpid(child, 0)[1] == 0, mechanism.id
-print(len(mechanisms.MECHANISMS))
-"""
+ONE_ROW_PER_WORKLOAD = (
+    "steps", "waiting", "processes", "spawn", "latency", "recovery", "claims", "first-screen", "monitor",
+    "async-steps", "async-waiting", "replay", "turns", "growth-children",
+)  # fmt: skip
 
 
 @pytest.fixture
 def harness(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Imports a module of the benchmarks, which are not installed."""
     monkeypatch.syspath_prepend(str(ROOT))
-    return importlib.import_module
+    return lambda name: importlib.import_module(f"benchmarks.{name}")
 
 
-def run(module: str, tmp_path: Path, *arguments: str) -> tuple[str, list[dict[str, Any]]]:
-    """Run a command of the benchmarks. Returns its output and the saved cells."""
-    kept = tmp_path / "results.json"
-    command = [sys.executable, "-m", module, "--scale", "tiny", "--rounds", "1", *arguments]
-    places = ["--python", sys.executable, "--cache", str(tmp_path / "cache"), "--into", str(kept)]
-    done = subprocess.run([*command, *places], cwd=ROOT, capture_output=True, text=True, timeout=60)
+@pytest.fixture
+def page(tmp_path: Path) -> Path:
+    copy = tmp_path / "benchmarks.md"
+    copy.write_bytes(PAGE.read_bytes())
+    return copy
+
+
+def row_result(harness: Any, key: str, **rounds: list[float]) -> Any:
+    """A row in which each named system has measured these values."""
+    results = harness("results")
+    series = [results.Series(title, [{key: value} for value in values]) for title, values in rounds.items()]
+    return results.RowResult("2026-01-01", "abc1234", 1.0, series)
+
+
+@pytest.mark.parametrize("row", ONE_ROW_PER_WORKLOAD)
+def test_row_is_measured_and_reported(row: str, tmp_path: Path, harness: Any) -> None:
+    command = [sys.executable, "-m", "benchmarks", "--scale", "tiny", "--rows", row, "--peers"]
+    places = ["--python", sys.executable, "--cache", str(tmp_path)]
+    done = subprocess.run([*command, *places], cwd=ROOT, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
-    return done.stdout, json.loads(kept.read_text())["cells"]
+
+    definition = harness("rows").ROWS[row]
+    [series] = json.loads((tmp_path / "last-run.json").read_text())["rows"][row]["series"]
+    keys = {key for measure in definition.measures for key in (measure.key, measure.reference) if key}
+    assert keys <= series["rounds"][0].keys()
+    assert f"| {definition.title}" in done.stdout
+    assert not (tmp_path / "stores").exists()
 
 
-def test_one_tiny_row_is_measured_and_reported(tmp_path: Path) -> None:
-    report, cells = run("benchmarks", tmp_path, "--rows", "drain-full-8", "--systems", "dura", "bare")
-
-    assert {cell["system"]: cell["durability"]["synchronous"] for cell in cells} == {
-        "dura": ["FULL"],
-        "bare": ["FULL"],
-    }
-    assert all(cell["metrics"]["rate"] > 0 for cell in cells)
-    assert "| no-op tasks/s, FULL, 8 workers" in report
-    assert not list((tmp_path / "cache" / "stores").iterdir())
+def test_every_workload_is_tried(harness: Any) -> None:
+    rows = harness("rows").ROWS
+    assert {rows[name].workload for name in ONE_ROW_PER_WORKLOAD} == {row.workload for row in rows.values()}
 
 
-def test_functions_with_a_context_are_measured(tmp_path: Path) -> None:
-    _, [cell] = run("benchmarks", tmp_path, "--rows", "map")
-    assert cell["metrics"]["ratio"] > 0
-
-
-def test_long_tasks_are_measured_against_their_targets(tmp_path: Path) -> None:
-    rows = ["replay", "growth-children"]
-    report, cells = run("benchmarks.long_tasks", tmp_path, "--rows", *rows, "--systems", "dura-functions")
-    assert [cell["row"] for cell in cells] == rows
-    assert "at most 3.00 x ordinary" in report
-    assert "at most 15.00 x time for 100" in report
-
-
-def test_results_of_other_rows_are_kept_when_a_row_is_measured_again(tmp_path: Path) -> None:
-    run("benchmarks", tmp_path, "--rows", "counts", "--systems", "dura")
-    _, cells = run("benchmarks", tmp_path, "--rows", "bulk", "--systems", "dura")
-    assert [cell["row"] for cell in cells] == ["counts", "bulk"]
-
-
-def test_the_engine_is_measured_with_and_without_a_mechanism(tmp_path: Path) -> None:
-    report, cells = run(
-        "benchmarks.ablation", tmp_path, "--without", "group-commit", "--rows", "drain-full-8"
-    )
-    assert [cell["system"] for cell in cells] == ["dura", "dura-without"]
-    assert "| group commit" in report
-
-
-def test_every_mechanism_can_be_switched_off_and_is_one_that_pools_use(tmp_path: Path) -> None:
-    """Each in its own process. This fails if the engine no longer has, or no longer calls, what is replaced."""
-    environment = {"PYTHONPATH": f"{ROOT / 'src'}:{ROOT}"}
-    command = [sys.executable, "-c", EACH_IN_A_FORK, str(tmp_path)]
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 0, done.stderr
-    assert int(done.stdout) > 0
-
-
-def test_a_built_store_is_one_that_the_engine_could_have_left(tmp_path: Path, harness: Any) -> None:
+def test_built_store_is_one_that_the_engine_could_have_left(tmp_path: Path, harness: Any) -> None:
     path = str(tmp_path / "store.db")
     DurableEngine(path).close()
-    rows = {"completed": 300, "running": 200, "sleeping": 12_000, "pending": 50}
-    harness("benchmarks.bulk_rows").add(path, rows)
+    rows = {"completed": 300, "sleeping": 12_000, "pending": 50}
+    harness("bulk_rows").add(path, rows)
 
     engine = DurableEngine(path)
     assert engine.check() == ()
     assert engine.task_counts_by_state() == rows
     assert engine.ready_run_count() == rows["pending"]
     claimed = [engine.claim_task(worker_id="w", timeout_secs=60) for _ in range(rows["pending"] + 1)]
-    assert claimed.pop() is None, "leases and sleepers must be far from their time"
+    assert claimed.pop() is None, "sleepers must be far from their time"
     ids = [task.task_id for task in claimed if task is not None]
     assert ids == sorted(ids), "ids must sort by time, as the engine's do"
     engine.close()
 
 
-def test_a_ratio_is_calculated_in_each_round(harness: Any) -> None:
-    results, cell = harness("benchmarks.results"), harness("benchmarks.results").Cell
-    halved_in_the_second_round = [
-        ("dura", 0, 400.0),
-        ("huey", 0, 200.0),
-        ("dura", 1, 200.0),
-        ("huey", 1, 100.0),
-    ]
-    cells = [
-        cell("row", system, number, "tiny", {"rate": rate})
-        for system, number, rate in halved_in_the_second_round
-    ]
-    ratio = results.Results({}, cells=cells).against("row", ("dura", "rate"), ("huey", "rate"))
+@pytest.mark.parametrize(
+    "read",
+    [
+        {"synchronous": ["FULL", "NORMAL"], "journal": ["wal"]},
+        {"synchronous": ["FULL"], "journal": ["delete"]},
+        {"synchronous": [], "journal": []},
+    ],
+)
+def test_other_durability_fails_the_measurement(read: dict[str, list[str]], harness: Any) -> None:
+    watch = harness("watching").Watch()
+    watch.add(read)
+    with pytest.raises(RuntimeError, match="expected FULL and wal"):
+        watch.verify("wal")
+
+
+def test_ratio_is_formed_in_each_round_that_has_both_values(harness: Any) -> None:
+    ratio = harness("results").ratios([400.0, 200.0, None, 900.0], [200.0, 100.0, 50.0, None])
     assert (ratio.low, ratio.median, ratio.high) == (2.0, 2.0, 2.0)
 
 
-def test_a_prepared_store_is_made_once_and_copied(tmp_path: Path, harness: Any) -> None:
-    made: list[Path] = []
+def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
+    rows = {
+        "empty": row_result(harness, "rate", dura=[80, 95, 130], huey=[100, 100, 100]),
+        "empty-1": row_result(harness, "rate", dura=[60, 65, 70], huey=[100, 100, 100]),
+        "latency": row_result(harness, "seconds", dura=[1, 1, 1], huey=[2, 2, 2]),
+        "recovery": row_result(harness, "seconds", dura=[3, 3, 3], DBOS=[2, 2, 2]),
+    }
+    harness("report").publish(harness("results").Results({}, rows), page)
+    assert page.read_text("utf-8").split("**Where dura loses:**\n\n")[1].split("\n\n")[0].splitlines() == [
+        "- Empty tasks, 1 worker: 0.65 times the rate of huey.",
+        "- Recovery after `kill -9`, `Dura`: 1.50 times as long as with DBOS.",
+    ]
 
-    def make(path: Path) -> None:
-        made.append(path)
-        path.write_text("rows")
 
-    prepared = harness("benchmarks.prepared").PreparedStores(tmp_path / "prepared")
-    for name in ("one.db", "two.db"):
-        prepared.copy("signature-rows-1", tmp_path / name, make)
-        assert (tmp_path / name).read_text() == "rows"
-    assert len(made) == 1
-    prepared.remove_large()
-    prepared.remove_unused()
-    assert (tmp_path / "prepared" / "signature-rows-1").exists(), "small stores are kept"
+def test_interrupted_run_keeps_its_finished_rows_and_the_earlier_ones(
+    tmp_path: Path, page: Path, harness: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command, results, saved = harness("__main__"), harness("results"), tmp_path / "results.json"
+    earlier = {name: row_result(harness, "rate", dura=[11.1]) for name in ("empty", "spawn")}
+    results.Results({}, earlier).save(saved)
+
+    def run(runner: Any, row: Any, *_: Any) -> Any:
+        if row.id == "spawn":
+            raise KeyboardInterrupt
+        return row_result(harness, "rate", dura=[22.2])
+
+    monkeypatch.setattr(command, "PAGE", page)
+    monkeypatch.setattr(command, "PUBLISHED_RESULTS", saved)
+    monkeypatch.setattr(command.Runner, "run", run)
+    monkeypatch.setattr(command.Environments, "interpreter", lambda *_: sys.executable)
+    arguments = [
+        "--publish",
+        "--rows",
+        "empty",
+        "spawn",
+        "--python",
+        sys.executable,
+        "--cache",
+        str(tmp_path),
+    ]
+    monkeypatch.setattr(sys, "argv", ["benchmarks", *arguments])
+    assert command.main() == 1
+
+    rows = results.load_results(saved).rows
+    assert (rows["empty"].series[0].rounds, rows["spawn"]) == ([{"rate": 22.2}], earlier["spawn"])
+    assert all(figure in page.read_text("utf-8") for figure in ("22.2/s", "11.1/s"))
+
+
+def test_page_shows_the_saved_results(page: Path, harness: Any) -> None:
+    harness("report").publish(harness("results").load_results(ROOT / "benchmarks" / "results.json"), page)
+    assert page.read_text("utf-8") == PAGE.read_text("utf-8"), "run `python -m benchmarks --rewrite`"

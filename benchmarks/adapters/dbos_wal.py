@@ -1,0 +1,17 @@
+"""DBOS on a file that was switched to a write-ahead log. DBOS has no option for it, but the file keeps the mode."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+
+from benchmarks.adapters import dbos
+
+
+class System(dbos.System):
+    """DBOS."""
+
+    def __init__(self, path: str, synchronous: str, workers: int) -> None:
+        with closing(sqlite3.connect(path)) as connection:
+            connection.execute("PRAGMA journal_mode=WAL")
+        super().__init__(path, synchronous, workers)
