@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import Literal
 
 from dura.records.calls import FailureInfo
 from dura.records.choices import KnownWords, Removable, StepCount
@@ -102,6 +103,8 @@ class Snapshot:
     queue_limits: tuple[QueueLimit, ...] = ()
     moved: str | None = None
     """If `dura copy` has closed the store, for example `has moved to ADDRESS`."""
+    copy_stage: Literal["leaving", "moved", "arriving"] | None = None
+    """Its part in that copy: the source of an unfinished or of a finished one, or the target of an unfinished one."""
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()
     deferred: tuple[DeferredTasks, ...] = ()

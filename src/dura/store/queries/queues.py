@@ -18,6 +18,7 @@ from dura.reserved import StateNamespace
 from dura.states import LIVE, TERMINAL, State
 from dura.store.core.connection import Row
 from dura.store.core.counts import COUNTERS, parse_key
+from dura.store.core.marks import Mark
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
     OutOfTimeError,
@@ -165,8 +166,8 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
     )
 
 
-def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...], str | None]:
-    """Return what keeps workers from tasks: the paused queues and those with a limit, by name, and `Snapshot.moved`."""
+def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...], Mark | None]:
+    """Return what keeps workers from tasks: the paused queues and those with a limit, by name, and the mark of a copy."""
     rows = tx.rows(
         f"""
         SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('{StateNamespace.CONCURRENCY}', '{StateNamespace.COPY}', '{StateNamespace.PAUSED}')
@@ -176,14 +177,8 @@ def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[Qu
     return (
         tuple(_paused_queue(row) for row in rows if row["namespace"] == StateNamespace.PAUSED),
         tuple(_queue_limit(tx, row) for row in rows if row["namespace"] == StateNamespace.CONCURRENCY),
-        next((_moved(row["value"]) for row in rows if row["namespace"] == StateNamespace.COPY), None),
+        next((Mark.parse(row["value"]) for row in rows if row["namespace"] == StateNamespace.COPY), None),
     )
-
-
-def _moved(mark: str) -> str:
-    from dura.store.core.marks import Mark  # Only loaded for stores that take part in a copy.
-
-    return Mark.parse(mark).what
 
 
 def _queue_limit(tx: ReadTransaction, row: Row) -> QueueLimit:

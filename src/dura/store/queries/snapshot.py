@@ -57,7 +57,9 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     read("ready", ready, parts["counts"])
     read("oldest_due", oldest_due)
     with tx.part("paused"):
-        parts["paused"], parts["queue_limits"], parts["moved"] = restrictions(tx)
+        parts["paused"], parts["queue_limits"], mark = restrictions(tx)
+        if mark is not None:
+            parts["moved"], parts["copy_stage"] = mark.what, mark.stage
     if want.leases:
         read("leases", leases, want.leases, want.where)
     if want.sleepers:
