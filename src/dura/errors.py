@@ -92,10 +92,12 @@ class LeaseLost(InvalidRunState):
 class ActionRefused(InvalidRunState):
     """An operator's action does not fit the present state of its target, which `present` contains."""
 
-    def __init__(self, message: str, *, present: str | None = None) -> None:
+    def __init__(self, message: str, *, present: str | None = None, superseded: bool = False) -> None:
         super().__init__(message)
         self.present = present
         """For example `completed`; None if it does not apply."""
+        self.superseded = superseded
+        """Whether the task has another run or claim than the one that the operator saw."""
 
 
 class StepConflict(EngineError):

@@ -39,7 +39,7 @@ _DID: Final = {
     "run-schedule": "ran schedule",
     "delete-schedule": "deleted schedule",
 }
-"""Operators' actions in the past tense."""
+"""Operators' actions in the past tense. One that is not here is called by its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,9 +83,10 @@ def _action(entry: AuditRow) -> Cell:
         many, colon, which = what.partition(": ")
         what = f"{many} ({printable(entry.after or '')}){colon}{which}"
     because = f", because {printable(entry.reason)}" if entry.reason else ""
+    did = _DID.get(entry.action, f"applied {printable(entry.action)} to")
     return (
         (printable(entry.actor), "bold"),
-        (f" {_DID.get(entry.action, printable(entry.action))} {what}", ""),
+        (f" {did} {what}", ""),
         (because, FAINT),
     )
 

@@ -86,7 +86,7 @@ def _state(rules: Redaction, row: StateRow, value: str) -> str:
 
 
 def _change(rules: Redaction, row: AuditRow, value: str) -> str:
-    return _changed(rules, row.action, row.target, row.total, value)
+    return _changed(rules, row.action, row.target, row.on_task or row.total is not None, value)
 
 
 def _audit_entry(rules: Redaction, _: Any, value: str) -> str:
@@ -96,7 +96,8 @@ def _audit_entry(rules: Redaction, _: Any, value: str) -> str:
         texts = {
             name: entry[name] for name in ("before", "after", "reason") if isinstance(entry.get(name), str)
         }
-        about = entry.get("action"), str(entry.get("target")), entry.get("total")
+        on_task = entry.get("on_task") is True or entry.get("action") in ON_TASKS
+        about = entry.get("action"), str(entry.get("target")), on_task or entry.get("total") is not None
         hidden = {
             name: rules.text(text) if name == "reason" else _changed(rules, *about, text)
             for name, text in texts.items()
@@ -106,11 +107,11 @@ def _audit_entry(rules: Redaction, _: Any, value: str) -> str:
     return value if hidden == texts else json.dumps(entry | hidden)
 
 
-def _changed(rules: Redaction, action: str | None, target: str, total: int | None, value: str) -> str:
+def _changed(rules: Redaction, action: str | None, target: str, is_text: bool, value: str) -> str:
     """Hide secrets in what was before or after an action: a task's state, a count, a state's value, or a payload."""
     if action == "answer":
         return rules.json(value)
-    if action in ON_TASKS or total is not None or value == "deleted" or str(action).endswith("-schedule"):
+    if is_text or value == "deleted" or str(action).endswith("-schedule"):
         return rules.text(value)
     return rules.json(value, (target, target.rpartition("/")[0]))
 

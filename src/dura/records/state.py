@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 
 ON_TASKS: Final = ("extend", "requeue", "cancel", "wake", "release", "answer")
-"""Operators' actions whose target is a task."""
+"""Actions on tasks whose audit entries do not say so. Do not add to it: newer entries have `on_task`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -51,8 +51,10 @@ class AuditRow:
     """The whole entry: JSON text."""
     total: int | None = None
     """Number of targets of an action on many; else None."""
+    on_task: bool = False
+    """Whether the target is a task, or many tasks."""
 
     @property
     def task_id(self) -> str | None:
         """The task that was acted on; None if the target is not a single task."""
-        return self.target or None if self.action in ON_TASKS and self.total is None else None
+        return self.target or None if self.on_task and self.total is None else None

@@ -14,6 +14,7 @@ _ACTION_STYLES: Final = {
     "emit": "cyan", "requeue": "yellow", "cancel": "red", "wake": "magenta", "extend": "blue",
     "set": "yellow", "delete": "red", "cleanup": "red", "release": "yellow", "pause": "yellow", "resume": "green",
 }  # fmt: skip
+"""Other actions are shown in the colour of plain text."""
 
 
 def _action(entry: AuditRow, _: CellContext) -> Cell:

@@ -13,7 +13,7 @@ from typing import Final
 from dura.ids import new_id
 from dura.records import ON_TASKS, BulkAction
 from dura.reserved import StateNamespace
-from dura.store.core.state import put
+from dura.store.core.state import get, put
 from dura.store.core.transaction import Transaction
 
 _LISTED: Final = 200
@@ -32,7 +32,7 @@ class Actor:
 
 def record(
     tx: Transaction, by: Actor, action: str, target: str, *, run_id: str | None = None,
-    before: str | None = None, after: str | None = None, entry_id: str | None = None,
+    before: str | None = None, after: str | None = None, entry_id: str | None = None, on_task: bool = False,
 ) -> None:  # fmt: skip
     """Write an entry, if there is an actor. For a part of a bulk action, update the one entry of the action.
 
@@ -45,23 +45,30 @@ def record(
         before: Its state before.
         after: Its state now.
         entry_id: The entry to replace, if the action takes several transactions.
+        on_task: Whether the target is a task, and `before` and `after` are words about it rather than stored values.
     """
     if by.bulk is not None:
         _list_target(tx, by.bulk, target)
-        each = after if action in ON_TASKS else None
-        record_bulk(tx, replace(by.bulk, changed=by.bulk.changed + 1), action=action, each=each)
+        bulk = replace(by.bulk, changed=by.bulk.changed + 1)
+        record_bulk(tx, bulk, action=action, each=after if on_task else None, on_task=on_task)
         return
     if by.actor is None:
         return
     entry = {
         "at": tx.now, "actor": by.actor, "action": action, "target": target, "run_id": run_id,
-        "before": before, "after": after, "reason": by.reason,
+        "before": before, "after": after, "reason": by.reason, **_kind(action, on_task=on_task),
     }  # fmt: skip
     put(tx, StateNamespace.AUDIT, [(entry_id or new_id(), json.dumps(entry))])
 
 
 def record_bulk(
-    tx: Transaction, bulk: BulkAction, *, action: str, each: str | None = None, ended: str | None = None
+    tx: Transaction,
+    bulk: BulkAction,
+    *,
+    action: str,
+    each: str | None = None,
+    ended: str | None = None,
+    on_task: bool = False,
 ) -> None:
     """Write the one entry of a bulk action.
 
@@ -71,7 +78,10 @@ def record_bulk(
         action: For example `cancel`.
         each: The state of each target now.
         ended: `done`, `stopped`, or what went wrong; None while it goes on.
+        on_task: Whether the targets are tasks. At the end, it is taken from the entry.
     """
+    if ended is not None:
+        on_task = "on_task" in json.loads(get(tx.connection, StateNamespace.AUDIT, bulk.entry) or "{}")
     counts = [f"changed {bulk.changed} of {bulk.total}"]
     counts += [f"skipped {bulk.skipped}"] * bool(bulk.skipped) + [f"refused {bulk.refused}"] * bool(
         bulk.refused
@@ -81,8 +91,14 @@ def record_bulk(
         "at": tx.now, "actor": bulk.actor, "action": action, "target": bulk.about, "run_id": None, "before": None,
         "after": ", ".join(counts), "reason": bulk.reason, "total": bulk.total, "changed": bulk.changed,
         "skipped": bulk.skipped, "refused": bulk.refused, "ended": ended, "each": each,
+        **_kind(action, on_task=on_task),
     }  # fmt: skip
     put(tx, StateNamespace.AUDIT, [(bulk.entry, json.dumps(entry))])
+
+
+def _kind(action: str, *, on_task: bool) -> dict[str, bool]:
+    """The part of an entry that says that it is about tasks. Readers know that of the actions in `ON_TASKS`."""
+    return {"on_task": True} if on_task and action not in ON_TASKS else {}
 
 
 def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:

@@ -51,14 +51,17 @@ class Task:
         run = self.run
         if seen.run_id is not None and seen.run_id != run.run_id:
             why = f"it has moved on to attempt {run.attempt} (run {run.run_id}), which is {self.state}. Look again."
-            raise self.refused(action, why)
+            raise self.refused(action, why, superseded=True)
         if seen.claim_token is not None and seen.claim_token != self.claim_token:
             what = other_claim(self.claim_token, seen.claim_token)
-            raise self.refused(action, f"run {run.run_id} {what} and is {self.state}. Look again.")
+            why = f"run {run.run_id} {what} and is {self.state}. Look again."
+            raise self.refused(action, why, superseded=True)
 
-    def refused(self, action: str, why: str) -> ActionRefused:
+    def refused(self, action: str, why: str, *, superseded: bool = False) -> ActionRefused:
         """The error for an action that does not fit the task."""
-        return ActionRefused(f"cannot {action} task {self.run.task_id}: {why}", present=self.state)
+        return ActionRefused(
+            f"cannot {action} task {self.run.task_id}: {why}", present=self.state, superseded=superseded
+        )
 
 
 def other_claim(token: int, seen: int) -> str:
@@ -103,7 +106,9 @@ def cancel(
         had_children = children and _cancel_children(tx, task_id, undo=undo)
         if had_children:
             after += ", with the tasks that it has spawned"
-        record(tx, by, "cancel", task_id, run_id=task.run.run_id, before=task.state, after=after)
+        record(
+            tx, by, "cancel", task_id, run_id=task.run.run_id, before=task.state, after=after, on_task=True
+        )
         return had_children
     elif seen != Seen():
         raise task.refused("cancel", f"it is already {task.state}")

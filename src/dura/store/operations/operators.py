@@ -46,7 +46,9 @@ def extend(tx: Transaction, run_id: str, token: int | None, seconds: float, seen
     expires_at: str = max(before, add_seconds(tx.now, seconds))
     if expires_at > before:
         tx.execute("UPDATE runs SET claim_expires_at = ? WHERE run_id = ?", (expires_at, run_id))
-        record(tx, by, "extend", run.task_id, run_id=run_id, before=State.RUNNING, after=expires_at)
+        record(
+            tx, by, "extend", run.task_id, run_id=run_id, before=State.RUNNING, after=expires_at, on_task=True
+        )
     return expires_at
 
 
@@ -58,7 +60,9 @@ def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
     state, token = row
     what = f"it {other_claim(token, seen)}" if token != seen else "its claim has ended"
     raise ActionRefused(
-        f"cannot extend the lease of run {run_id}: {what}, and it is {state}. Look again.", present=state
+        f"cannot extend the lease of run {run_id}: {what}, and it is {state}. Look again.",
+        present=state,
+        superseded=token != seen,
     )
 
 
@@ -102,7 +106,7 @@ def requeue(
     run_id = add_attempt(tx, task.run, task.state, tx.now)
     if task.state == State.FAILED:
         count_failure(tx, task.run.run_id)
-    record(tx, by, "requeue", task_id, run_id=run_id, before=task.state, after=after)
+    record(tx, by, "requeue", task_id, run_id=run_id, before=task.state, after=after, on_task=True)
     return TaskRef(task_id=task_id, run_id=run_id, attempt=attempt, created=False)
 
 
@@ -132,7 +136,7 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
         ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}
         tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
     after = f"task {ref.task_id}, from scratch, since the steps were undone"
-    record(tx, by, "requeue", task_id, run_id=ref.run_id, before=task.state, after=after)
+    record(tx, by, "requeue", task_id, run_id=ref.run_id, before=task.state, after=after, on_task=True)
     return ref
 
 
@@ -226,7 +230,9 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
     run = task.run
     attempts.make_due(tx, task_id)
     make_pending(tx, run, State.SLEEPING, available_at=tx.now)
-    record(tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING)
+    record(
+        tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING, on_task=True
+    )
     return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
 
 
@@ -240,7 +246,9 @@ def release(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
     count_reclaim(tx, run)
     make_pending(tx, run, State.RUNNING)
     tx.invalidates_claims = True
-    record(tx, by, "release", task_id, run_id=run.run_id, before=State.RUNNING, after=State.PENDING)
+    record(
+        tx, by, "release", task_id, run_id=run.run_id, before=State.RUNNING, after=State.PENDING, on_task=True
+    )
     return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
 
 

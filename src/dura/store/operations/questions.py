@@ -110,7 +110,7 @@ def answer(
     }
     emit(tx, asked.event_name, encode(payload, "the answer"), by.actor)
     after = json.dumps(value, ensure_ascii=False)
-    record(tx, by, "answer", task_id, run_id=run_id, before=asked.question, after=after)
+    record(tx, by, "answer", task_id, run_id=run_id, before=asked.question, after=after, on_task=True)
 
 
 def _not_asked(tx: Transaction, task_id: str, step: str | None) -> Exception:

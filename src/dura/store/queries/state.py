@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from dura.errors import InvalidValue
-from dura.records import AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
+from dura.records import ON_TASKS, AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.store.core.connection import Row
 from dura.store.queries.conditions import glob
@@ -154,6 +154,7 @@ def _audit_row(row: Row) -> AuditRow:
         reason=text("reason"),
         value=shortened(row["value"]),
         total=entry["total"] if type(entry.get("total")) is int else None,
+        on_task=entry.get("on_task") is True or text("action") in ON_TASKS,
     )
 
 
