@@ -70,7 +70,7 @@ def test_tasks_are_filtered_sorted_and_paged(dura: Command, shop: Shop) -> None:
 def test_a_limit_beyond_one_page_reads_several(
     dura: Command, shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.cli.show._PAGE", 3)
+    monkeypatch.setattr("dura.cli.commands.tasks._PAGE", 3)
     assert len(dura("tasks", shop.path, "--json").json["tasks"]) == 8
     seven = dura("tasks", shop.path, "--json", "--limit", "7").json
     assert len(seven["tasks"]) == 7

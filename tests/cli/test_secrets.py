@@ -8,7 +8,8 @@ import pytest
 
 from cli.shop import Command
 from dura import DurableEngine
-from dura.cli.commands import _SHOW
+from dura.cli.command import Group
+from dura.cli.commands import COMMANDS
 from support.claims import started
 from support.stores import Address, dump
 
@@ -76,7 +77,7 @@ def test_where_nothing_is_hidden_nothing_is_said(dura: Command, path: Address) -
 
 
 def test_every_looking_command_takes_reveal(dura: Command, path: Address, failed: str) -> None:
-    for command in _SHOW:
+    for command in (each for each in COMMANDS.values() if each.group is Group.SHOW):
         assert (
             command.parser()
             .parse_args([str(path), *([failed] if command.name == "task" else []), "--reveal"])

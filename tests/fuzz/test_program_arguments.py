@@ -18,7 +18,8 @@ from hypothesis import given, settings
 
 from cli.shop import Shop, stock
 from dura.cli import main as dura_main
-from dura.cli.commands import _SHOW, COMMANDS
+from dura.cli.command import Group
+from dura.cli.commands import COMMANDS
 from dura.cli.exits import MEANINGS
 from dura_tui.cli import main as tui_main
 from dura_tui.command.arguments import make_parser as tui_parser
@@ -29,7 +30,7 @@ from fuzz.scene import SETTINGS
 from hostile.mutations import trace
 from support.counts import Count
 
-LOOKING: Final = {command.name for command in _SHOW}
+LOOKING: Final = {command.name for command in COMMANDS.values() if command.group is Group.SHOW}
 
 TUI_CODES: Final = {0: "done", 1: "the file, or the output", 2: "the command line"}
 

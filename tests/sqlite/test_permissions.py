@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine, InvalidValue, StoreError
-from dura.actor import write_objection
+from dura.actions.permission import write_objection
 from dura.cli import main
 from dura.cli.exits import Exit
 from support.claims import claim, started

@@ -11,6 +11,7 @@ from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.terminal import typeahead
+from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock
 from support.scheduling import scheduled
@@ -185,6 +186,18 @@ async def test_requeue_offers_which_steps_to_keep(
     found = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY 1", shop.failed)
     assert [name for (name,) in found] == kept
     assert [entry["reason"] for entry in audit(path)] == ["fixed"]
+
+
+async def test_requeue_says_that_a_task_goes_on_undoing(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = stalled.abandoned(engine, clock.advance)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("R")
+        await says(pilot, "go on undoing")
+        await pilot.press("y")
+        await says(pilot, "✓ requeued", "attempt 2 undoes its steps")
 
 
 async def test_cancel_asks_with_cancel_focused_and_escape_changes_nothing(

@@ -1,7 +1,7 @@
 """The `dura` command.
 
-`program` runs it; `commands` lists its commands, and `arguments` what each takes. `show` holds those that read a store, `act`
-those that change tasks, events and state, and `maintain` those that work on the whole file.
+`program` runs it. `commands` has the commands by subject, each with its help, arguments and function. The other modules are
+what they share.
 """
 
 from __future__ import annotations

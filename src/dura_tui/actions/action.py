@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar
+from datetime import datetime
+from typing import ClassVar
 
-from dura.records import BulkAction
+from dura.actions.request import Outcome, Request
 from dura.states import State
 from dura_tui.actions.requests import ActionRequest, Target
-
-if TYPE_CHECKING:
-    from dura.engine import DurableEngine
-
-By = str | BulkAction
-"""Who acts: a person, or the bulk action that this belongs to."""
 
 
 class Action:
@@ -84,13 +79,13 @@ class Action:
         """What it does to a target, if that is not obvious."""
         return ""
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        """Do it, and return what was done, for the operator.
-
-        Raises:
-            EngineError: It was refused, or it failed.
-        """
+    def prepare(self, request: ActionRequest) -> Request:
+        """The request of `dura.actions` that does it, with what was chosen in the dialog."""
         raise NotImplementedError
+
+    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
+        """What to tell the operator once it is done."""
+        return outcome.text
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         """What its `dura` command takes: positional arguments after the path, and options."""

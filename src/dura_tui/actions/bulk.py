@@ -1,26 +1,21 @@
-"""One action on many targets: in batches, with progress, and with a report at the end. It can be stopped.
-
-Each target has a transaction of its own and is compared with what was seen of it. So other writers get their turn in between, and a target
-that has changed is skipped. The whole stops only when the store itself fails. All of them share one audit entry, which each transaction
-updates.
-"""
+"""The progress of an action on many targets, and the report at its end. `dura.actions.perform` has the loop."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dura.actions.perform import Counts, perform_all
+from dura.actions.request import Outcome, Status
 from dura.errors import EngineError
-from dura.records import BulkAction
 from dura_tui import format as fmt
-from dura_tui.actions.operators import Operator
+from dura_tui.actions.operators import Operator, shortened
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 
 BATCH: Final = 50
-"""Targets for which the store is opened once; progress is reported after each batch."""
+"""Targets between two reports of progress."""
 
 _REASONS_KEPT: Final = 100
 """Different reasons that are counted separately."""
@@ -124,59 +119,39 @@ def _one_by_one(
 ) -> Tally:
     action = ACTIONS[order.action]
     reasons: dict[str, Reason] = {}
-    entry = _audit_entry(operator, order)
-    for start in range(0, len(order.requests), BATCH):
-        try:
-            with operator.engine() as engine:
-                for request in order.requests[start : start + BATCH]:
-                    if stopped():
-                        tally = replace(tally, stopped=True)
-                        break
-                    if reason := action.why_not_one_of_many(request.target):
-                        tally = replace(tally, refused=tally.refused + 1)
-                        _note(reasons, reason, request.target, moved=False)
-                        continue
-                    outcome = operator.attempt(engine, request, entry and _so_far(entry, tally))
-                    if outcome.done:
-                        tally = replace(tally, changed=tally.changed + 1)
-                    elif outcome.refused:
-                        if outcome.moved:
-                            tally = replace(tally, skipped=tally.skipped + 1)
-                        else:
-                            tally = replace(tally, refused=tally.refused + 1)
-                        _note(reasons, outcome.text.partition(": ")[2], request.target, moved=outcome.moved)
-                    else:
-                        tally = replace(tally, trouble=outcome.text)
-                        break
-        except (EngineError, OSError) as error:
-            tally = replace(tally, trouble=fmt.printable(f"{action.label} failed: {error}"))
-        tally = replace(tally, reasons=tuple(sorted(reasons.values(), key=lambda reason: -reason.count)))
-        if tally.stopped or tally.trouble:
-            break
-        progress(tally)
-    if entry is not None:
-        # If the store has failed, the entry stays as the last transaction wrote it: not finished.
-        with suppress(EngineError, OSError), operator.engine() as engine:
-            end = "stopped" if tally.stopped else tally.trouble or "done"
-            engine.end_bulk(_so_far(entry, tally), tally.action, end)
-    return tally
+    counts = Counts()
 
+    def so_far() -> Tally:
+        frequent = tuple(sorted(reasons.values(), key=lambda reason: -reason.count))
+        return replace(
+            tally, changed=counts.changed, skipped=counts.skipped, refused=counts.refused, reasons=frequent
+        )
 
-def _audit_entry(operator: Operator, order: BulkOrder) -> BulkAction | None:
-    """The entry that all requests share; None for a single request, which has an ordinary one."""
-    if len(order.requests) < 2:
-        return None
+    def report(outcome: Outcome, new_counts: Counts) -> None:
+        nonlocal counts
+        target = order.requests[counts.tried].target
+        counts = new_counts
+        if not outcome.done:
+            _note(reasons, shortened(outcome.text, target), target, moved=outcome.status is Status.SKIPPED)
+        if counts.tried % BATCH == 0:
+            progress(so_far())
+
+    requests = [operator.prepare(each, action.why_not_one_of_many(each.target)) for each in order.requests]
     what = fmt.plural(order.total, order.noun)
-    return BulkAction(
-        actor=operator.actor,
-        reason=order.requests[0].reason,
-        about=f"{what}: {order.about}" if order.about else what,
-        total=order.total,
-    )
-
-
-def _so_far(entry: BulkAction, tally: Tally) -> BulkAction:
-    return replace(entry, changed=tally.changed, skipped=tally.skipped, refused=tally.refused)
+    try:
+        with operator.engine() as engine:
+            perform_all(
+                engine,
+                requests,
+                operator.actor,
+                order.requests[0].reason if requests else None,
+                about=f"{what}: {order.about}" if order.about else what,
+                report=report,
+                stopped=stopped,
+            )
+    except (EngineError, OSError) as error:
+        return replace(so_far(), trouble=fmt.printable(f"{action.label} failed: {error}"))
+    return replace(so_far(), stopped=counts.tried < len(requests))
 
 
 def _clean_up(

@@ -11,12 +11,15 @@ from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dura.actor import present_actor, write_objection
+from dura.actions.perform import perform
+from dura.actions.permission import write_objection
+from dura.actions.request import Request, Status
+from dura.actor import present_actor
 from dura.address import without_password
 from dura.checks import absolute
-from dura.clock import Clock
-from dura.errors import ActionRefused, AlreadyAnswered, EngineError, InvalidRunState, TaskNotFound
-from dura.records import BulkAction, Snapshot
+from dura.clock import Clock, system_clock
+from dura.errors import EngineError
+from dura.records import Snapshot
 from dura.redaction import MARK, holds_mark
 from dura.shell import quoted
 from dura_tui import format as fmt
@@ -67,8 +70,8 @@ class Operator:
                 )
             if self.snapshot.moved:
                 return f"this store {self.snapshot.moved}"
-            if file.server is not None and not file.server.may_write:
-                return "this database user may only read (connect as another one to act)"
+            if file.server is not None:
+                return write_objection(self.path, file.server)
         return self._forbidden
 
     def why_not(self, action: Action, subject: Target | Selection | None = None) -> str | None:
@@ -95,9 +98,17 @@ class Operator:
             return Outcome(action.name, done=False, text=reason, refused=True)
         try:
             with self.engine() as engine:
-                return self.attempt(engine, request)
+                outcome = perform(engine, self.prepare(request), self.actor, request.reason)
+                if outcome.done:
+                    text = fmt.printable(action.told(request, outcome, (self._clock or system_clock)()))
+                    return Outcome(action.name, done=True, text=text)
         except (EngineError, OSError) as error:
-            return _failed(action, error, request.target)
+            text = f"{action.label} failed: {shortened(str(error), request.target)}"
+            return Outcome(action.name, done=False, text=text)
+        text = f"{action.label} refused: {shortened(outcome.text, request.target)}"
+        return Outcome(
+            action.name, done=False, text=text, refused=True, moved=outcome.status is Status.SKIPPED
+        )
 
     def engine(self) -> closing[DurableEngine]:
         """The store, opened for writing; closed at the end of a `with` block.
@@ -114,34 +125,15 @@ class Operator:
             )
         )
 
-    def attempt(
-        self, engine: DurableEngine, request: ActionRequest, bulk: BulkAction | None = None
-    ) -> Outcome:
-        """Do it through this engine, perhaps as a part of `bulk`. Its callers have checked whether it is allowed."""
-        action = ACTIONS[request.action]
-        if holds_mark([request.payload, request.value]):
-            text = f"{action.label} refused: {MARK} stands for a hidden value and cannot be written"
-            return Outcome(action.name, done=False, text=text, refused=True)
-        if bulk is not None:
-            # All of them share the reason of the whole.
-            request = replace(request, reason=None)
-        try:
-            return Outcome(action.name, done=True, text=action.perform(engine, request, bulk or self.actor))
-        except (ActionRefused, AlreadyAnswered, InvalidRunState, TaskNotFound) as error:
-            moved = not isinstance(error, ActionRefused) or error.present is not None
-            text = f"{action.label} refused: {_message(error, request.target)}"
-            return Outcome(action.name, done=False, text=text, refused=True, moved=moved)
-        except (EngineError, OSError) as error:
-            return _failed(action, error, request.target)
+    def prepare(self, request: ActionRequest, objection: str | None = None) -> Request:
+        """The request of `dura.actions`, which is refused if there is an `objection` or it holds a hidden value."""
+        if objection is None and holds_mark([request.payload, request.value]):
+            objection = f"{MARK} stands for a hidden value and cannot be written"
+        return replace(ACTIONS[request.action].prepare(request), objection=objection)
 
 
-def _failed(action: Action, error: Exception, target: Target) -> Outcome:
-    return Outcome(action.name, done=False, text=f"{action.label} failed: {_message(error, target)}")
-
-
-def _message(error: Exception, target: Target) -> str:
+def shortened(message: str, target: Target) -> str:
     """What went wrong, with short ids as on the screens: full ones leave no room for the reason."""
-    message = str(error)
     for identifier in (target.task_id, target.run_id):
         if identifier:
             message = message.replace(identifier, identifier[-8:])

@@ -8,23 +8,24 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
+from dura.actions import events, tasks
+from dura.actions.request import Outcome, Request
+from dura.actions.state import DeleteState, SetState
 from dura.bounds import with_deep_stack
 from dura.clock import to_text
-from dura.errors import ActionRefused, InvalidValue
+from dura.errors import InvalidValue
 from dura.presentation.documents import escaped
 from dura.reserved import RESERVED
-from dura.states import LIVE, TERMINAL, WAKEABLE, SleepCause, State
+from dura.states import LIVE, WAKEABLE, SleepCause, State
 from dura_tui import format as fmt
-from dura_tui.actions.action import Action, By
+from dura_tui.actions.action import Action
 from dura_tui.actions.merging import merged
 from dura_tui.actions.requests import TITLE_CELLS, ActionRequest, Target
 from dura_tui.actions.scheduling import Pause, Resume, RunNow
-
-if TYPE_CHECKING:
-    from dura.engine import DurableEngine
 
 
 class _Emit(Action):
@@ -49,21 +50,9 @@ class _Emit(Action):
     def kind(self, target: Target) -> str:  # noqa: ARG002
         return "without an event"
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        """The first write wins: a second one is refused."""
-        emitted = engine.emit_event(
-            event_name=request.event_name,
-            payload=request.payload,
-            actor=actor,
-            reason=request.reason,
-            seen_run_id=_seen_waiting(request),
-        )
-        name = fmt.clip_middle(fmt.printable(request.event_name), TITLE_CELLS)
-        if not emitted.first:
-            raise ActionRefused(
-                f"{name} was already emitted, and the first write wins: nothing changed", present="emitted"
-            )
-        return f"emitted {name}: woke {fmt.plural(len(emitted.woken), 'run')}"
+    def prepare(self, request: ActionRequest) -> Request:
+        event = Target(event_name=request.event_name, waiting_run_id=_seen_waiting(request))
+        return events.Emit(target=event, payload=request.payload)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         seen = _seen_waiting(request)
@@ -90,20 +79,18 @@ class _Answer(Action):
             return f"open {target.title} with enter to see and answer its question"
         return "no question under the cursor"
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        """The first answer counts. It is refused if the task asks something else by now."""
+    def prepare(self, request: ActionRequest) -> Request:
         question = request.target.question
         assert question is not None
-        assert isinstance(actor, str), "questions are answered one at a time"
-        engine.answer_question(
-            task_id=request.target.task_id or "",
-            answer=request.value,
+        return events.Answer(
+            target=request.target,
+            value=request.value,
             step=question.step_name,
-            actor=actor,
-            reason=request.reason,
             seen_event=question.event_name,
         )
-        return f"answered {request.target.title}: {fmt.clip(_json(request.value), TITLE_CELLS)}"
+
+    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
+        return f"{outcome.text}: {fmt.clip(_json(request.value), TITLE_CELLS)}"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         question = request.target.question
@@ -122,20 +109,13 @@ class _Extend(Action):
     states = frozenset({State.RUNNING})
     needs = "only a running task has a lease"
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        """Extend to a fixed time, so that two operators do not extend it twice."""
-        now = engine.now()
-        left = (request.until - now).total_seconds() if request.until is not None else 0.0
-        if left <= 0:
-            raise ActionRefused(f"the new end of the lease, {fmt.at(request.until, now)} UTC, has passed")
-        expires = engine.extend_claim(
-            run_id=request.target.run_id or "",
-            by_secs=left,
-            actor=actor,
-            reason=request.reason,
-            seen_claim_token=request.target.claim_token,
-        )
-        return f"extended the lease of {request.target.title}: it now expires at {fmt.at(expires, now)} UTC"
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.Extend(target=request.target, until=request.until)
+
+    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:
+        """With the time of day, since a countdown would be out of date while it is shown."""
+        expires = fmt.at(outcome.lease_ends_at, now)
+        return f"extended the lease of {request.target.title}: it now expires at {expires} UTC"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         return [_claim(request.target)], [f"--until={to_text(request.until)}"] if request.until else []
@@ -151,20 +131,10 @@ class _Requeue(Action):
     states = frozenset({State.FAILED, State.CANCELLED})
     needs = "only a failed or cancelled task can be requeued"
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        ref = engine.requeue_task(
-            request.target.task_id or "",
-            keep_checkpoints=request.keep_checkpoints,
-            from_step=request.from_step,
-            actor=actor,
-            reason=request.reason,
-            seen_run_id=request.target.run_id,
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.Requeue(
+            target=request.target, keep_checkpoints=request.keep_checkpoints, from_step=request.from_step
         )
-        if ref.created:
-            return (
-                f"the steps of {request.target.title} were undone, so task {ref.task_id} begins from scratch"
-            )
-        return f"requeued {request.target.title}: attempt {ref.attempt} is pending"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         options = [] if request.keep_checkpoints else ["--from-scratch"]
@@ -191,20 +161,8 @@ class _Cancel(Action):
             return "Its worker has died."
         return "Its worker is stopped at its next step. What it does until then is not stored."
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        engine.cancel_task(
-            request.target.task_id or "",
-            actor=actor,
-            reason=request.reason,
-            seen_run_id=request.target.run_id,
-            seen_claim_token=request.target.claim_token,
-            undo=request.undo,
-            children=request.children,
-        )
-        one = request.undo and isinstance(actor, str)
-        if one and engine.get_task(request.target.task_id or "").state not in TERMINAL:
-            return f"{request.target.title} undoes its steps, then it is cancelled"
-        return f"cancelled {request.target.title}"
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.Cancel(target=request.target, undo=request.undo, children=request.children)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         options = {"--no-undo": not request.undo, "--keep-children": not request.children}
@@ -246,14 +204,8 @@ class _Wake(Action):
             else f", instead of when its {target.sleep_cause} ends."
         )
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        engine.wake_task(
-            request.target.task_id or "",
-            actor=actor,
-            reason=request.reason,
-            seen_run_id=request.target.run_id,
-        )
-        return f"woke {request.target.title}: it is due now"
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.Wake(target=request.target)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         return [_run(request.target)], []
@@ -276,15 +228,8 @@ class _Release(Action):
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         return False
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        engine.release_task(
-            request.target.task_id or "",
-            actor=actor,
-            reason=request.reason,
-            seen_run_id=request.target.run_id,
-            seen_claim_token=request.target.claim_token,
-        )
-        return f"released {request.target.title}: another worker can take it over"
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.Release(target=request.target)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         return [_claim(request.target)], []
@@ -323,28 +268,9 @@ class _SetValue(_StateAction):
     command = "set-state"
     allows_many = False
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        """Set the value, or merge the operator's changes into the current value."""
-        namespace, key = request.target.namespace or "", request.target.key or ""
-        if request.merges:
-            engine.update_state(
-                namespace=namespace,
-                key=key,
-                fn=partial(merged, request.base, request.value),
-                default=request.value,
-                actor=actor,
-                reason=request.reason,
-            )
-        else:
-            engine.set_state(
-                namespace=namespace,
-                key=key,
-                value=request.value,
-                actor=actor,
-                reason=request.reason,
-                seen_at=request.target.written_at,
-            )
-        return f"set {request.target.title}"
+    def prepare(self, request: ActionRequest) -> Request:
+        merge = partial(merged, request.base, request.value) if request.merges else None
+        return SetState(target=request.target, value=request.value, merge=merge)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         names, seen = super().arguments(request)
@@ -362,17 +288,8 @@ class _DeleteKey(_StateAction):
     def effect(self, target: Target) -> str:  # noqa: ARG002
         return "It cannot be undone; the audit keeps the first 500 characters."
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        existed = engine.delete_state(
-            namespace=request.target.namespace or "",
-            key=request.target.key or "",
-            actor=actor,
-            reason=request.reason,
-            seen_at=request.target.written_at,
-        )
-        if not existed:
-            raise ActionRefused(f"{request.target.title} no longer exists", present="deleted")
-        return f"deleted {request.target.title}"
+    def prepare(self, request: ActionRequest) -> Request:
+        return DeleteState(target=request.target)
 
 
 class _CleanUp(Action):
@@ -412,6 +329,18 @@ ACTIONS: Final[dict[str, Action]] = {
     )
 }
 """The actions in the order of the key line."""
+
+OFFERED: Final[dict[str, tuple[str, ...]]] = {
+    "overview": ("cleanup",),
+    "leases": ("extend", "cancel", "release"),
+    "sleeping": ("wake", "emit", "cancel"),
+    "tasks": ("requeue", "cancel", "wake", "extend"),
+    "events": ("emit",),
+    "state": ("delete",),
+    "failures": ("requeue",),
+    "approvals": ("emit", "cancel"),
+}
+"""By the name of a view, the actions that it offers for marked rows and for all that match its filter."""
 
 
 def _seen_waiting(request: ActionRequest) -> str | None:

@@ -1,6 +1,6 @@
 """Requests of an operator: the target as the screen showed it, what was chosen, and the outcome.
 
-The actions themselves are in the registry.
+The registry turns them into requests of `dura.actions`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
+from dura.actions import request
 from dura.records import Question, Snapshot, Want
 from dura_tui import format as fmt
 
@@ -18,36 +19,16 @@ TITLE_CELLS: Final = 60
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Target:
+class Target(request.Target):
     """The row under the cursor, as the screen showed it."""
 
-    task_id: str | None = None
-    run_id: str | None = None
-    claim_token: int | None = None
-    name: str = ""
-    state: str | None = None
     sleep_cause: str | None = None
-    event_name: str | None = None
-    """The event that the row is about, or that the run waits for."""
-    waiting_run_id: str | None = None
-    """The one run that was seen waiting for that event; None if there were several, or none."""
     question: Question | None = None
     """What the task asks people there."""
-    expires_at: datetime | None = None
-    """When the lease of a running run expires."""
     worker_gone: bool = False
     """Whether the process of its worker is known to be gone."""
-    namespace: str | None = None
-    key: str | None = None
-    """The state key that the row is about."""
-    written_at: datetime | None = None
-    """When its value was written."""
     value: str = ""
-    """Its value in one line, as it is shown."""
-    queue: str | None = None
-    """The queue that the row is about."""
-    schedule: str | None = None
-    """The schedule that the row is about."""
+    """The value of the state key in one line, as it is shown."""
     paused: bool = False
     """Whether the queue or the schedule is paused."""
     many: Selection | None = None

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
-from dura.display import short_id
-from dura.errors import ActionRefused
-from dura_tui.actions.action import Action, By
+from dura.actions import scheduling
+from dura.actions.request import Request
+from dura_tui.actions.action import Action
 from dura_tui.actions.requests import ActionRequest, Target
-
-if TYPE_CHECKING:
-    from dura.engine import DurableEngine
 
 
 class _PauseOrResume(Action):
@@ -47,12 +44,8 @@ class Pause(_PauseOrResume):
     button = "Yes, pause"
     paused = False
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        target = request.target
-        pause = engine.pause_schedule if target.schedule else engine.pause_queue
-        if not pause(target.schedule or target.queue or "", actor=str(actor), reason=request.reason):
-            raise ActionRefused(f"{target.title} is already paused", present="paused")
-        return f"paused {target.title}: its running tasks go on"
+    def prepare(self, request: ActionRequest) -> Request:
+        return scheduling.Pause(target=request.target)
 
 
 class Resume(_PauseOrResume):
@@ -69,12 +62,8 @@ class Resume(_PauseOrResume):
     def effect(self, target: Target) -> str:
         return "The times that have passed during the pause get no tasks." if target.schedule else ""
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        target = request.target
-        resume = engine.resume_schedule if target.schedule else engine.resume_queue
-        if not resume(target.schedule or target.queue or "", actor=str(actor), reason=request.reason):
-            raise ActionRefused(f"{target.title} is not paused any more", present="not paused")
-        return f"resumed {target.title}"
+    def prepare(self, request: ActionRequest) -> Request:
+        return scheduling.Resume(target=request.target)
 
 
 class RunNow(Action):
@@ -95,9 +84,8 @@ class RunNow(Action):
     def effect(self, target: Target) -> str:  # noqa: ARG002
         return "It spawns one more task. The next due time stays as it is."
 
-    def perform(self, engine: DurableEngine, request: ActionRequest, actor: By) -> str:
-        task = engine.run_schedule(request.target.schedule or "", actor=str(actor), reason=request.reason)
-        return f"{request.target.title} has spawned task {short_id(task.task_id)}"
+    def prepare(self, request: ActionRequest) -> Request:
+        return scheduling.RunSchedule(target=request.target)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         return ["run", request.target.schedule or ""], []

@@ -177,7 +177,10 @@ class _RequeueDialog(ActionDialog):
     def complete(self, request: ActionRequest) -> ActionRequest:
         way = self._way()
         step = way.removeprefix(_STEP) if way.startswith(_STEP) else None
-        return replace(request, keep_checkpoints=way != _SCRATCH, from_step=step)
+        target = (
+            request.target if self._detail is None else replace(request.target, undo=self._detail.task.undo)
+        )
+        return replace(request, target=target, keep_checkpoints=way != _SCRATCH, from_step=step)
 
 
 class _CancelDialog(ActionDialog):

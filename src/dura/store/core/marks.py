@@ -70,8 +70,3 @@ def set_mark(tx: Transaction, mark: Mark | None) -> None:
         state.delete(tx, StateNamespace.COPY, "mark")
     else:
         state.put(tx, StateNamespace.COPY, [("mark", json.dumps(mark._asdict()))])
-
-
-def require_permission(tx: Transaction) -> None:
-    """Raise `StoreError` if this user may not set a mark. Changes nothing."""
-    tx.execute("DELETE FROM state WHERE false")

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from datetime import datetime, timedelta
 
 from dura.address import is_server
-from dura.cli.act import open_engine
+from dura.cli import arguments, values
+from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
+from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, progress, say, say_json
-from dura.cli.show import open_monitor
 from dura.clock import add_seconds, from_text, system_clock, to_text
 from dura.display import number, plural, printable, size
-from dura.durations import duration
+from dura.durations import duration, parse_duration
 from dura.errors import StoreError
 from dura.monitor import Monitor
 from dura.presentation.documents import document
@@ -22,6 +23,37 @@ from dura.states import TERMINAL
 from dura.store.upkeep.invariants import COUNTERS
 
 
+def _cleanup_arguments(parser: ArgumentParser) -> None:
+    which = parser.add_mutually_exclusive_group()
+    help_text = "only tasks that ended longer ago than 90s, 15m, 12h or 30d (default 30d)"
+    arguments.add(which, "--older-than", "DURATION", help_text, values.age, default=parse_duration("30d"))
+    arguments.add(
+        which,
+        "--before",
+        "TIME",
+        "only tasks that ended before this time; in UTC unless it has a zone",
+        values.moment,
+    )
+    help_text = "count what would be removed, and remove nothing"
+    parser.add_argument("--dry-run", action="store_true", help=help_text)
+    arguments.operator(parser, wait="30s")
+
+
+@command(
+    name="cleanup",
+    group=Group.MAINTAIN,
+    summary="remove tasks that ended long ago",
+    about=(
+        "Removes tasks with their attempts, steps and waits, and events that are no longer needed. "
+        "State is never removed. Workers can go on working."
+    ),
+    arguments=_cleanup_arguments,
+    examples=(
+        "dura cleanup orders.db --dry-run",
+        "dura cleanup orders.db",
+        "dura cleanup orders.db --older-than 12h",
+    ),
+)
 def cleanup(args: Namespace) -> Exit:
     """Remove tasks that ended long ago."""
     age = f"more than {duration(args.older_than)} ago"
@@ -87,6 +119,22 @@ def _ended(monitor: Monitor) -> int:
     return sum(totals.get(state, 0) for state in TERMINAL)
 
 
+def _check_arguments(parser: ArgumentParser) -> None:
+    parser.add_argument("--repair", action="store_true", help="recount the counters if they are wrong")
+    arguments.lock_timeout(parser, "30s")
+
+
+@command(
+    name="check",
+    group=Group.MAINTAIN,
+    summary="check the store for damage",
+    about=(
+        "Runs SQLite's integrity check, then checks every rule of the store. Reads the whole file. "
+        "The exit code is 1 if anything is wrong."
+    ),
+    arguments=_check_arguments,
+    examples=("dura check orders.db", "dura check orders.db --repair"),
+)
 def check(args: Namespace) -> Exit:
     """Check the store for damage."""
     with open_engine(args, writes=args.repair) as engine, progress(f"checking {args.path}"):
@@ -119,6 +167,33 @@ def check(args: Namespace) -> Exit:
     return Exit.NOT_DONE if remaining else Exit.DONE
 
 
+def _upgrade_arguments(parser: ArgumentParser) -> None:
+    parser.add_argument(
+        "--adopt", action="store_true", help="add dura's tables to an application's own SQLite database"
+    )
+    parser.add_argument(
+        "--compact",
+        action="store_true",
+        help="then rewrite the file without its free pages; nobody else may have it open",
+    )
+    arguments.lock_timeout(parser, "30s")
+
+
+@command(
+    name="upgrade",
+    group=Group.MAINTAIN,
+    summary="upgrade a store of an older version; compact the file",
+    about=(
+        "Upgrades the file in one transaction and reports what it repaired. Stop the programs that "
+        "use the store first."
+    ),
+    arguments=_upgrade_arguments,
+    examples=(
+        "dura upgrade orders.db",
+        "dura upgrade orders.db --compact",
+        "dura upgrade --adopt application.db",
+    ),
+)
 def upgrade(args: Namespace) -> Exit:
     """Upgrade a store; with options, add dura's tables to another database, or compact the file."""
     from dura.engine import DurableEngine

@@ -7,9 +7,12 @@ import logging
 import os
 import sys
 import traceback
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
+from functools import partial
 from typing import TYPE_CHECKING
 
+from dura.cli import arguments, values
+from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.output import complain, note
 from dura.display import plural
@@ -18,6 +21,45 @@ if TYPE_CHECKING:
     from dura.app.application import Dura
 
 
+def _worker_arguments(parser: ArgumentParser) -> None:
+    arguments.add(
+        parser,
+        "app",
+        "MODULE:APP",
+        "the module and its application; APP can be left out if there is only one",
+    )
+    arguments.add(
+        parser,
+        "--workers",
+        "N",
+        "tasks that run at the same time, each on a thread (default 4)",
+        values.count,
+        default=4,
+    )
+    help_text = "async tasks that run at the same time, in addition (default 100)"
+    arguments.add(parser, "--concurrency", "N", help_text, values.count, default=100)
+    arguments.add(parser, "--queue", "QUEUE", "only tasks of this queue; can be repeated", action="append")
+    help_text = "processes to spread the workers over, for tasks that compute in Python (default 1)"
+    arguments.add(parser, "--processes", "N", help_text, values.count, default=1)
+    help_text = "how long running tasks may take to finish after Ctrl-C or SIGTERM (default 10s)"
+    arguments.add(
+        parser, "--grace", "DURATION", help_text, partial(values.age, bare_seconds=True), default=10.0
+    )
+
+
+@command(
+    name="worker",
+    group=Group.RUN,
+    summary="run the tasks of an application: dura worker MODULE:APP",
+    about=(
+        "Imports MODULE, whose `APP = Dura(...)` has the tasks, and runs workers for them until Ctrl-C or "
+        "SIGTERM. They finish what they have begun, for up to ten seconds."
+    ),
+    takes="MODULE:APP",
+    has_path=False,
+    arguments=_worker_arguments,
+    examples=("dura worker shop:app --workers 8", "dura worker shop:app --queue mail --queue reports"),
+)
 def worker(args: Namespace) -> Exit:
     """Run workers for the tasks of an application, until Ctrl-C or SIGTERM."""
     app = _find_app(args.app)

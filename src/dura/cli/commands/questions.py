@@ -1,26 +1,78 @@
-"""The command that shows and answers the questions of a task."""
+"""Commands that show and answer the questions of tasks."""
 
 from __future__ import annotations
 
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from datetime import datetime
 
-from dura.cli.act import open_engine
+from dura.actions.events import Answer
+from dura.actions.perform import perform
+from dura.actions.request import Target
+from dura.cli import arguments
+from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
+from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, say, say_json, value_lines
-from dura.cli.show import open_monitor
+from dura.cli.showing import show_list
 from dura.display import printable, short_id
 from dura.forms import read_answer
 from dura.presentation.cells import plain
 from dura.presentation.documents import document
-from dura.presentation.lists.questions import heading, wanted
+from dura.presentation.lists.questions import QUESTIONS, heading, wanted
 from dura.presentation.text import details
 from dura.records import Question, Want
 from dura.redaction import MARK, holds_mark
 from dura.shell import quoted, quoted_path
 
 
+def _questions_arguments(parser: ArgumentParser) -> None:
+    arguments.limit(parser, "questions", 50)
+    arguments.reveal(parser)
+
+
+@command(
+    name="questions",
+    group=Group.SHOW,
+    summary="questions that tasks ask people",
+    about="Lists the questions that can be answered, the next one to expire first.",
+    arguments=_questions_arguments,
+    examples=("dura questions orders.db",),
+)
+def questions(args: Namespace) -> Exit:
+    """List open questions."""
+    return show_list(args, QUESTIONS)
+
+
+def _answer_arguments(parser: ArgumentParser) -> None:
+    help_text = (
+        "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
+    )
+    arguments.add(parser, "task", "TASK", help_text)
+    arguments.add(parser, "answer", "ANSWER", "the answer; without it, the question is shown", nargs="?")
+    arguments.add(parser, "--step", "STEP", "the step that asks, if the task asks several questions")
+    help_text = "the event_name of the question that you saw; refused if the task asks something else by now"
+    arguments.add(parser, "--question", "EVENT", help_text)
+    arguments.reveal(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="answer",
+    group=Group.ACT,
+    summary="answer a question that a task asks, or show it",
+    about=(
+        "Shows the question, its details and what can be answered, or answers it. The first answer counts. "
+        "If there was one before, the exit code is 1."
+    ),
+    takes="TASK [ANSWER]",
+    arguments=_answer_arguments,
+    examples=(
+        "dura answer orders.db 7f3a9c12",
+        "dura answer orders.db 7f3a9c12 yes --reason 'phoned'",
+        """dura answer orders.db 7f3a9c12 '{"hotel": "Ritz", "nights": 2}' --step book""",
+    ),
+)
 def answer(args: Namespace) -> Exit:
     """Show what a task asks, or answer it."""
     with open_monitor(args) as monitor:
@@ -46,10 +98,10 @@ def answer(args: Namespace) -> Exit:
             value = read_answer(meant[0].form, value)
         if holds_mark(value):
             raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was done", Exit.USAGE)
-        # If there is no such question, this says why.
-        engine.answer_question(
-            task_id=task_id, answer=value, step=step, actor=args.actor, reason=args.reason, seen_event=seen
-        )
+        request = Answer(target=Target(task_id=task_id), value=value, step=step, seen_event=seen)
+        outcome = perform(engine, request, args.actor, args.reason)
+    if not outcome.done:
+        raise CommandFailed(outcome.text)  # If there is no such question, this says why.
     if args.json:
         say_json(document(task_id=task_id, answer=value, by=args.actor))
     else:

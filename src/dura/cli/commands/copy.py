@@ -2,17 +2,50 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from contextlib import closing
 
 from dura.address import is_server, without_password
-from dura.cli.act import open_engine
+from dura.cli import arguments
+from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
+from dura.cli.opening import open_engine, require_permission
 from dura.cli.output import note, progress, say, say_json
+from dura.command_line import address
 from dura.display import plural, printable
 from dura.errors import StoreError, StoreMoved, StoreNotFound
 
 
+def _copy_arguments(parser: ArgumentParser) -> None:
+    arguments.add(
+        parser,
+        "target",
+        "TARGET",
+        "where the store goes: a postgresql:// address, or a new file",
+        address,
+        nargs="?",
+    )
+    help_text = "call off an unfinished copy, so that PATH accepts work again"
+    parser.add_argument("--abort", action="store_true", help=help_text)
+    arguments.operator(parser, wait="30s")
+
+
+@command(
+    name="copy",
+    group=Group.MAINTAIN,
+    summary="move a store to PostgreSQL, or back to a file",
+    about=(
+        "Closes the store for all writes, copies it to TARGET, and checks the result. Running tasks arrive "
+        "pending. PATH stays closed, so this is not a backup. If the command is interrupted, repeat it."
+    ),
+    takes="TARGET",
+    arguments=_copy_arguments,
+    examples=(
+        "dura copy orders.db postgresql://shop@db.internal/shop",
+        "dura copy postgresql://shop@db.internal/shop new.db",
+        "dura copy orders.db --abort",
+    ),
+)
 def copy(args: Namespace) -> Exit:
     """Move a store to another address, or call that off."""
     if args.abort == (args.target is not None):
@@ -24,7 +57,7 @@ def _move(args: Namespace) -> Exit:
     from dura.engine import DurableEngine
     from dura.engine.base import actor_of
     from dura.store.copying import Copy
-    from dura.store.core.marks import mark_of, require_permission
+    from dura.store.core.marks import mark_of
 
     if not (is_server(args.path) or is_server(args.target)):
         raise CommandFailed(
@@ -38,7 +71,7 @@ def _move(args: Namespace) -> Exit:
     with open_engine(args) as source:
         mark = source.database.read(mark_of)
         if mark is None:
-            source.database.write(require_permission)  # Before the target is created.
+            require_permission(args, ask_server=True)  # Before the target is created.
         try:
             target = DurableEngine(args.target, busy_timeout_ms=timeout, create=mark is None, upgrade=False)
         except StoreNotFound as error:

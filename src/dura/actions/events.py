@@ -1,0 +1,61 @@
+"""Actions that wake waiting tasks: emitting an event, and answering a question."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from dura.actions.request import By, Outcome, Request, Status, person
+from dura.display import plural
+
+if TYPE_CHECKING:
+    from dura.engine import DurableEngine
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Emit(Request):
+    """Emit the target's event."""
+
+    name = "emit"
+
+    payload: Any = None
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """The first write wins: a second one is skipped."""
+        target = self.target
+        emitted = engine.emit_event(
+            event_name=target.event_name or "",
+            payload=self.payload,
+            actor=actor,
+            reason=reason,
+            seen_run_id=target.waiting_run_id,
+        )
+        if not emitted.first:
+            text = f"{target.title} was already emitted, and the first write wins: nothing changed"
+            return Outcome(text, Status.SKIPPED, emitted=emitted)
+        return Outcome(f"emitted {target.title}: woke {plural(len(emitted.woken), 'run')}", emitted=emitted)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answer(Request):
+    """Answer a question that the target's task asks."""
+
+    name = "answer"
+
+    value: Any
+    step: str | None = None
+    """The step that asks, if there are several."""
+    seen_event: str | None = None
+    """The event of the question that was seen."""
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """The first answer counts. It is skipped if the task asks something else by now."""
+        engine.answer_question(
+            task_id=self.target.task_id or "",
+            answer=self.value,
+            step=self.step,
+            actor=person(actor),
+            reason=reason,
+            seen_event=self.seen_event,
+        )
+        return Outcome(f"answered {self.target.title}")

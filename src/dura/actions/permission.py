@@ -1,0 +1,37 @@
+"""Whether this user may write a store, found out before anything is tried."""
+
+from __future__ import annotations
+
+import os
+
+from dura.address import is_server
+from dura.records import StoreServer
+
+
+def write_objection(path: str, server: StoreServer | None = None) -> str | None:
+    """Return why this user cannot write the store; None if they can, or if there is no file.
+
+    SQLite writes the file, its `-wal` and its `-shm`, and creates the last two in the same folder if they are missing. This asks
+    the kernel for permission and opens nothing. For PostgreSQL it needs `server`, from a snapshot; without that, the answer is None.
+    """
+    if is_server(path):
+        if server is None or server.may_write:
+            return None
+        return "this database user may only read (connect as another one to act)"
+    file = os.path.realpath(path)
+    folder = os.path.dirname(file)
+    if not os.path.exists(file):
+        return None
+    beside = [name for name in (f"{file}-wal", f"{file}-shm") if os.path.exists(name)]
+    missing = [name for name in (file, *beside) if not _may(name, os.W_OK)]
+    if len(beside) < 2 and not _may(folder, os.W_OK | os.X_OK):
+        missing.append(f"the folder {folder}, where SQLite keeps the file's -wal and -shm")
+    if not missing:
+        return None
+    if os.statvfs(file).f_flag & os.ST_RDONLY:
+        return f"{path} may not be written: its file system is mounted read-only."
+    return f"{path} may not be written by this user. Give them write permission for {' and '.join(missing)}."
+
+
+def _may(path: str, mode: int) -> bool:
+    return os.access(path, mode, effective_ids=os.access in os.supports_effective_ids)

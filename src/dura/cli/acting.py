@@ -1,0 +1,165 @@
+"""What the commands that act share: they hand requests to `dura.actions`, and report the outcomes.
+
+An action on a task is compared with what the command saw when it looked the task up: one that has moved on is left alone.
+"""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from dataclasses import asdict, dataclass
+from typing import Any, Literal
+
+from dura.actions.perform import Counts, perform, perform_all
+from dura.actions.request import Outcome, Request, Target
+from dura.actions.tasks import TaskRequest
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import Found, find_task
+from dura.cli.opening import open_engine, open_monitor
+from dura.cli.output import abandon_result, ask, complain, is_terminal, note, say, say_json
+from dura.display import of_limit, plural, printable, short_id
+from dura.monitor import Monitor
+from dura.states import State
+
+Claims = Literal["never", "if named", "always"]
+"""When an action compares a task's claim: never, if `RUN@TOKEN` names one, or always, by default with the one that was found."""
+
+
+def act(args: Namespace, request: Request) -> Outcome:
+    """Carry out one request. The outcome is not done if there was nothing to change.
+
+    Raises:
+        EngineError: The engine has refused it, or it has failed.
+    """
+    with open_engine(args) as engine:
+        outcome = perform(engine, request, args.actor, args.reason)
+    if outcome.error is not None:
+        raise outcome.error
+    return outcome
+
+
+def act_on_tasks(
+    args: Namespace, action: type[TaskRequest], *, claims: Claims = "never", **options: Any
+) -> Exit:
+    """Act on the tasks in `args.ids`, one after the other, and report each. A command that has `--yes` asks first.
+
+    Args:
+        args: The command line.
+        action: What to do.
+        claims: When the action is refused for a task that has been claimed again.
+        options: The other fields of `action`.
+    """
+    results: list[_Result] = []
+    try:
+        with open_engine(args) as engine, open_monitor(args) as monitor:
+            targets = _find_targets(monitor, action.name, args.ids, claims, results)
+            _confirm(args, action.name, list(targets.values()))
+            named = list(targets.items())
+
+            def report(outcome: Outcome, counts: Counts) -> None:
+                results.append(_result(action.name, *named[counts.tried - 1], outcome))
+                _report(results[-1], json=args.json)
+
+            requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
+            about = f"{plural(len(targets), 'task')} named on the command line"
+            perform_all(engine, requests, args.actor, args.reason, about=about, report=report)
+    finally:
+        if args.json and results:
+            say_json({"action": action.name, "outcomes": [asdict(result) for result in results]})
+    return Exit.DONE if all(result.done for result in results) else Exit.NOT_DONE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Result:
+    """How an action on one task ended, as `--json` prints it."""
+
+    target: str
+    """As given on the command line."""
+    done: bool
+    message: str
+    task_id: str | None = None
+    name: str | None = None
+    run_id: str | None = None
+    """The task's latest run after the action."""
+    attempt: int | None = None
+    before: str | None = None
+    """The task's state before the action."""
+    lease_ends_at: str | None = None
+
+
+def _find_targets(
+    monitor: Monitor, name: str, ids: list[str], claims: Claims, results: list[_Result]
+) -> dict[str, Found]:
+    """Each task once, by the argument that names it. Arguments that name none, or several, get their result here."""
+    targets: dict[str, Found] = {}
+    known = set()
+    for part in ids:
+        try:
+            found = find_task(monitor, part)
+        except CommandFailed as failure:
+            if failure.exit_code is Exit.USAGE:
+                raise
+            complain(str(failure))
+            results.append(_Result(target=part, done=False, message=str(failure)))
+            continue
+        if found.claim_token is not None and claims == "never":
+            raise CommandFailed(f"{part!r} names a claim: {name} takes a task or a run", Exit.USAGE)
+        if found.task.task_id not in known:
+            targets[part] = found
+        known.add(found.task.task_id)
+    return targets
+
+
+def _confirm(args: Namespace, name: str, targets: list[Found]) -> None:
+    """On a terminal, ask before acting on several tasks."""
+    if getattr(args, "yes", True) or len(targets) < 2 or not is_terminal(sys.stdin):
+        return
+    for task in (found.task for found in targets):
+        attempt = of_limit(task.attempts, task.max_attempts)
+        note(f"  {short_id(task.task_id)}  {task.state:<9}  attempt {attempt}  {task.name}")
+    if ask(f"{name} these {plural(len(targets), 'task')}? [y/N] ").lower() not in ("y", "yes"):
+        raise CommandFailed(f"nothing was done: {name} was not confirmed")
+
+
+def _seen(found: Found, claims: Claims) -> Target:
+    task, token = found.task, found.claim_token
+    return Target(
+        task_id=task.task_id,
+        run_id=found.run_id,
+        claim_token=task.claim_token if token is None and claims == "always" else token,
+        name=task.name,
+        state=task.state,
+        expires_at=task.due_at if task.state == State.RUNNING else None,
+        undo=task.undo,
+    )
+
+
+def _result(name: str, target: str, found: Found, outcome: Outcome) -> _Result:
+    task, after, ends_at = found.task, outcome.task, outcome.lease_ends_at
+    message = outcome.text + outcome.detail
+    if not outcome.done and task.task_id not in message:
+        # The engine names the run, but the user gave a part of the task's id.
+        doing = "" if message.startswith("cannot ") else f"cannot {name} "
+        message = f"{doing}{task.name} {task.task_id}: {message}"
+    return _Result(
+        target=target,
+        done=outcome.done,
+        message=message,
+        task_id=task.task_id,
+        name=task.name,
+        run_id=task.run_id if after is None else after.run_id,
+        attempt=task.attempts if after is None else after.attempt,
+        before=task.state,
+        lease_ends_at=None if ends_at is None else ends_at.isoformat(timespec="microseconds"),
+    )
+
+
+def _report(result: _Result, *, json: bool) -> None:
+    if not result.done:
+        complain(result.message)
+    elif not json:
+        try:
+            say(printable(result.message))
+        except BrokenPipeError:
+            # The reader has left, but the other tasks are still to be acted on.
+            abandon_result()

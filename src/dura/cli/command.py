@@ -1,0 +1,102 @@
+"""What a command is, and the decorator that declares one."""
+
+from __future__ import annotations
+
+import argparse
+import textwrap
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NoReturn
+
+from dura.cli.exits import CommandFailed, Exit
+from dura.command_line import Parser, address, advised, without_value
+
+_WIDTH: Final = 79
+
+
+class Group(StrEnum):
+    """The headings of `dura --help`, in their order."""
+
+    SHOW = "show (never changes anything)"
+    ACT = "act (every action is written to the audit)"
+    MAINTAIN = "maintain the file"
+    RUN = "run tasks"
+
+
+class _Parser(Parser):
+    """Reports errors in two lines, and allows options between positional arguments."""
+
+    _words: Sequence[str] = ()
+
+    def error(self, message: str) -> NoReturn:
+        message = advised(message, self._words)
+        raise CommandFailed(f"{message}\n`{self.prog} --help` shows what it takes", Exit.USAGE)
+
+    def parse_words(self, words: list[str]) -> argparse.Namespace:
+        """Parse a command line, options anywhere."""
+        self._words = words
+        if (word := without_value(words)) is not None:
+            self.error(f"{word!r} gives no value")
+        # `parse_intermixed_args` parses twice, and forgets the `--` the second time.
+        return self.parse_args(words) if "--" in words else self.parse_intermixed_args(words)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Command:
+    """A command."""
+
+    name: str
+    group: Group
+    summary: str
+    """One line for the list of commands."""
+    about: str
+    """The beginning of its own help."""
+    takes: str = ""
+    """Its usage after PATH."""
+    has_path: bool = True
+    """Whether its first argument is a store's file, and it can print JSON."""
+    arguments: Callable[[argparse.ArgumentParser], None]
+    """Adds its arguments, except for PATH."""
+    run: Callable[[argparse.Namespace], Exit]
+    examples: tuple[str, ...]
+
+    def parser(self) -> _Parser:
+        """Its parser."""
+        parser = _Parser(
+            prog=f"dura {self.name}",
+            usage=" ".join(filter(None, ("%(prog)s", "PATH" * self.has_path, self.takes, "[OPTIONS]"))),
+            description=textwrap.fill(self.about, _WIDTH),
+            epilog="examples:\n" + "\n".join(f"  {example}" for example in self.examples),
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+            allow_abbrev=False,
+        )
+        if self.has_path:
+            parser.add_argument(
+                "path",
+                metavar="PATH",
+                type=address,
+                help="the store's file, or its postgresql:// address",
+            )
+        self.arguments(parser)
+        if self.has_path:
+            parser.add_argument("--json", action="store_true", help="print JSON")
+        return parser
+
+
+def command(
+    *,
+    name: str,
+    group: Group,
+    summary: str,
+    about: str,
+    takes: str = "",
+    has_path: bool = True,
+    arguments: Callable[[argparse.ArgumentParser], None],
+    examples: tuple[str, ...],
+) -> Callable[[Callable[[argparse.Namespace], Exit]], Command]:
+    """Turn a function of a module in `commands` into the `Command` that runs it. The arguments are its fields."""
+    return lambda run: Command(
+        name=name, group=group, summary=summary, about=about, takes=takes, has_path=has_path,
+        arguments=arguments, run=run, examples=examples,
+    )  # fmt: skip

@@ -1,0 +1,70 @@
+"""The commands of `dura`, in modules by subject. Each function with `@command` in one of them is a command."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.cli.command import Command, Group
+from dura.cli.commands import (
+    audit,
+    copy,
+    events,
+    maintain,
+    questions,
+    queues,
+    schedules,
+    state,
+    status,
+    task_actions,
+    tasks,
+    worker,
+)
+from dura.cli.exits import MEANINGS
+
+_SUBJECTS: Final = (
+    status,
+    tasks,
+    events,
+    questions,
+    task_actions,
+    queues,
+    schedules,
+    state,
+    audit,
+    maintain,
+    copy,
+    worker,
+)
+"""In the order in which each group of `dura --help` lists their commands."""
+
+COMMANDS: Final = {
+    found.name: found
+    for group in Group
+    for subject in _SUBJECTS
+    for found in vars(subject).values()
+    if isinstance(found, Command) and found.group is group
+}
+"""Every command by its name."""
+
+
+def overall_help() -> str:
+    """The text of `dura --help`."""
+    lines = [
+        "usage: dura COMMAND PATH ...",
+        "       dura COMMAND --help | dura --help | dura --version",
+        "",
+        "Show what is in a dura store, and change it. PATH is its file or its address.",
+    ]
+    for group in Group:
+        members = (command for command in COMMANDS.values() if command.group is group)
+        lines += ["", f"{group}:", *(f"  {command.name:<12} {command.summary}" for command in members)]
+    lines += [
+        "",
+        "On a terminal, lists have the columns that fit, and ids are cut to their last eight",
+        "characters, which every command accepts. In a pipe nothing is cut. For scripts, use",
+        "--json. Notes and errors go to standard error.",
+        "",
+        "exit codes:",
+        *(f"  {int(code):>3}  {meaning}" for code, meaning in MEANINGS.items()),
+    ]
+    return "\n".join(lines)

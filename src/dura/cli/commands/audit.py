@@ -1,0 +1,29 @@
+"""The command that shows what operators did."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+
+from dura.cli import arguments
+from dura.cli.command import Group, command
+from dura.cli.exits import Exit
+from dura.cli.showing import show_list
+from dura.presentation.lists.audit import AUDIT
+
+
+def _audit_arguments(parser: ArgumentParser) -> None:
+    arguments.limit(parser, "entries", 50)
+    arguments.reveal(parser)
+
+
+@command(
+    name="audit",
+    group=Group.SHOW,
+    summary="what operators did, to what, when and why",
+    about="Lists what operators did with this command or the terminal monitor, the latest first.",
+    arguments=_audit_arguments,
+    examples=("dura audit orders.db", "dura audit orders.db --json | jq '.audit[].value'"),
+)
+def audit(args: Namespace) -> Exit:
+    """List what operators did, the latest first."""
+    return show_list(args, AUDIT)

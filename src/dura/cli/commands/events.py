@@ -1,0 +1,118 @@
+"""Commands that show and emit events."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+from dataclasses import replace
+from typing import Final
+
+from dura.actions.events import Emit
+from dura.actions.request import Target
+from dura.cli import arguments
+from dura.cli.acting import act
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.input import read_value
+from dura.cli.opening import open_monitor, require_permission
+from dura.cli.output import complain, say, say_json
+from dura.cli.showing import print_list, read_snapshot
+from dura.display import number, plural, printable
+from dura.presentation.documents import document
+from dura.presentation.lists.events import EVENTS
+from dura.presentation.text import ago
+from dura.records import Want
+from dura.reserved import ANSWER, RESERVED
+
+_MOST_NAMED: Final = 20
+"""Woken tasks that are listed."""
+
+
+def _events_arguments(parser: ArgumentParser) -> None:
+    arguments.add(parser, "--like", "TEXT", "only events with this in their names")
+    arguments.limit(parser, "events of each kind", 50)
+    arguments.reveal(parser)
+
+
+@command(
+    name="events",
+    group=Group.SHOW,
+    summary="events that tasks wait for, and emitted events",
+    about=(
+        "Lists events that tasks wait for, the next deadline first, then emitted events, the latest first."
+    ),
+    arguments=_events_arguments,
+    examples=("dura events orders.db", "dura events orders.db --like approved:"),
+)
+def events(args: Namespace) -> Exit:
+    """List awaited events with the runs that wait, and emitted events."""
+    snapshot = read_snapshot(args, replace(EVENTS.want(args.limit, ()), events_like=args.like))
+    print_list(args, snapshot, EVENTS)
+    return Exit.NOT_DONE if args.like and not (snapshot.awaited or snapshot.events) else Exit.DONE
+
+
+def _emit_arguments(parser: ArgumentParser) -> None:
+    arguments.add(parser, "event", "EVENT", f"its name; those that begin with {RESERVED} are reserved")
+    payload = parser.add_mutually_exclusive_group()
+    arguments.add(payload, "--payload", "JSON", "the payload (default null)")
+    arguments.add(payload, "--payload-file", "FILE", "read the payload from a file; - is standard input", str)
+    arguments.add(
+        parser, "--run", "RUN", "a run that you saw waiting; refused if it no longer waits for the event"
+    )
+    arguments.operator(parser)
+
+
+@command(
+    name="emit",
+    group=Group.ACT,
+    summary="emit an event and wake the tasks that wait for it",
+    about=(
+        "An event can be emitted only once. If the name was emitted before, nothing changes and the "
+        "exit code is 1."
+    ),
+    takes="EVENT",
+    arguments=_emit_arguments,
+    examples=(
+        """dura emit orders.db approved:ord_1 --payload '{"by": "ana"}' --reason 'phoned'""",
+        "fetch-rates | dura emit orders.db rates:2026-01-05 --payload-file -",
+    ),
+)
+def emit(args: Namespace) -> Exit:
+    """Emit an event."""
+    if args.event.startswith(ANSWER):
+        raise CommandFailed(
+            f"{args.event!r} is the event of an answer. Use `dura answer`, which checks the answer.\n"
+            "`dura questions` lists the tasks that ask.",
+            Exit.USAGE,
+        )
+    require_permission(args)
+    payload = read_value("payload", args.payload, args.payload_file)
+    event = Target(event_name=args.event, waiting_run_id=args.run)
+    emitted = act(args, Emit(target=event, payload=payload)).emitted
+    assert emitted is not None
+    if args.json:
+        say_json(document(emitted))
+    if not emitted.first:
+        complain(
+            f"event {args.event!r} was emitted before{_when(args)}; nothing changed.\n"
+            "A name can be emitted once: use another name for a new event."
+        )
+        return Exit.NOT_DONE
+    if not args.json:
+        woken = (
+            f"woke {plural(len(emitted.woken), 'task')}:" if emitted.woken else "no task was waiting for it"
+        )
+        say(f"emitted {printable(emitted.event_name)}; {woken}")
+        for task_id in emitted.woken[:_MOST_NAMED]:
+            say(f"  {printable(task_id)}")
+        if len(emitted.woken) > _MOST_NAMED:
+            say(f"  and {number(len(emitted.woken) - _MOST_NAMED)} more")
+    return Exit.DONE
+
+
+def _when(args: Namespace) -> str:
+    with open_monitor(args) as monitor:
+        snapshot = monitor.snapshot(Want(event=args.event))
+    if snapshot.event is None:
+        return ""
+    by = f" by {snapshot.event.emitted_by}" if snapshot.event.emitted_by else ""
+    return f", {ago(snapshot.event.emitted_at, snapshot.taken_at)} ago{by}"

@@ -1,0 +1,97 @@
+"""Commands that show and change schedules."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+from typing import Final
+
+from dura.actions.request import Request, Target
+from dura.actions.scheduling import DeleteSchedule, Pause, Resume, RunSchedule
+from dura.cli import arguments
+from dura.cli.acting import act
+from dura.cli.command import Group, command
+from dura.cli.exits import Exit
+from dura.cli.output import complain, say, say_json
+from dura.cli.showing import print_list, read_snapshot
+from dura.display import printable
+from dura.presentation.documents import document
+from dura.presentation.lists.schedules import SCHEDULES, facts
+from dura.records import Want
+
+_ACTIONS: Final[dict[str, tuple[type[Request], str]]] = {
+    "pause": (Pause, "paused"),
+    "resume": (Resume, "resumed"),
+    "run": (RunSchedule, "spawned task {task_id} of"),
+    "delete": (DeleteSchedule, "deleted"),
+}
+"""For each ACTION of `dura schedule`, its request and what is said once it is done."""
+
+
+def _schedules_arguments(parser: ArgumentParser) -> None:
+    arguments.reveal(parser)
+
+
+@command(
+    name="schedules",
+    group=Group.SHOW,
+    summary="schedules, when they are due, and their latest tasks",
+    about="Lists the schedules that workers have registered. One is overdue if no worker that has it is running.",
+    arguments=_schedules_arguments,
+    examples=("dura schedules orders.db", "dura schedules orders.db --json | jq '.schedules[].next_at'"),
+)
+def schedules(args: Namespace) -> Exit:
+    """List schedules. A terminal is too narrow for their words and next times, so these follow the list there."""
+    snapshot = read_snapshot(args, Want(schedules=True))
+    code = print_list(args, snapshot, SCHEDULES)
+    if snapshot.schedules and not args.json:
+        from dura.presentation.printing import Page
+
+        page = Page()
+        for row in () if page.piped else snapshot.schedules:
+            page.line()
+            page.line((printable(row.name), "bold"))
+            page.block(facts(row))
+    return code
+
+
+def _schedule_arguments(parser: ArgumentParser) -> None:
+    arguments.add(
+        parser,
+        "action",
+        "ACTION",
+        "pause, resume, run or delete",
+        choices=tuple(_ACTIONS),
+    )
+    arguments.add(parser, "name", "NAME", "the schedule")
+    arguments.operator(parser)
+
+
+@command(
+    name="schedule",
+    group=Group.ACT,
+    summary="pause, resume or delete a schedule, or run it now",
+    about=(
+        "A paused schedule spawns no tasks, and does not make up for them when it is resumed. `run` spawns "
+        "one more task now. `delete` is for a schedule that no program has any more. If nothing changes, "
+        "the exit code is 1."
+    ),
+    takes="ACTION NAME",
+    arguments=_schedule_arguments,
+    examples=(
+        "dura schedule orders.db pause nightly --reason 'the supplier is down'",
+        "dura schedule orders.db run nightly",
+    ),
+)
+def schedule(args: Namespace) -> Exit:
+    """Pause, resume, run or delete a schedule."""
+    action, done = _ACTIONS[args.action]
+    outcome = act(args, action(target=Target(schedule=args.name)))
+    changed, task_id = outcome.done, None if outcome.task is None else outcome.task.task_id
+    if args.json:
+        say_json(document(schedule=args.name, changed=changed, task_id=task_id))
+    elif changed:
+        say(f"{done.format(task_id=task_id)} schedule {args.name!r}")
+    if not changed:
+        how = "was paused before" if args.action == "pause" else "is not paused"
+        complain(f"schedule {args.name!r} {how}. Nothing changed.")
+    return Exit.DONE if changed else Exit.NOT_DONE

@@ -1,0 +1,151 @@
+"""Commands that show and change the key-value state."""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentParser, Namespace
+
+from dura.actions.request import Target
+from dura.actions.state import DeleteState, SetState
+from dura.cli import arguments, values
+from dura.cli.acting import act
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.input import read_value
+from dura.cli.opening import require_permission
+from dura.cli.output import is_terminal, note, say, say_json, value_lines
+from dura.cli.showing import print_list, read_snapshot, show_list
+from dura.display import plural, printable
+from dura.presentation.documents import document
+from dura.presentation.lists.state import KEYS, NAMESPACES
+from dura.presentation.text import ago
+from dura.records import Snapshot, StateRow, Want
+from dura.reserved import RESERVED
+
+
+def _state_arguments(parser: ArgumentParser) -> None:
+    arguments.add(parser, "namespace", "NAMESPACE", "list the keys of this one", nargs="?")
+    arguments.add(parser, "key", "KEY", "print the value of this key", nargs="?")
+    arguments.limit(parser, "keys", 500)
+    arguments.reveal(parser)
+
+
+@command(
+    name="state",
+    group=Group.SHOW,
+    summary="the key-value state: namespaces, keys, a value",
+    about=(
+        "Lists the namespaces, or the keys and values of one, or prints one value as JSON. Namespaces "
+        "that begin with dura. are the engine's own."
+    ),
+    takes="[NAMESPACE [KEY]]",
+    arguments=_state_arguments,
+    examples=(
+        "dura state orders.db",
+        "dura state orders.db poller",
+        "dura state orders.db poller cursor | jq .since",
+    ),
+)
+def state(args: Namespace) -> Exit:
+    """List namespaces, or the keys of one, or print one value."""
+    if args.namespace is None:
+        return show_list(args, NAMESPACES)
+    snapshot = read_snapshot(args, Want(namespace=args.namespace, state_key=args.key, state_keys=args.limit))
+    if not snapshot.state:
+        name = (
+            f"namespace {args.namespace!r}"
+            if args.key is None
+            else f"state {f'{args.namespace}/{args.key}'!r}"
+        )
+        raise CommandFailed(f"{args.path} has no {name}; `dura state` lists what there is")
+    if args.key is not None:
+        _print_value(args, snapshot, snapshot.state[0])
+        return Exit.DONE
+    print_list(args, snapshot, KEYS)
+    if len(snapshot.state) == args.limit and not args.json:
+        note(f"note: these are the first {plural(args.limit, 'key')}; there may be more, see --limit")
+    return Exit.DONE
+
+
+def _print_value(args: Namespace, snapshot: Snapshot, row: StateRow) -> None:
+    if args.json:
+        say_json(document(row, taken_at=snapshot.taken_at))
+        return
+    for line in value_lines(row.value):
+        say(line)
+    if is_terminal(sys.stdout):
+        note(f"{printable(row.key)}, written {ago(row.updated_at, snapshot.taken_at)} ago")
+
+
+def _set_state_arguments(parser: ArgumentParser) -> None:
+    _namespace_and_key(parser)
+    value = parser.add_mutually_exclusive_group(required=True)
+    arguments.add(value, "--value", "JSON", "the value")
+    arguments.add(value, "--value-file", "FILE", "read the value from a file; - is standard input", str)
+    _seen_at(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="set-state",
+    group=Group.ACT,
+    summary="set a key of the state",
+    about="Sets a key to a JSON value. With --seen-at, only if the key has not changed since.",
+    takes="NAMESPACE KEY (--value JSON | --value-file FILE)",
+    arguments=_set_state_arguments,
+    examples=("""dura set-state orders.db poller cursor --value '{"page": 3}' --reason 'skip page 2'""",),
+)
+def set_state(args: Namespace) -> Exit:
+    """Set a key."""
+    require_permission(args)
+    value = read_value("value", args.value, args.value_file)
+    act(args, SetState(target=_key(args), value=value))
+    return _report_key(args, "set")
+
+
+def _delete_state_arguments(parser: ArgumentParser) -> None:
+    _namespace_and_key(parser)
+    _seen_at(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="delete-state",
+    group=Group.ACT,
+    summary="delete a key of the state",
+    about="Deletes a key. With --seen-at, only if it has not changed since.",
+    takes="NAMESPACE KEY",
+    arguments=_delete_state_arguments,
+    examples=("dura delete-state orders.db poller cursor --reason 'read from the beginning'",),
+)
+def delete_state(args: Namespace) -> Exit:
+    """Delete a key."""
+    if not act(args, DeleteState(target=_key(args))).done:
+        raise CommandFailed(
+            f"{args.path} has no state {f'{args.namespace}/{args.key}'!r}: nothing was deleted"
+        )
+    return _report_key(args, "deleted")
+
+
+def _namespace_and_key(parser: ArgumentParser) -> None:
+    arguments.add(
+        parser, "namespace", "NAMESPACE", f"its namespace; those that begin with {RESERVED} are reserved"
+    )
+    arguments.add(parser, "key", "KEY", "the key")
+
+
+def _seen_at(parser: ArgumentParser) -> None:
+    help_text = "the updated_at of the value that you saw; refused if the key has changed since"
+    arguments.add(parser, "--seen-at", "TIME", help_text, values.moment)
+
+
+def _key(args: Namespace) -> Target:
+    return Target(namespace=args.namespace, key=args.key, written_at=args.seen_at)
+
+
+def _report_key(args: Namespace, done: str) -> Exit:
+    if args.json:
+        say_json({"namespace": args.namespace, "key": args.key, "done": done})
+    else:
+        say(f"{done} {printable(f'{args.namespace}/{args.key}')}")
+    return Exit.DONE

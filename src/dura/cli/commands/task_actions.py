@@ -1,0 +1,146 @@
+"""Commands that change tasks."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+
+from dura.actions.tasks import Cancel, Extend, Release, Requeue, Wake
+from dura.cli import arguments, values
+from dura.cli.acting import act_on_tasks
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.opening import open_engine
+
+
+def _extend_arguments(parser: ArgumentParser) -> None:
+    arguments.ids(parser)
+    until = parser.add_mutually_exclusive_group(required=True)
+    help_text = "extend the lease to this long from now: seconds, or a duration such as 15m"
+    arguments.add(until, "--by", "SECONDS", help_text, values.extension)
+    arguments.add(until, "--until", "TIME", "when the lease ends; in UTC unless it has a zone", values.moment)
+    arguments.operator(parser)
+
+
+@command(
+    name="extend",
+    group=Group.ACT,
+    summary="extend the lease of a running task",
+    about="The time is counted from now. A lease is never shortened.",
+    takes="ID [ID ...] (--by SECONDS | --until TIME)",
+    arguments=_extend_arguments,
+    examples=("dura extend orders.db 7f3a9c12 --by 600", "dura extend orders.db 7f3a9c12 --by 15m"),
+)
+def extend(args: Namespace) -> Exit:
+    """Let leases end later."""
+    if args.until is None:
+        return act_on_tasks(args, Extend, claims="always", seconds=args.by)
+    with open_engine(args) as engine:
+        if args.until <= engine.now():
+            raise CommandFailed(f"--until must be later than now: {args.until.isoformat()}", Exit.USAGE)
+    return act_on_tasks(args, Extend, claims="always", until=args.until)
+
+
+def _requeue_arguments(parser: ArgumentParser) -> None:
+    arguments.ids(parser)
+    steps = parser.add_mutually_exclusive_group()
+    help_text = "repeat this step and those that finished after it (default: keep all finished steps)"
+    arguments.add(steps, "--from-step", "STEP", help_text)
+    steps.add_argument("--from-scratch", action="store_true", help="repeat all steps")
+    arguments.yes(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="requeue",
+    group=Group.ACT,
+    summary="give failed or cancelled tasks a new attempt, due now",
+    about=(
+        "The tasks get at least one more attempt, whatever their limit. Finished steps are kept, "
+        "unless an option says otherwise."
+    ),
+    takes="ID [ID ...]",
+    arguments=_requeue_arguments,
+    examples=(
+        "dura requeue orders.db 7f3a9c12 --reason 'bank is back'",
+        "dura requeue orders.db 7f3a9c12 --from-step charge",
+        "dura tasks orders.db --state failed --json | jq -r '.tasks[].task_id' |\n"
+        "    xargs dura requeue orders.db",
+    ),
+)
+def requeue(args: Namespace) -> Exit:
+    """Give failed or cancelled tasks a new attempt."""
+    return act_on_tasks(args, Requeue, keep_checkpoints=not args.from_scratch, from_step=args.from_step)
+
+
+def _cancel_arguments(parser: ArgumentParser) -> None:
+    arguments.ids(parser)
+    parser.add_argument("--no-undo", action="store_true", help="cancel at once, and undo no steps")
+    parser.add_argument(
+        "--keep-children", action="store_true", help="let the tasks that it has spawned go on"
+    )
+    arguments.yes(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="cancel",
+    group=Group.ACT,
+    summary="cancel tasks that have not ended",
+    about=(
+        "A running handler is stopped at its next call to the engine. Nothing that it does after that "
+        "is stored. A task that can undo its finished steps does so first. Its children are cancelled too."
+    ),
+    takes="ID [ID ...]",
+    arguments=_cancel_arguments,
+    examples=("dura cancel orders.db 7f3a9c12 0b6de2f4 --reason 'ordered twice'",),
+)
+def cancel(args: Namespace) -> Exit:
+    """Cancel live tasks."""
+    return act_on_tasks(
+        args, Cancel, claims="if named", undo=not args.no_undo, children=not args.keep_children
+    )
+
+
+def _wake_arguments(parser: ArgumentParser) -> None:
+    arguments.ids(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="wake",
+    group=Group.ACT,
+    summary="make delayed, backed-off or deferred tasks due now",
+    about=(
+        "Ends a delay, a backoff or a deferral. To wake a task that waits for an event, emit the "
+        "event. A sleep inside a step cannot be ended."
+    ),
+    takes="ID [ID ...]",
+    arguments=_wake_arguments,
+    examples=("dura wake orders.db 7f3a9c12",),
+)
+def wake(args: Namespace) -> Exit:
+    """Make delayed, backed-off or deferred tasks due now."""
+    return act_on_tasks(args, Wake)
+
+
+def _release_arguments(parser: ArgumentParser) -> None:
+    arguments.ids(parser)
+    arguments.yes(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="release",
+    group=Group.ACT,
+    summary="take running tasks away from workers that hang or are dead",
+    about=(
+        "Other workers can take the tasks over at once. A worker that still runs may finish its present "
+        "step, but can store nothing more."
+    ),
+    takes="ID [ID ...]",
+    arguments=_release_arguments,
+    examples=("dura release orders.db 7f3a9c12 --reason 'vm 3 hangs'",),
+)
+def release(args: Namespace) -> Exit:
+    """Take running tasks away from their workers."""
+    return act_on_tasks(args, Release, claims="always")

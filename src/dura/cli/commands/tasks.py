@@ -1,0 +1,210 @@
+"""Commands that show tasks."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+from dataclasses import replace
+from typing import Final
+
+from dura.cli import arguments, values
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import find_task
+from dura.cli.opening import open_monitor
+from dura.cli.output import JSON_WIDTH, note, say_json, value_lines
+from dura.cli.showing import note_missing, print_list, show_list
+from dura.display import number, plural, printable
+from dura.monitor import Monitor
+from dura.presentation import detail
+from dura.presentation.cells import FAINT
+from dura.presentation.documents import document
+from dura.presentation.error import error_lines
+from dura.presentation.family import family_progress
+from dura.presentation.journal import latest_log, log_lines, progress_line
+from dura.presentation.lists.runs import LEASES, SLEEPING
+from dura.presentation.lists.tasks import TASKS
+from dura.presentation.text import at, failure_lines
+from dura.records import TASK_SORTS, Snapshot, TaskPage, TaskQuery, Want
+from dura.shell import quoted
+from dura.states import State
+
+_PAGE: Final = 1_000
+"""Tasks that are read at once."""
+
+
+def _tasks_arguments(parser: ArgumentParser) -> None:
+    parser.add_argument("--state", choices=[state.value for state in State], help="only tasks in this state")
+    arguments.add(parser, "--name", "NAME", "only tasks of this name; * matches anything")
+    arguments.add(parser, "--queue", "QUEUE", "only tasks of this queue")
+    arguments.add(parser, "--text", "TEXT", "only tasks with this in their id, idempotency key or parameters")
+    matching = "only tasks that match, for example 'name:import_*,export_* error:timeout age>5m'"
+    arguments.add(parser, "--filter", "LINE", matching, values.conditions, default=())
+    orders = f"{', '.join(TASK_SORTS)}; --sort=-ORDER reverses it (default newest)"
+    arguments.add(parser, "--sort", "ORDER", orders, values.sort, default="newest")
+    arguments.limit(parser, "tasks", 50)
+    arguments.add(parser, "--after", "PAGE", "continue where the previous page ended")
+    arguments.reveal(parser)
+
+
+@command(
+    name="tasks",
+    group=Group.SHOW,
+    summary="list tasks",
+    about=(
+        "Lists the tasks that match all options. With --sort due and no --state, only running and "
+        "sleeping tasks are listed."
+    ),
+    arguments=_tasks_arguments,
+    examples=(
+        "dura tasks orders.db --state failed --name 'charge_*'",
+        "dura tasks orders.db --text ord_17",
+        "dura tasks orders.db --filter 'name:import_* -queue:mail error:timeout age>5m'",
+        "dura tasks orders.db --state failed --limit 1000 --json | jq -r '.tasks[].task_id'",
+    ),
+)
+def tasks(args: Namespace) -> Exit:
+    """List tasks."""
+    query = TaskQuery(
+        state=args.state,
+        name=args.name,
+        queue=args.queue,
+        text=args.text,
+        where=args.filter,
+        sort=args.sort,
+        limit=min(args.limit, _PAGE),
+        after=args.after,
+    )
+    filtered = any((args.state, args.name, args.queue, args.text, args.filter, args.after))
+    with open_monitor(args) as monitor:
+        snapshot, page = _read_pages(monitor, query, args.limit)
+    if page.tasks or args.json:
+        print_list(args, snapshot, TASKS)
+    else:
+        note(f"no task of {args.path} matches" if filtered else f"there are no tasks in {args.path}")
+    note_missing(replace(snapshot, truncated=()))
+    if page.truncated:
+        note("note: the search ended early; there may be more, or only the newest that match are in order")
+    if page.next_page is not None:
+        note(f"note: there are more: raise --limit, or --after {quoted(page.next_page)}")
+    return Exit.NOT_DONE if filtered and not page.tasks else Exit.DONE
+
+
+def _read_pages(monitor: Monitor, query: TaskQuery, limit: int) -> tuple[Snapshot, TaskPage]:
+    """As many pages as the limit asks for, put together."""
+    snapshot = monitor.snapshot(Want(tasks=query))
+    page = snapshot.tasks or TaskPage(query=query, tasks=(), next_page=None)
+    while page.next_page is not None and len(page.tasks) < limit:
+        following = replace(query, limit=min(limit - len(page.tasks), _PAGE), after=page.next_page)
+        more = monitor.snapshot(Want(tasks=following))
+        if more.tasks is None:
+            break
+        page = replace(
+            more.tasks, tasks=page.tasks + more.tasks.tasks, truncated=page.truncated or more.tasks.truncated
+        )
+        snapshot = replace(snapshot, hidden=snapshot.hidden or more.hidden)
+    return replace(snapshot, tasks=page, truncated=("tasks",) if page.truncated else ()), page
+
+
+def _task_arguments(parser: ArgumentParser) -> None:
+    help_text = "at least 4 characters of its id, if no other task's id contains them, or the whole id of one of its runs"
+    arguments.add(parser, "id", "ID", help_text)
+    help_text = "how many failures to print, the latest ones (default 1)"
+    arguments.add(parser, "--failures", "N", help_text, values.count_or_none, default=1)
+    help_text = "how many lines of its log to print, the last ones (default 10)"
+    arguments.add(parser, "--log", "N", help_text, values.count_or_none, default=10)
+    arguments.reveal(parser)
+
+
+@command(
+    name="task",
+    group=Group.SHOW,
+    summary="everything about one task",
+    about="Progress, steps, attempts, failures with their tracebacks, log, parameters and result of one task.",
+    takes="ID",
+    arguments=_task_arguments,
+    examples=("dura task orders.db 7f3a9c12", "dura task orders.db 7f3a9c12 --failures 5 --log 100"),
+)
+def task(args: Namespace) -> Exit:
+    """Show everything about one task."""
+    with open_monitor(args) as monitor:
+        task_id = find_task(monitor, args.id).task.task_id
+        snapshot = monitor.snapshot(Want(task_id=task_id))
+    note_missing(snapshot)
+    if snapshot.task is None:
+        raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
+    if args.json:
+        say_json(document(snapshot.task, taken_at=snapshot.taken_at))
+    else:
+        _print_task(snapshot, failures=args.failures, log=args.log)
+    return Exit.DONE
+
+
+def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
+    from dura.presentation.printing import Page
+
+    page, found, now = Page(), snapshot.task, snapshot.taken_at
+    assert found is not None
+    for line in detail.summary(found, now):
+        page.line(*line)
+    page.line(("task ", FAINT), (printable(found.task.task_id), ""))
+    if progress := progress_line(found, now):
+        page.line(*progress)
+    if family := family_progress(found.family):
+        page.line(*family)
+    page.line()
+    for line in (error := error_lines(found, now)):
+        page.line(*line)
+    if error:
+        page.line()
+    page.table(detail.FACTS, snapshot)
+    failed = [attempt for attempt in found.attempts if attempt.failure_reason is not None]
+    shown = failed[-failures:] if failures else []
+    if failed:
+        page.heading("Failures", f"the latest {len(shown)} of {number(len(failed))}; see --failures")
+    for attempt in shown:
+        page.line((f"attempt {attempt.attempt}", "bold"), (f"  {at(attempt.ended_at, now)}", FAINT))
+        page.block(failure_lines(attempt.failure_reason or "", JSON_WIDTH), "red")
+    logged = latest_log(found)
+    if logged is not None and log:
+        lines = log_lines(logged.log or "")
+        page.heading(
+            "Log",
+            f"attempt {logged.attempt}, the last {number(min(log, len(lines)))} of {plural(len(lines), 'line')}; see --log",
+        )
+        for line in lines[-log:]:
+            page.line(("  ", ""), *line)
+    for title, value in (("Parameters", found.params), ("Result", found.result)):
+        if value is not None:
+            page.heading(title)
+            page.block(value_lines(value))
+
+
+def _leases_arguments(parser: ArgumentParser) -> None:
+    arguments.limit(parser, "runs", 50)
+    arguments.reveal(parser)
+
+
+@command(
+    name="leases",
+    group=Group.SHOW,
+    summary="running tasks, the next lease to expire first",
+    about="Lists running tasks with their workers, the next lease to expire first.",
+    arguments=_leases_arguments,
+    examples=("dura leases orders.db",),
+)
+def leases(args: Namespace) -> Exit:
+    """List running runs by the end of their leases."""
+    return show_list(args, LEASES)
+
+
+@command(
+    name="sleeping",
+    group=Group.SHOW,
+    summary="sleeping tasks, the next one due first",
+    about="Lists sleeping tasks and what they wait for, the next one due first.",
+    arguments=_leases_arguments,
+    examples=("dura sleeping orders.db",),
+)
+def sleeping(args: Namespace) -> Exit:
+    """List sleeping runs by their due time."""
+    return show_list(args, SLEEPING)

@@ -1,0 +1,50 @@
+"""What the commands that show something share. They read through the monitor, so no file is made, changed or upgraded."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import Any
+
+from dura.cli.exits import Exit
+from dura.cli.opening import open_monitor
+from dura.cli.output import note, say_json
+from dura.presentation.documents import list_document
+from dura.presentation.table import Table
+from dura.records import Snapshot, Want
+from dura.redaction import MARK
+
+
+def read_snapshot(args: Namespace, want: Want) -> Snapshot:
+    """Read one snapshot, and say what it leaves out."""
+    with open_monitor(args) as monitor:
+        snapshot = monitor.snapshot(want)
+    note_missing(snapshot)
+    return snapshot
+
+
+def note_missing(snapshot: Snapshot) -> None:
+    """Say what the snapshot leaves out."""
+    if snapshot.truncated:
+        names = ", ".join(snapshot.truncated)
+        note(f"note: reading took too long, so there is more than is shown of: {names}")
+    if snapshot.hidden:
+        note(f"note: {MARK} stands for what may be secret; --reveal shows it")
+
+
+def show_list(args: Namespace, table: Table[Any]) -> Exit:
+    """Read a list up to `--limit`, and print it."""
+    return print_list(args, read_snapshot(args, table.want(args.limit, ())), table)
+
+
+def print_list(args: Namespace, snapshot: Snapshot, table: Table[Any]) -> Exit:
+    """Print a list as a table or as JSON."""
+    if args.json:
+        say_json(list_document(snapshot, *table.parts))
+    elif table.records(snapshot):
+        # Loading `rich` takes longer than reading the store: only lists for people need it.
+        from dura.presentation.printing import Page
+
+        Page().table(table, snapshot)
+    else:
+        note(f"{args.path}: {table.empty}")
+    return Exit.DONE

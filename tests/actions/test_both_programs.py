@@ -1,0 +1,135 @@
+"""The command and the monitor count, audit and describe an action alike."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from dura import DurableEngine, StoreBusy, TaskCancelledError
+from dura.actions.perform import perform, perform_all
+from dura.actions.permission import write_objection
+from dura.actions.request import By, Outcome, Status
+from dura.actions.tasks import Cancel, Extend, Requeue, TaskRequest, Wake
+from dura.cli import main
+from dura.monitor import Monitor
+from dura.records import AuditQuery, AuditRow, BulkAction, StoreServer, Want
+from dura.redaction import Redaction
+from dura.store.core import audit
+from dura.store.core.marks import Mark, set_mark
+from dura_tui.actions.bulk import BulkOrder, carry_out_all
+from dura_tui.actions.operators import Operator
+from dura_tui.actions.registry import ACTIONS, OFFERED
+from dura_tui.actions.requests import ActionRequest, Target
+from support.claims import claim
+
+
+def spawned(engine: DurableEngine) -> Target:
+    ref = engine.spawn_task(name="job", params=None)
+    return Target(task_id=ref.task_id, run_id=ref.run_id, name="job", state="pending")
+
+
+def cancelled(engine: DurableEngine) -> Target:
+    target = spawned(engine)
+    engine.cancel_task(target.task_id)
+    return replace(target, state="cancelled")
+
+
+def entries(engine: DurableEngine) -> Sequence[AuditRow]:
+    with Monitor(engine.db_path, redaction=Redaction()) as monitor:
+        return monitor.snapshot(Want(audit_query=AuditQuery())).audit_page.entries
+
+
+@pytest.mark.parametrize("program", ["command", "monitor"])
+def test_a_task_that_has_moved_on_is_skipped_and_one_that_does_not_fit_is_refused(
+    engine: DurableEngine, program: str
+) -> None:
+    targets = [cancelled(engine), cancelled(engine), cancelled(engine), spawned(engine)]
+    engine.requeue_task(targets[1].task_id)
+    engine.requeue_task(targets[2].task_id)
+    engine.cancel_task(targets[2].task_id)  # The state that was seen, but another run.
+    requests = tuple(ActionRequest(action="requeue", target=target) for target in targets)
+    operator = Operator(engine.db_path)
+    if program == "command":
+        assert main(shlex.split(operator.command(requests))[1:]) == 1
+    else:
+        carry_out_all(operator, BulkOrder("requeue", requests, 4), progress=print, stopped=lambda: False)
+    assert [entry.after for entry in entries(engine)] == ["changed 1 of 4, skipped 2, refused 1"]
+
+
+def test_a_task_in_another_state_or_with_another_claim_has_moved_on(engine: DurableEngine) -> None:
+    pending = spawned(engine)
+    assert perform(engine, Wake(target=pending), "ann").status is Status.REFUSED
+    running = replace(pending, state="running", claim_token=claim(engine).claim_token)
+    assert perform(engine, Wake(target=pending), "ann").status is Status.SKIPPED
+    engine.release_task(running.task_id)
+    claim(engine)
+    assert perform(engine, Extend(target=running, seconds=60), "ann").status is Status.SKIPPED
+    assert perform(engine, Cancel(target=running), "ann").status is Status.SKIPPED
+
+
+def test_a_refusal_for_the_options_is_not_taken_for_a_task_that_has_moved_on(engine: DurableEngine) -> None:
+    outcome = perform(engine, Requeue(target=cancelled(engine), from_step="unknown"), "ann")
+    assert outcome.status is Status.REFUSED
+
+
+def raising(error: Exception) -> TaskRequest:
+    class Raising(TaskRequest):
+        def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+            raise error
+
+    Raising.name = "cancel"
+    return Raising(target=Target())
+
+
+def test_a_cancelled_task_does_not_stop_the_others_but_a_failing_store_does(engine: DurableEngine) -> None:
+    first, last = spawned(engine), spawned(engine)
+    requests = [
+        raising(TaskCancelledError("cancelled")), Cancel(target=first), raising(StoreBusy("busy")), Cancel(target=last),
+    ]  # fmt: skip
+    told: list[Status] = []
+    with pytest.raises(StoreBusy):
+        perform_all(engine, requests, "ann", about="4 tasks", report=lambda each, _: told.append(each.status))
+    assert told == [Status.SKIPPED, Status.DONE]
+    assert engine.get_task(last.task_id).state == "pending"
+    assert [entry.after for entry in entries(engine)] == ["changed 1 of 4, skipped 1, cancel failed: busy"]
+
+
+@pytest.mark.parametrize("many", [False, True])
+def test_the_audit_knows_that_a_new_action_is_about_tasks(engine: DurableEngine, many: bool) -> None:
+    task_id = spawned(engine).task_id
+    bulk = BulkAction(actor="ann", about="2 tasks", total=2) if many else None
+    by = audit.Actor(actor="ann", bulk=bulk)
+    engine.database.write(lambda tx: audit.record(tx, by, "poke", task_id, after="poked", on_task=True))
+    if bulk is not None:
+        engine.end_bulk(replace(bulk, changed=1), "poke")
+    [entry] = entries(engine)
+    assert entry.on_task
+    assert entry.task_id == (None if many else task_id)
+    assert json.loads(entry.value)["after"] == entry.after == ("changed 1 of 2" if many else "poked")
+
+
+def test_every_action_that_a_view_offers_exists() -> None:
+    assert {name for names in OFFERED.values() for name in names} <= set(ACTIONS)
+
+
+@pytest.mark.parametrize("stage", ["leaving", "moved", "arriving"])
+def test_a_snapshot_has_the_stage_of_a_copy(engine: DurableEngine, stage: Any) -> None:
+    with Monitor(engine.db_path) as monitor:
+        assert monitor.snapshot().copy_stage is None
+        engine.database.write(lambda tx: set_mark(tx, Mark("1", stage, "other.db")))
+        assert monitor.snapshot().copy_stage == stage
+    engine.database.ignores_mark = True
+
+
+@pytest.mark.parametrize("may_write", [False, True])
+def test_a_server_says_whether_its_user_may_write(may_write: bool) -> None:
+    server = StoreServer(
+        host="db", port=5432, version="16.1", is_replica=False, replicas=0, lag_seconds=None,
+        may_write=may_write, clock_offset=0.0,
+    )  # fmt: skip
+    assert (write_objection("postgresql://db/shop", server) is None) is may_write
