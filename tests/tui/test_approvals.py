@@ -40,8 +40,10 @@ def editor(pilot: Screen) -> TextArea:
 
 
 async def test_what_expires_soon_is_at_the_top_then_the_oldest(
-    path: Address, engine: DurableEngine, clock: ManualClock
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The store does not change, so only a periodic read brings the new order.
+    monkeypatch.setattr("dura_tui.reading.feed.FULL_READ_SECONDS", 0.5)
     waits = {}
     for seconds in (None, 900, 800, 100):
         waits[seconds] = wait(engine, f"approved:{seconds}", seconds)

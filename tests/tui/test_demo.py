@@ -14,6 +14,7 @@ from dura.presentation.verdict import problems
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import SleepCause
 from dura_tui.demo import DemoStore
+from dura_tui.demo.shop import world
 from dura_tui.reading.preload import OVERVIEW
 from support.waiting import wait_until
 
@@ -112,6 +113,22 @@ def test_questions_have_a_form_of_each_kind_and_are_answered(operator: DurableEn
     assert results["delivery"]["floor"] == 4
 
 
+def test_the_workers_go_on_with_the_run_of_a_server_that_dies(monitor: Monitor) -> None:
+    def taken_over() -> bool:
+        workers = monitor.snapshot(Want(workers=True)).workers
+        return any(run.loss.taken_over_by for worker in workers for run in worker.lost)
+
+    wait_until(taken_over)
+
+
+@pytest.fixture
+def hurry(demo: DemoStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Steps take a twentieth of their time. The tests above need them slow, to see them run."""
+    work = world.work
+    monkeypatch.setattr(world, "work", lambda seconds: work(seconds / 20))
+
+
+@pytest.mark.usefixtures("hurry")
 def test_a_requeue_cures_the_invoices_that_failed(monitor: Monitor, operator: DurableEngine) -> None:
     failed = tasks(monitor, "send_invoice")
     assert {task.state for task in failed} == {"failed"}
@@ -120,18 +137,11 @@ def test_a_requeue_cures_the_invoices_that_failed(monitor: Monitor, operator: Du
     wait_until(lambda: {task.state for task in tasks(monitor, "send_invoice")} == {"completed"})
 
 
+@pytest.mark.usefixtures("hurry")
 def test_the_newsletter_is_sent_once_its_queue_is_resumed(monitor: Monitor, operator: DurableEngine) -> None:
     assert {task.state for task in tasks(monitor, "send_newsletter")} == {"pending"}
     assert operator.resume_queue("mail")
     wait_until(lambda: {task.state for task in tasks(monitor, "send_newsletter")} == {"completed"})
-
-
-def test_the_workers_go_on_with_the_run_of_a_server_that_dies(monitor: Monitor) -> None:
-    def taken_over() -> bool:
-        workers = monitor.snapshot(Want(workers=True)).workers
-        return any(run.loss.taken_over_by for worker in workers for run in worker.lost)
-
-    wait_until(taken_over)
 
 
 def test_pollers_keep_their_place_in_the_state(monitor: Monitor) -> None:

@@ -217,10 +217,17 @@ def test_a_drain_finishes_the_run_in_hand(store: DurableEngine, pool: Callable[.
 def test_signal_handlers_are_put_back(store: DurableEngine) -> None:
     before = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
     stop = threading.Event()
-    timer = threading.Timer(0.1, stop.set)
-    timer.start()
+
+    def stop_once_they_are_replaced() -> None:
+        try:
+            wait_until(lambda: signal.getsignal(signal.SIGTERM) != before[1])
+        finally:
+            stop.set()
+
+    stopper = threading.Thread(target=stop_once_they_are_replaced)
+    stopper.start()
     run_workers(store, handlers={}, worker_count=1, stop_event=stop)
-    timer.join()
+    stopper.join()
     assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] == before
 
 
