@@ -8,7 +8,10 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Throughput:
-    """Completed tasks and failed attempts in equal periods, the oldest first; None for periods that were not counted."""
+    """Completed tasks and failed attempts in equal periods, the oldest first; None for periods that were not counted.
+
+    The numbers of a day include tasks that a cleanup has removed.
+    """
 
     bucket_seconds: float
     ends_at: datetime
@@ -52,7 +55,11 @@ class FailureBurst:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FailureGroup:
-    """Attempts that failed with the same error, or in the same step."""
+    """Attempts that failed with the same error, or in the same step.
+
+    An attempt failed in the step that its reason names. Failing that, it is the first declared step that had not finished, or
+    else whatever came after the last finished step.
+    """
 
     by: str
     key: str

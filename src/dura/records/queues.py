@@ -40,9 +40,9 @@ class KeyLimit:
     count: int
     """How many of them may have begun and not ended."""
     holders: tuple[str, ...]
-    """Ids of the first ten tasks that have a place."""
+    """Ids of the first ten tasks that hold a slot."""
     ahead: int | None
-    """How many tasks get a place before this one; None if it does not wait for one."""
+    """How many tasks get a slot before this one; None if it does not wait for one."""
     ahead_capped: bool
     """Whether there may be more: at most 10,000 are counted."""
 

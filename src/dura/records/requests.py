@@ -46,7 +46,7 @@ class TaskQuery:
     """The whole name, or a pattern with `*`."""
     queue: str | None = None
     text: str | None = None
-    """A part of the id, the idempotency key or the parameters."""
+    """A part of the id, the idempotency key or the parameters; up to 1,000 characters."""
     where: tuple[Condition, ...] = ()
     """More conditions; `dura.filters.parse` reads them from a line."""
     sort: str = "newest"
@@ -72,6 +72,7 @@ class AuditQuery:
     """A part of the actor, in any case; the same for the other fields."""
     action: str | None = None
     target: str | None = None
+    """A part of a task's or run's id, an event's name, or a state's namespace and key. It also finds actions on many targets."""
     text: str | None = None
     """A part of the reason, or of what was before or after."""
     where: tuple[Condition, ...] = ()
@@ -103,27 +104,31 @@ class Want:
     where: tuple[Condition, ...] = ()
     """Conditions on the tasks of leases, sleepers, approvals and groups of failures."""
     leases: int = 0
-    """Maximum number of rows; 0 for none. The same for the other numbers."""
+    """Maximum number of rows, the next to expire first; 0 for none. The other numbers are maximums too."""
     sleepers: int = 0
+    """The next due first."""
     deferred: bool = False
     """Tasks that no worker can run."""
     retrying: bool = False
     """Tasks that wait to call a step again."""
     awaited: int = 0
+    """Events that runs wait for, the next deadline first."""
     events: int = 0
+    """Emitted events, the latest first."""
     events_like: str | None = None
-    """A part of the names of events: emitted ones, awaited ones, and those of approvals."""
+    """A part of the names of events: emitted ones, awaited ones, and those of approvals; or a part of a question."""
     event: str | None = None
     """An event's exact name: whether it was emitted, and which runs wait for it."""
     waiting: bool = False
-    """The number of runs that sleep on an event."""
+    """The number of open questions, and of runs that sleep on an event."""
     approvals: int = 0
-    """Open questions, then runs that sleep on an event."""
+    """Open questions, then runs that sleep on an event, the next timeout first. It also fills `waiting`."""
     questions: int = 0
     """Open questions alone."""
     template: str | None = None
     """An event's name: what its payload may look like."""
     failures: int = 0
+    """Failed attempts, the latest first."""
     failure_groups: str | None = None
     """The latest failed attempts, grouped by `error` or by `step`."""
     failed_tasks: FailureKey | None = None

@@ -40,7 +40,7 @@ class AuditRow:
     at: datetime | None
     actor: str
     action: str
-    """`emit`, `answer`, `extend`, `requeue`, `cancel`, `wake`, `set`, `delete` or `cleanup`."""
+    """The name of the `dura` command; `set` or `delete` for state; `pause-schedule` and so on for schedules."""
     target: str
     """The task's id, the event's name, the state's namespace and key, or what was cleaned up."""
     run_id: str | None

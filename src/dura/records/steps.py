@@ -41,7 +41,8 @@ class CheckpointRow:
     """False if the attempt was interrupted, so that the step may have taken less."""
     run_id: str | None
     kind: str | None = None
-    """An `OutcomeKind`; None for a plain value."""
+    """An `OutcomeKind`; None for a plain value. In a file older than version 8, it is derived from the name and the value, and is
+    None for spawns."""
 
     @property
     def timed_out(self) -> bool:
@@ -64,7 +65,7 @@ class StepRetry:
     """A step that will be called again, since it has failed or raised `RetryAfter`."""
 
     step_name: str
-    """Empty for the code between the steps."""
+    """Its former name if it has `was=`; empty for the code between the steps."""
     failures: int
     pauses: int
     """How often it has raised `RetryAfter`."""
