@@ -12,18 +12,12 @@ BEGIN, END = "<!-- keys: written by docs/keys.py -->", "<!-- end of keys -->"
 
 
 def table() -> str:
-    """Every key, by group, with its name in the settings."""
-    lines = ["| Key | Name in the settings | Does |", "| --- | --- | --- |"]
-    for group, keys in grouped():
-        lines.append(f"| **{group}** | | |")
-        lines += [f"| `{key.shown}` | `{key.id}` | {_escaped(key.help)} |" for key in keys]
-    lines.append("| **Fixed** | | |")
-    lines += [f"| `{shown}` | | {_escaped(help_text)} |" for shown, help_text in FIXED]
-    return "\n".join(lines)
-
-
-def _escaped(text: str) -> str:
-    return text.replace("|", "\\|").replace("*", "\\*")
+    """Every key, by group, with its name in the settings. The monitor's help screen says what each does."""
+    rows = [(group, ", ".join(f"`{key.shown}` {key.id}" for key in keys)) for group, keys in grouped()]
+    rows.append(("Fixed", ", ".join(f"`{shown}`" for shown, _ in FIXED)))
+    return "\n".join(
+        ["| Group | Keys |", "| --- | --- |", *(f"| {group} | {keys} |" for group, keys in rows)]
+    )
 
 
 def with_table(page: str) -> str:
