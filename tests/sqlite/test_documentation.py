@@ -16,7 +16,7 @@ import pytest
 import dura
 from docs.pages import DOCS, ROOT, Block, blocks
 from docs.test_reference_pages import MOVING, SCHEMA, text_of
-from dura import ClaimedTask, DurableEngine, run_workers
+from dura import ClaimedTask, Context, Dura, DurableEngine, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store.core.schema_version import VERSION
@@ -37,7 +37,10 @@ def test_every_function_of_the_path_is_called(path: Path) -> None:
     def note(frame: FrameType, event: str, _: Any) -> None:
         if event == "call" and frame.f_code.co_filename.startswith(str(SOURCE)):
             file = Path(frame.f_code.co_filename).relative_to(SOURCE)
-            called.add(f"{file}::{frame.f_code.co_qualname}")
+            name = frame.f_code.co_qualname
+            called.update(
+                (f"{file}::{name}", f"{file}::{name.partition('.')[0]}")
+            )  # A method counts for its class.
 
     sys.setprofile(note)
     threading.setprofile(note)
@@ -51,7 +54,7 @@ def test_every_function_of_the_path_is_called(path: Path) -> None:
 
 
 def run_tasks(path: Path) -> None:
-    """Run a task that waits for an event, and one that fails; then look at the store."""
+    """Run a task that waits for an event, one that fails, and one with a context; then look at the store."""
     engine, stop = DurableEngine(path), threading.Event()
 
     def wait(engine: DurableEngine, task: ClaimedTask) -> None:
@@ -65,7 +68,15 @@ def run_tasks(path: Path) -> None:
 
     engine.spawn_task(name="wait", params=None)
     engine.spawn_task(name="fail", params=None, max_attempts=1)
-    handlers = {"wait": wait, "fail": fail}
+    app = Dura(path)
+    app.use(engine)
+
+    @app.task(priority=1)
+    def order(ctx: Context) -> int:
+        return ctx.step("count", len, "one")
+
+    order.spawn()
+    handlers = {"wait": wait, "fail": fail, **app.handlers()}
     run_workers(engine, handlers=handlers, worker_count=1, handle_signals=False, stop_event=stop)
     with Monitor(path) as monitor:
         monitor.snapshot(Want(tasks=TaskQuery()))
