@@ -66,6 +66,9 @@ class Program:
     def printed(self) -> str:
         return self._printed.read_text()
 
+    def complaints(self) -> str:
+        return self._complaints.read_text()
+
     def wait_until_quiet(self) -> None:
         """Wait until it has ended, or until its pool has been idle for a while."""
         if not self._pool:
@@ -101,7 +104,7 @@ class Program:
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGINT)
         try:
-            assert self.process.wait(timeout=60) == 0, self._complaints.read_text()
+            assert self.process.wait(timeout=60) == 0, self.complaints()
         finally:
             self.process.kill()
             self.process.wait()
@@ -182,7 +185,9 @@ def test_readme_example_survives_a_kill_and_takes_an_answer(
         )  # fmt: skip
         ended = {"yes": {"sleeping": 1}, "no": {"failed": 1}}[answer]
         wait_until(lambda: not asked() and engine.task_counts_by_state() == ended)
+        second.end()
         assert second.printed() == printed
+        assert "Traceback" not in second.complaints()
         assert engine.check() == ()
     finally:
         second.process.kill()
