@@ -6,6 +6,7 @@ import json
 import shlex
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from dura.actions.perform import perform, perform_all
 from dura.actions.permission import write_objection
 from dura.actions.request import By, Outcome, Status
 from dura.actions.tasks import Cancel, Extend, Requeue, TaskRequest, Wake
+from dura.address import is_server
 from dura.cli import main
 from dura.monitor import Monitor
 from dura.records import AuditQuery, AuditRow, BulkAction, StoreServer, Want
@@ -26,6 +28,7 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS, OFFERED
 from dura_tui.actions.requests import ActionRequest, Target
 from support.claims import claim
+from support.stores import Address, rows
 
 
 def spawned(engine: DurableEngine) -> Target:
@@ -133,3 +136,18 @@ def test_a_server_says_whether_its_user_may_write(may_write: bool) -> None:
         may_write=may_write, clock_offset=0.0,
     )  # fmt: skip
     assert (write_objection("postgresql://db/shop", server) is None) is may_write
+
+
+def test_a_role_that_may_only_read_is_refused_before_the_target_of_a_copy_is_created(
+    path: Address, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    if not is_server(str(path)):
+        pytest.skip("only a server has roles")
+    DurableEngine(path).close()
+    schema, target = str(path).rpartition("=")[2], tmp_path / "target.db"
+    rows(path, "CREATE ROLE copier LOGIN")
+    rows(path, f"GRANT USAGE ON SCHEMA {schema} TO copier")
+    rows(path, f"GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO copier")
+    assert main(["copy", str(path).replace("dura@", "copier@"), str(target)]) == 3
+    assert "may only read" in capsys.readouterr().err
+    assert not target.exists()

@@ -11,6 +11,7 @@ import pytest
 from textual.widgets import Static
 
 from dura import DurableEngine
+from dura.actions import perform as performing
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import FailureGroups, FailureKey, TaskQuery, Want
@@ -415,8 +416,7 @@ async def test_a_stop_key_ends_a_long_order(
         await show(pilot, "E")
         await pilot.press("R")
         await says(pilot, "Type 40")
-        operator = monitor(pilot).operator
-        attempt = operator.attempt
+        attempt = performing.perform
 
         def stop_at_the_third(*args: object) -> object:
             outcome = attempt(*args)  # type: ignore[arg-type]
@@ -424,7 +424,7 @@ async def test_a_stop_key_ends_a_long_order(
                 monitor(pilot).call_from_thread(monitor(pilot).screen.action_stop)  # type: ignore[attr-defined]
             return outcome
 
-        monkeypatch.setattr(operator, "attempt", stop_at_the_third)
+        monkeypatch.setattr(performing, "perform", stop_at_the_third)
         await pilot.press("4", "0", "enter")
         await says(pilot, "changed 3, not tried 37", "stopped · esc closes")
         for width in (40, 100):
