@@ -11,8 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lists import test_verdict
-from lists.test_verdict import Look, fail, lines
 
 from dura import DurableEngine
 from dura.errors import NotADuraStore
@@ -28,6 +26,8 @@ from dura_tui.views.all_views import make_views
 from monitor import test_monitor, test_monitor_tasks
 from monitor.test_monitor import EVERYTHING, park
 from monitor.test_monitor_tasks import MANY
+from presentation import test_verdict
+from presentation.test_verdict import Look, fail, lines
 from support.claims import started
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
