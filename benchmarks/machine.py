@@ -19,11 +19,11 @@ def facts(folder: Path) -> dict[str, str]:
         "processor": f"{_processor()}, {os.cpu_count()} cores",
         "memory": _memory(),
         "kernel": f"{platform.system()} {platform.release().partition('-')[0]}",
-        "disk": f"{disk(folder)}, {_commit_seconds(folder) * 1000:.2f} ms per commit",
+        "disk": disk(folder),
     }
 
 
-def _commit_seconds(folder: Path) -> float:
+def commit_seconds(folder: Path) -> float:
     """How long a durable commit of one row takes with SQLite alone."""
     took = []
     with closing(sqlite3.connect(folder / "commits.db", isolation_level=None)) as connection:
@@ -31,7 +31,7 @@ def _commit_seconds(folder: Path) -> float:
         connection.execute("PRAGMA synchronous=FULL")
         # A short log is overwritten in place, like that of a store in use. A growing one commits more slowly.
         connection.execute("PRAGMA wal_autocheckpoint=20")
-        connection.execute("CREATE TABLE counter AS SELECT 0 AS value")
+        connection.execute("CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS value")
         for _ in range(200):
             began = time.perf_counter()
             connection.execute("UPDATE counter SET value = value + 1")

@@ -100,8 +100,8 @@ def _results_table(lines: Sequence[Comparison]) -> str:
 
 def _loss(line: Comparison) -> str:
     assert line.ratio is not None
-    how = "the rate of" if line.unit == "rate" else "as long as with"
-    return f"- {line.what}: {_figures(line.ratio.median)} times {how} {line.other}."
+    how = "the rate" if line.unit == "rate" else "as long as"
+    return f"- {line.what}: {_figures(line.ratio.median)} times {how} with {line.other}."
 
 
 def _circumstances(machine: dict[str, str], rows: Sequence[RowResult]) -> str:
@@ -117,6 +117,7 @@ def _circumstances(machine: dict[str, str], rows: Sequence[RowResult]) -> str:
         f"in {_listed({str(len(series.rounds)) for series in every})} rounds, "
         f"with a load average of at most {max(row.load for row in rows):.1f}. "
         f"Machine: {'; '.join(machine.values())}. "
+        f"SQLite alone commits one row in {_written(spread([row.commit_seconds for row in rows]), 'seconds')}. "
         f"Python {_listed({series.python for series in every})}; "
         f"SQLite {sqlite}{f' ({_listed(others)})' if others else ''}."
     )

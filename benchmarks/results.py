@@ -42,6 +42,8 @@ class RowResult:
     commit: str
     load: float
     """The load average when the row ended."""
+    commit_seconds: float
+    """How long the disk then took for a commit."""
     series: list[Series]
     """That of the working tree comes first."""
 

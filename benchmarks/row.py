@@ -11,7 +11,7 @@ Unit = Literal["rate", "seconds", "bytes"]
 
 SCALES: Final = ("tiny", "quick", "full")
 ROUNDS: Final = {"tiny": 1, "quick": 1, "full": 7}
-_SECONDS: Final = {"tiny": 0.2, "quick": 1.0, "full": 3.5}
+_SECONDS: Final = {"tiny": 0.2, "quick": 1.0, "full": 4.0}
 """How long a timed workload is measured."""
 
 _SPARE: Final = 1.5

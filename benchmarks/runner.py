@@ -85,7 +85,8 @@ class Runner:
                 order = [*systems[first:], *systems[:first]]
                 taking = {each: series[each] for each in order if len(series[each].failures) < _FAILURES}
                 self._round(row, number, taking, server)
-        return RowResult(time.strftime("%Y-%m-%d"), commit, round(os.getloadavg()[0], 2), [*series.values()])
+        load, disk = round(os.getloadavg()[0], 2), round(machine.commit_seconds(self._folder), 6)
+        return RowResult(time.strftime("%Y-%m-%d"), commit, load, disk, list(series.values()))
 
     @contextmanager
     def _server(self) -> Iterator[str]:

@@ -40,7 +40,7 @@ def row_result(harness: Any, key: str, **rounds: list[float]) -> Any:
     """A row in which each named system has measured these values."""
     results = harness("results")
     series = [results.Series(title, [{key: value} for value in values]) for title, values in rounds.items()]
-    return results.RowResult("2026-01-01", "abc1234", 1.0, series)
+    return results.RowResult("2026-01-01", "abc1234", 1.0, 0.001, series)
 
 
 @pytest.mark.parametrize("row", ONE_ROW_PER_WORKLOAD)
@@ -109,7 +109,7 @@ def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
     }
     harness("report").publish(harness("results").Results({}, rows), page)
     assert page.read_text("utf-8").split("**Where dura loses:**\n\n")[1].split("\n\n")[0].splitlines() == [
-        "- Empty tasks, 1 worker: 0.65 times the rate of huey.",
+        "- Empty tasks, 1 worker: 0.65 times the rate with huey.",
         "- Recovery after `kill -9`, `Dura`: 1.50 times as long as with DBOS.",
     ]
 
