@@ -186,7 +186,7 @@ def test_the_commands_say_what_a_limited_task_waits_for(
     app.engine.limit_queue("default", 1)
     first, _, third, other = (ship.spawn(order_id).task_id for order_id in ("o1", "o1", "o1", "o2"))
     claim(app.engine)
-    assert "a place in order:o1" in said("sleeping")
+    assert "a slot of order:o1" in said("sleeping")
     assert said("tasks").count("its limit") == 2
     assert said("tasks").count("queue's limit") == 1
     assert f"limit taken by {first[-8:]} 1 ahead in line" in said("task", third)

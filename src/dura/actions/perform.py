@@ -93,9 +93,7 @@ def perform_all(
 
     def end(how: str) -> None:
         if shared:
-            # If the store has failed, the entry stays as the last transaction wrote it: not finished.
-            with suppress(EngineError, OSError):
-                engine.end_bulk(bulk, requests[0].name, how)
+            engine.end_bulk(bulk, requests[0].name, how)
 
     for request in requests:
         if stopped():
@@ -104,7 +102,9 @@ def perform_all(
         try:
             outcome = perform(engine, request, bulk) if shared else perform(engine, request, actor, reason)
         except (EngineError, OSError) as error:
-            end(printable(f"{request.name} failed: {error}"))
+            # If that fails too, the entry stays as the last transaction wrote it: not finished.
+            with suppress(EngineError, OSError):
+                end(printable(f"{request.name} failed: {error}"))
             raise
         counts = counts.plus(outcome.status)
         bulk = replace(bulk, changed=counts.changed, skipped=counts.skipped, refused=counts.refused)

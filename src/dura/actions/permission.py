@@ -17,7 +17,7 @@ def write_objection(path: str, server: StoreServer | None = None) -> str | None:
     if is_server(path):
         if server is None or server.may_write:
             return None
-        return "this database user may only read (connect as another one to act)"
+        return "this database user may only read (connect as one with permission to write)"
     file = os.path.realpath(path)
     folder = os.path.dirname(file)
     if not os.path.exists(file):

@@ -33,7 +33,7 @@ _AWAITED: Final = {
     WaitKind.ANSWER: "an answer",
     WaitKind.TASK: "the end of task {}",
     WaitKind.CHILDREN: "the children of {}",
-    WaitKind.LIMIT: "a place in {}",
+    WaitKind.LIMIT: "a slot of {}",
     WaitKind.SEVERAL: "several things",
 }
 

@@ -41,9 +41,9 @@ def _actions(view: View, operator: Operator) -> list[Hint]:
     """The actions that apply to the marked rows or to that under the cursor, and the keys for marks."""
     marked, target = view.marked(), view.target() or Target()
     if marked is not None:
-        offered = [ACTIONS[name] for name in view.ACTS]
+        offered = [ACTIONS[name] for name in view.acts]
         return [*_allowed(offered, marked, operator), ("u", "unmark", "screen.unmark")]
-    likely = [action for action in ACTIONS.values() if action.name in view.ACTS or action.is_likely(target)]
+    likely = [action for action in ACTIONS.values() if action.name in view.acts or action.is_likely(target)]
     found = _allowed(likely, target.many or target, operator)
     table = view.marking()
     if table is not None and table.keys and operator.why_read_only is None:

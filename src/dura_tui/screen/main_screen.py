@@ -168,7 +168,7 @@ class MainScreen(Screen[None]):
             badges.append((" DEMO ", "reverse"))
         if app.snapshot and app.snapshot.moved:
             badges.append(
-                (" MOVED " if app.snapshot.moved.startswith("has moved") else " COPYING ", "reverse bold red")
+                (" MOVED " if app.snapshot.copy_stage == "moved" else " COPYING ", "reverse bold red")
             )
         elif app.operator.why_read_only:
             badges.append((" READ-ONLY ", "reverse bold"))
@@ -429,7 +429,7 @@ class MainScreen(Screen[None]):
             self.report(Outcome(name, done=False, text=reason))
             return
 
-        filtered = self.view.all_filtered() if marks is None and name in self.view.ACTS else None
+        filtered = self.view.all_filtered() if marks is None and name in self.view.acts else None
         if filtered is not None and self.dura_app.operator.why_not(action, filtered):
             filtered = None
 

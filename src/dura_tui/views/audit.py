@@ -8,7 +8,7 @@ from typing import Final
 from dura.display import printable
 from dura.presentation.lists.audit import AUDIT
 from dura.presentation.text import audit
-from dura.records import ON_TASKS, AuditPage, AuditQuery, AuditRow, Condition, TaskQuery, Want
+from dura.records import AuditPage, AuditQuery, AuditRow, Condition, TaskQuery, Want
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.view import View
 from dura_tui.widgets.text_view import json_view
@@ -54,7 +54,7 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
     def open(self) -> None:
         """The task, for an action on many all tasks that it changed, or the entry in full."""
         entry = self.table.record
-        if entry is not None and entry.total is not None and entry.action in ON_TASKS:
+        if entry is not None and entry.total is not None and entry.on_task:
             where = (Condition(field="audit", values=(entry.key,)),)
             self.post_message(View.ListTasks(TaskQuery(where=where)))
         elif entry is not None and entry.task_id is None:

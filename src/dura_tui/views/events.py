@@ -21,7 +21,6 @@ class EventsView(FilteredView[EventLine]):
     LIMIT = 200
     NOUN = "event"
     ALL = "awaited events"
-    ACTS = ("emit",)
     ABOUT = (
         "First the events that runs wait for, the next deadline at the top, each with its first runs. Then "
         "emitted events, the latest first. An event can be emitted once.",

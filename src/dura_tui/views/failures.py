@@ -39,7 +39,6 @@ class FailuresView(FilteredView[FailureGroup]):
     ORDER = "those with the most failed tasks first"
     HAS_TASKS = True
     NOUN = "group"
-    ACTS = ("requeue",)
     ABOUT = (
         "Failed attempts, grouped by the type of their error or by the step in which they failed. By step, "
         "or with a filter, only the latest 5,000 are grouped; counts that may be too low then have a ≥.",

@@ -292,7 +292,7 @@ class FilteredView(View, Generic[Record]):
         return listed(title, self.NOUN, part, state=self.STATE, count=self.total) if self.ALL else None
 
     def marking(self) -> LiveTable[Record] | None:
-        return self.table if self.ACTS else None
+        return self.table if self.acts else None
 
     def task_id(self) -> str | None:
         """The task under the cursor."""

@@ -39,7 +39,6 @@ _LINES_PER_PROBLEM: Final = 6
 class OverviewView(View):
     """The first thing to look at."""
 
-    ACTS = ("cleanup",)
     ABOUT = (
         "What is wrong, the worst first. Then tasks by state, how many were completed and how many attempts "
         "failed, tasks by queue and name, and what changed in the last ten minutes. Larger screens also show "

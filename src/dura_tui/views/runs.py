@@ -23,7 +23,6 @@ class LeasesView(FilteredView[Lease]):
     HAS_TASKS = True
     NOUN = "run"
     ALL = "running runs"
-    ACTS = ("extend", "cancel", "release")
     ABOUT = (
         "Running runs, the lease that expires first at the top. THEN is what happens when the lease expires: "
         "another worker continues the run, or it fails as a poison run. On a wide screen, LOST counts the "
@@ -49,7 +48,6 @@ class SleepingView(FilteredView[Sleeper]):
     HAS_TASKS = True
     NOUN = "run"
     ALL = "sleeping runs"
-    ACTS = ("wake", "emit", "cancel")
     ABOUT = (
         "Sleeping runs, the one that is due first at the top. {wake} ends a delay, a backoff or a deferral. "
         "A wait ends with its event ({emit-event}) or at its deadline, a sleep by itself.",
@@ -73,7 +71,6 @@ class ApprovalsView(FilteredView[Approval]):
     HAS_TASKS = True
     NOUN = "run"
     ALL = "waiting runs"
-    ACTS = ("emit", "cancel")
     ABOUT = (
         "First the questions that tasks ask, then runs that wait for an event. Those that expire within ten "
         "minutes are at the top, then the oldest. The store does not know which events people emit, so all "

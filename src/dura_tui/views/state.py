@@ -83,7 +83,6 @@ class StateView(View):
         "value.",
     )
     NOUN = "key"
-    ACTS = ("delete",)
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)

@@ -27,7 +27,6 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     COUNTED = True
     HAS_TASKS = True
     NOUN = "task"
-    ACTS = ("requeue", "cancel", "wake", "extend")
     ABOUT = (
         "All tasks, page by page. NEXT is what happens next and when, or how long ago the task ended.",
         "A search that takes too long stops and says so. The next page continues it.",

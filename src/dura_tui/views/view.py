@@ -17,6 +17,7 @@ from dura.display import number
 from dura.presentation.cells import Cell
 from dura.presentation.table import CellContext, Column, Table
 from dura.records import Question, Snapshot, TaskQuery, Want
+from dura_tui.actions.registry import OFFERED
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.running_app import dura_app
 from dura_tui.views.selections import marked
@@ -43,9 +44,6 @@ class View(Vertical):
 
     NOUN: ClassVar[str] = "row"
     """What a row is."""
-
-    ACTS: ClassVar[tuple[str, ...]] = ()
-    """The actions that the key line offers for any row, and for marked rows."""
 
     HAS_TASKS: ClassVar[bool] = False
     """Whether a row is about a task, which wide screens show beside the list."""
@@ -108,6 +106,11 @@ class View(Vertical):
     def about(self) -> tuple[str, ...]:
         """The beginning of its help page."""
         return self.ABOUT
+
+    @property
+    def acts(self) -> tuple[str, ...]:
+        """The actions that the key line offers for any row, and for marked rows."""
+        return OFFERED.get(self.id or "", ())
 
     def want(self) -> Want:
         """What a snapshot must hold for this view."""
