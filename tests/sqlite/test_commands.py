@@ -4,20 +4,33 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from cli import conftest as fixtures
-from cli.shop import Command, Shop
+from cli.shop import Command, Shop, run_command, stock
 from cli.test_reading import LOOKS
 from support.stores import dump, plain, rows
 from tui.test_once import run
 
-# Fixtures of the shared tests.
-dura = fixtures.dura
-shop = fixtures.shop
-template = fixtures.template
+
+@pytest.fixture
+def dura(capsys: pytest.CaptureFixture[str]) -> Command:
+    return partial(run_command, capsys)
+
+
+@pytest.fixture(scope="module")
+def template(tmp_path_factory: pytest.TempPathFactory) -> Shop:
+    return stock(tmp_path_factory.mktemp("shop") / "store.db")
+
+
+@pytest.fixture
+def shop(template: Shop, path: Path) -> Shop:
+    shutil.copy(template.path, path)
+    return replace(template, path=path)
 
 
 @pytest.mark.parametrize("look", LOOKS)

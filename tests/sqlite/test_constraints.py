@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 from collections.abc import Iterator
 from datetime import timedelta
@@ -16,8 +17,9 @@ from support.stores import dump, plain
 
 
 @pytest.fixture
-def store(path: Path, clock: ManualClock) -> Iterator[sqlite3.Connection]:
+def store(path: Path, clock: ManualClock, empty_store: Path) -> Iterator[sqlite3.Connection]:
     """A store with one task in each state, and a plain connection to it."""
+    shutil.copyfile(empty_store, path)
     engine = DurableEngine(path, clock=clock)
     engine.complete_run(run_id=started(engine, name="completed", idempotency_key="k").run_id, result=1)
     failed = started(engine, name="failed", max_attempts=2)
