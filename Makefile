@@ -10,7 +10,7 @@ STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 # In memory, if there is room. `make soak` uses the disk, and so does `TMPDIR=/tmp make test`.
 TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
-PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) --dist loadgroup
+PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES)
 
 SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
     tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
@@ -129,7 +129,7 @@ soak: postgres ## Search for faults for a long time: random calls, thread orders
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json
-	$(BIN)/pytest -n 2 --dist loadgroup --counts .pytest_cache/counts.json $(SEARCHES)
+	$(BIN)/pytest -n 2 --counts .pytest_cache/counts.json $(SEARCHES)
 	$(BIN)/python docs/counts.py .pytest_cache/counts.json
 
 compat: $(STAMP) ## Run the tests of dura 1.3.0 against this engine

@@ -9,7 +9,7 @@ import signal
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import hypothesis
 import pytest
@@ -19,6 +19,7 @@ from dura import DurableEngine
 from dura.store.queries.read_transaction import ReadTransaction
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
+from support.distribution import Scheduler
 from support.stores import Address, NewStore, rows
 
 if TYPE_CHECKING:
@@ -66,17 +67,11 @@ def _runs_on_postgres(item: pytest.Item) -> bool:
     return takes_a_store or item.path.parent.name == "postgres"
 
 
-def _shares_a_fixture_of_its_module(item: pytest.Item) -> bool:
-    return isinstance(item, pytest.Function) and any(
-        definitions[-1].scope == "module" for definitions in item._fixtureinfo.name2fixturedefs.values()
-    )
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduler:
+    return Scheduler(config, log)
 
 
-@pytest.hookimpl(tryfirst=True)  # Before xdist reads the groups.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    # Otherwise each process would set the fixture up again.
-    for item in filter(_shares_a_fixture_of_its_module, items):
-        item.add_marker(pytest.mark.xdist_group(item.path.stem))
     if config.getoption("--postgres"):
         items[:] = filter(_runs_on_postgres, items)
     if not config.getoption("--hosted"):

@@ -1,0 +1,24 @@
+"""Which tests run in the same process of pytest."""
+
+from __future__ import annotations
+
+from functools import cache
+from pathlib import Path
+
+from xdist.scheduler import LoadScopeScheduling
+
+
+class Scheduler(LoadScopeScheduling):
+    """Hands out single tests, but a module with fixtures of its scope whole: each process would set them up again.
+
+    The mark `xdist_group` cannot do that, since xdist 3.8 silently ignores it with pytest 9.2.
+    """
+
+    def _split_scope(self, nodeid: str) -> str:
+        module = nodeid.partition("::")[0]
+        return module if _has_shared_fixtures(self.config.rootpath, module) else nodeid
+
+
+@cache
+def _has_shared_fixtures(root: Path, module: str) -> bool:
+    return 'scope="module"' in (root / module).read_text("utf-8")
