@@ -17,9 +17,6 @@ from docs.pages import DOCS, ROOT
 from dura_tui.settings.view_specs import VIEWS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
-CHARTS = {"benchmarks", "benchmarks-claims"}
-"""Images that `make bench` creates."""
-
 MONITOR = (DOCS / "monitor.md").read_text("utf-8")
 RELIABILITY = (DOCS / "reliability.md").read_text("utf-8")
 
@@ -45,7 +42,7 @@ def test_monitor_page_shows_every_view_and_every_image() -> None:
     assert set(VIEWS) <= shown
     made = script("images/make.py")
     assert shown == {*made.SCENES, *made.WIDE_SCENES}
-    assert shown == {image.stem for image in (DOCS / "images").glob("*.svg")} - CHARTS
+    assert shown == {image.stem for image in (DOCS / "images").glob("*.svg")}
 
 
 def test_images_do_not_name_the_machine_and_load_no_fonts() -> None:

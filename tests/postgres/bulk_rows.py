@@ -1,4 +1,4 @@
-"""Fills a store on a server by SQL, with the rows that the engine would have left. The benchmarks use it too."""
+"""Fills a store on a server by SQL, with the rows that the engine would have left."""
 
 from __future__ import annotations
 
