@@ -62,6 +62,16 @@ def shown(value: object) -> str:
 class EngineError(Exception):
     """Base class of every error of the engine."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, unpickling calls the class with `args`, which are not the arguments of every subclass.
+        return _unpickled, (type(self), self.args), vars(self)
+
+
+def _unpickled(kind: type[EngineError], args: tuple[Any, ...]) -> EngineError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
 
 class TaskNotFound(EngineError):
     """The task or run is not in the store: it was never spawned, or cleanup removed it."""
