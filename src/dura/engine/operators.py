@@ -38,7 +38,7 @@ class OperatorCalls(OpenedStore):
 
         Args:
             bulk: The action, with its final counts.
-            action: What was done: `emit`, `extend`, `requeue`, `cancel`, `wake` or `delete`.
+            action: What was done: `emit`, `extend`, `requeue`, `cancel`, `wake`, `release` or `delete`.
             how: `done`, `stopped`, or what went wrong.
         """
         check_text(action, "action")
@@ -284,7 +284,8 @@ class OperatorCalls(OpenedStore):
     ) -> TaskRef:
         """Take a running task away from its worker now, because that hangs or cannot be reached, and give it to another one.
 
-        The old worker may go on executing its step, but can store nothing more. It counts as an expired lease, not as a failed attempt.
+        The old worker may go on executing its step, and store its result if no other worker has. It cannot settle the run.
+        That counts as an expired lease, not as a failed attempt.
 
         Args:
             task_id: The task.

@@ -135,7 +135,7 @@ def _release_arguments(parser: ArgumentParser) -> None:
     summary="take running tasks away from workers that hang or are dead",
     about=(
         "Other workers can take the tasks over at once. A worker that still runs may finish its present "
-        "step, but can store nothing more."
+        "step, but begins no other."
     ),
     takes="ID [ID ...]",
     arguments=_release_arguments,

@@ -237,7 +237,7 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
 
 
 def release(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
-    """End the lease of a running task now, so that another worker takes it over. Its present worker cannot store anything more."""
+    """End the lease of a running task now, so that another worker takes it over. Its present worker loses its claim."""
     task = find_task(tx, task_id)
     task.check(seen, "release")
     if task.state != State.RUNNING:
