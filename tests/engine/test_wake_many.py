@@ -14,9 +14,9 @@ from support.stores import Address, plain, rows
 
 
 @pytest.fixture
-def batch(path: Address, monkeypatch: pytest.MonkeyPatch) -> int:
-    """How many waiters one transaction wakes: few on a server, where it takes longer to park them."""
-    if is_server(str(path)):
+def batch(path: Address, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> int:
+    """How many waiters one transaction wakes. Parking them takes long, so few, unless a test on a file asks for all."""
+    if is_server(str(path)) or getattr(request, "param", None) != "full size":
         monkeypatch.setattr(events, "_WAKE_BATCH", 21)
     return events._WAKE_BATCH
 
@@ -61,6 +61,7 @@ def drained(engine: DurableEngine) -> list[object]:
     return outcomes
 
 
+@pytest.mark.parametrize("batch", ["full size"], indirect=True)
 def test_an_emit_wakes_all_waiters_in_batches(engine: DurableEngine, batch: int, path: Address) -> None:
     tasks = park(engine, 2 * batch + 20)
     signal = WorkSignal()
