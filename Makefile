@@ -15,7 +15,8 @@ PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES)
 SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
     tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
 QUICK_SCREENS := $(patsubst %,tests/tui/test_%.py,actions every_view first_screen once views)
-LONG := $(SEARCHES) tests/docs/test_programs.py $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
+LONG := $(SEARCHES) tests/docs/test_programs.py tests/project/test_benchmarks.py \
+    $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
 # These screens exercise a server's queries and actions. `make soak` runs the others there.
 SERVER_SCREENS := $(patsubst %,tests/tui/test_%.py,actions approvals audit failures families filter numbers once schedules \
     state trouble under_fire)
