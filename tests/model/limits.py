@@ -30,7 +30,7 @@ def spawn_limited(
         max_attempts=100,
     )
     engine.database.write_together(
-        spawn, [new._replace(limit_key=key or "", limit_count=COUNTS.get(key or "", 0))]
+        spawn, [new._replace(limit_key=key or None, limit_count=COUNTS.get(key or ""))]
     )
     return new.task_id
 

@@ -10,7 +10,7 @@ from dataclasses import fields, is_dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from pathlib import Path
-from typing import Any, Final, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
@@ -146,6 +146,8 @@ def of_hint(name: str, hint: Any) -> st.SearchStrategy[Any]:
     optional = types.NoneType in get_args(hint)
     if name in KNOWN and str in (hint, *get_args(hint)):
         return st.none() | KNOWN[name] if optional else KNOWN[name]
+    if get_origin(hint) is Literal:
+        return st.sampled_from(get_args(hint))
     if get_origin(hint) in (types.UnionType, Union):
         [inner] = [each for each in get_args(hint) if each is not types.NoneType]
         return st.none() | of_hint(name, inner)
