@@ -10,7 +10,7 @@ STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 # In memory, if there is room. `make soak` uses the disk, and so does `TMPDIR=/tmp make test`.
 TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
-PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES)
+PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_count=1
 
 SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
     tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
