@@ -6,7 +6,11 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-_LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
+_LETTER: Final = r"[^\x00-@\[-^`{-\x7f]"
+"""`A-Z`, `a-z`, `_` and everything beyond ASCII. Spelled as that range, each use would take milliseconds to compile."""
+_LETTER_OR_DIGIT: Final = r"[^\x00-/:-@\[-^`{-\x7f]"
+_IN_WORD: Final = r"[^\x00-\x23%-/:-@\[-^`{-\x7f]"
+"""Those, and `$`."""
 
 _ESCAPED: Final = r"'[^'\\]*(?:(?:\\.|''|'[ \t]*[\n\r]\s*')[^'\\]*)*'"
 """A string with backslash escapes. It may be continued on the next line."""
@@ -14,8 +18,8 @@ _ESCAPED: Final = r"'[^'\\]*(?:(?:\\.|''|'[ \t]*[\n\r]\s*')[^'\\]*)*'"
 _TOKEN: Final = rf"""(?xs)
     (?P<space> \s+ | --[^\n\r]* )
   | (?P<comment> /\* )
-  | (?P<quoted> [Ee]{_ESCAPED} | PLAIN | "[^"]*" | (?P<tag> \$ (?:[{_LETTER}][{_LETTER}0-9]*)? \$ ) .*? (?P=tag) )
-  | (?P<word> [{_LETTER}0-9] [{_LETTER}0-9$]* )
+  | (?P<quoted> [Ee]{_ESCAPED} | PLAIN | "[^"]*" | (?P<tag> \$ (?:{_LETTER}{_LETTER_OR_DIGIT}*)? \$ ) .*? (?P=tag) )
+  | (?P<word> {_LETTER_OR_DIGIT} {_IN_WORD}* )
   | (?P<percent> % (?:\([^)]+\))? [sbt] \b )
   | (?P<name> (?<!\w) :[^\W\d]\w* )
   | (?P<sign> :: | %% | . )
