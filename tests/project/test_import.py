@@ -89,9 +89,7 @@ def test_an_application_without_schedules_and_server_loads_nothing_of_them(tmp_p
         "with app.workers(1): job.spawn().result()"
     )
     assert not {
-        module
-        for module in loaded_by(program)
-        if re.search("schedule|timing|cron|postgres|copying", module)
+        module for module in loaded_by(program) if re.search("schedule|timing|cron|postgres|copying", module)
     }
 
 
