@@ -14,8 +14,10 @@ from dura.records.calls import (
 )
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
+from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit, QueueRow, ScheduledTask, ScheduleRow
+from dura.records.reasons import Cause, Holdup, OpenFailures, Reason
 from dura.records.requests import (
     TASK_SORTS,
     AuditQuery,
@@ -68,7 +70,9 @@ __all__ = [
     "AuditQuery",
     "AuditRow",
     "AwaitedEvent",
+    "BlockedLoop",
     "BulkAction",
+    "Cause",
     "CheckpointRow",
     "ClaimedTask",
     "Condition",
@@ -85,19 +89,24 @@ __all__ = [
     "FailureKey",
     "Family",
     "Finding",
+    "Holdup",
     "KeyLimit",
     "KnownWords",
     "Lease",
     "Loss",
     "LostRun",
     "NamespaceRow",
+    "OpenFailures",
     "OpenQuestion",
     "PausedQueue",
     "PayloadTemplate",
+    "PoolRow",
     "Progress",
     "Question",
     "QueueLimit",
     "QueueRow",
+    "Reason",
+    "RegisteredTask",
     "Remaining",
     "Removable",
     "RetryingTasks",
@@ -106,8 +115,10 @@ __all__ = [
     "SeenTask",
     "Sleeper",
     "Snapshot",
+    "StackFrame",
     "StateRow",
     "StepCount",
+    "StepInProgress",
     "StepRetry",
     "StoreFile",
     "StoreServer",

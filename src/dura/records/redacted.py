@@ -15,8 +15,10 @@ from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 from dura.records.calls import FailureInfo
 from dura.records.numbers import FailureGroup
+from dura.records.pools import RegisteredTask, StackFrame
 from dura.records.progress import Progress
 from dura.records.queues import PausedQueue, ScheduleRow
+from dura.records.reasons import OpenFailures, Reason
 from dura.records.rows import (
     Approval,
     AttemptRow,
@@ -126,7 +128,11 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
     FailureGroup: {"latest_error": _text},
     FailureInfo: {"failure_reason": _decoded, "reason_text": _json},
+    OpenFailures: {"latest_error": _text},
     PausedQueue: {"reason": _text},
+    Reason: {"note": _text},
+    RegisteredTask: {"form": _json, "about": _text},
+    StackFrame: {"code": _text},
     PayloadTemplate: {
         "payload": lambda rules, row, value: rules.json(value, (row.event_name, row.taken_from))
     },

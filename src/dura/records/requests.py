@@ -134,6 +134,14 @@ class Want:
     failed_tasks: FailureKey | None = None
     """The failed tasks of this group."""
     workers: bool = False
+    pools: bool = False
+    """The pools that have registered. `workers` reads them too."""
+    registered: bool = False
+    """The tasks that they know, with their parameters."""
+    holdups: bool = False
+    """Why live tasks are not finished. It also fills `queues`, `workers` and `pools`."""
+    open_failures: bool = False
+    """Failed tasks of the last day that nobody has dealt with."""
     queues: bool = False
     schedules: bool = False
     throughput: bool = False

@@ -9,8 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
+from dura.records.pools import StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
+from dura.records.reasons import Reason
 from dura.records.steps import AbandonedStep, CheckpointRow, StepRetry, UndoStatus
 
 
@@ -107,6 +109,8 @@ class TaskRow:
     """The step that its run waits to call again. None if it sleeps after a failed run."""
     undo: UndoStatus | None = None
     """None unless it has begun to undo its steps, and has ended."""
+    acknowledged: bool = False
+    """Whether it has failed, and an operator has acknowledged that."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -267,6 +271,9 @@ class TaskDetail:
     retries: tuple[StepRetry, ...] = ()
     """The steps that will be called again, the one that is due first at the top."""
     abandoned: tuple[AbandonedStep, ...] = ()
+    in_progress: tuple[StepInProgress, ...] = ()
+    why: tuple[Reason, ...] = ()
+    """Why it is not finished, then why the task that it waits for is not, and so on. Empty if it has ended."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -304,6 +311,7 @@ class Lease:
     expires_at: datetime | None
     progress: Progress | None = None
     """What the function has reported; None if it reports nothing."""
+    in_progress: tuple[StepInProgress, ...] = ()
 
     @property
     def fails_at_expiry(self) -> bool:

@@ -9,7 +9,9 @@ from typing import Literal
 from dura.records.calls import FailureInfo
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
+from dura.records.pools import PoolRow, RegisteredTask
 from dura.records.queues import PausedQueue, QueueLimit, QueueRow, ScheduleRow
+from dura.records.reasons import Holdup, OpenFailures
 from dura.records.requests import AuditQuery, FailureKey, TaskQuery
 from dura.records.rows import (
     Approval,
@@ -131,6 +133,13 @@ class Snapshot:
     failure_groups: FailureGroups | None = None
     failed_tasks: FailedTasks | None = None
     workers: tuple[WorkerRow, ...] = ()
+    pools: tuple[PoolRow, ...] = ()
+    records_pools: bool = True
+    """False for a store that an older dura wrote, which has neither pools nor steps in progress."""
+    registered: tuple[RegisteredTask, ...] = ()
+    holdups: tuple[Holdup, ...] = ()
+    """The ends of chains that need an operator, and those that others wait for."""
+    open_failures: tuple[OpenFailures, ...] = ()
     queues: tuple[QueueRow, ...] = ()
     schedules: tuple[ScheduleRow, ...] = ()
     throughput: Throughput | None = None

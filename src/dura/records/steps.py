@@ -73,6 +73,8 @@ class StepRetry:
     """None if it is due at once."""
     reason: str
     """Type and message of its latest exception."""
+    attempts: int | None = None
+    """How many attempts the step has; None if an older dura has recorded it."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -65,6 +65,8 @@ class ReadTransaction(ABC):
     indexes: frozenset[str]
     records_steps = True
     """Whether the store has the kinds of outcomes, the tasks that they have spawned, and the attempts of steps."""
+    records_pools = True
+    """Whether it has pools, and their steps in progress."""
     outcome_kind = "kind"
     """The kind of a row of `checkpoints`, as SQL."""
 

@@ -19,21 +19,16 @@ from dura.store.queries.events import (
 )
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import failed_tasks, failures
+from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
 from dura.store.queries.state import audit, audit_page, in_use, keys, namespaces, one_key
 from dura.store.queries.steps import retrying_tasks
+from dura.store.queries.task_detail import task_detail
 from dura.store.queries.task_list import count_tasks, task_page
-from dura.store.queries.tasks import (
-    StepTotals,
-    chosen_tasks,
-    find_tasks,
-    finished_steps,
-    removable,
-    task_detail,
-)
+from dura.store.queries.tasks import StepTotals, chosen_tasks, find_tasks, finished_steps, removable
 from dura.store.queries.workers import workers
 
 P = ParamSpec("P")
@@ -95,6 +90,10 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("failed_tasks", failed_tasks, want.failed_tasks)
     if want.workers:
         read("workers", workers)
+    if want.pools or want.workers:
+        read("pools", pools)
+    if want.registered:
+        read("registered", registered_tasks)
     if want.queues:
         read("queues", queues, parts["counts"])
     if want.schedules and ("in_use" not in parts or "schedules" in parts["in_use"]):
@@ -146,6 +145,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     return Snapshot(
         taken_at=tx.moment,
         file=file,
+        records_pools=tx.records_pools,
         counts_exact="counts" not in tx.truncated_parts,
         truncated=tuple(tx.truncated_parts),
         **parts,

@@ -1,4 +1,4 @@
-"""Tasks by id: as lines of a list, with all details, and as an operator needs them before an action on several."""
+"""Tasks by id: as lines of a list, and as an operator needs them before an action on several."""
 
 from __future__ import annotations
 
@@ -11,30 +11,17 @@ from typing import Final
 from dura.clock import to_text
 from dura.jsontext import failure
 from dura.records import (
-    AttemptRow,
-    CheckpointRow,
-    Descendant,
-    Family,
     Removable,
     StepCount,
     StepRetry,
-    TaskDetail,
     TaskRow,
     UndoStatus,
-    Waiter,
 )
-from dura.records.steps import NOT_STEPS
-from dura.states import TERMINAL, OutcomeKind, State
+from dura.states import TERMINAL, State
 from dura.store.core.connection import Row
-from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.lookup import OLDEST_LIVE
-from dura.store.lifecycle.transitions import LONGEST_LOG
-from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
-from dura.store.queries.conditions import IS_STEP, LATEST_FAILURE, PARKED, STEPS_DONE
-from dura.store.queries.presence import presences
-from dura.store.queries.questions import question_in
-from dura.store.queries.queues import restrictions
+from dura.store.queries.conditions import IS_STEP, LATEST_FAILURE, STEPS_DONE
 from dura.store.queries.read_transaction import (
     ReadTransaction,
     declared_steps,
@@ -42,29 +29,15 @@ from dura.store.queries.read_transaction import (
     moment_of,
     progress_of,
     record,
-    shortened,
 )
 from dura.store.queries.recent import ended_tasks
-from dura.store.queries.runs import awaited_event, loss_of
-from dura.store.queries.steps import RESUMES_AT, abandoned_steps, next_retries, retries_of
+from dura.store.queries.runs import awaited_event
+from dura.store.queries.steps import RESUMES_AT, next_retries
 from dura.store.upkeep.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
 
 _LONGEST_ID: Final = 1_000
 _LONGEST_ERROR: Final = 200
 """Maximum length of an error in a list, in characters."""
-
-_DETAIL_VALUE_LIMIT: Final = 256 * 1024
-"""Maximum length of a stored value in the details of a task, in characters."""
-
-_MOST_ATTEMPTS: Final = 200
-_MOST_STEPS: Final = 500
-"""Maximum number of attempts and of finished steps in the details of a task; the latest are kept."""
-
-_MOST_LOGS: Final = 5
-"""Attempts whose logs are in the details of a task."""
-
-_EXACT_BELOW: Final = 1.0
-"""Seconds: for a shorter step it does not matter whether its attempt was interrupted."""
 
 # --- lines of a list --------------------------------------------------------------------------------------------------
 
@@ -212,185 +185,6 @@ def find_tasks(
     ]
     tx.restart_clock()
     return task_rows(tx, list(dict.fromkeys(row[0] for row in rows))[:limit], totals)
-
-
-# --- details of one task ----------------------------------------------------------------------------------------------
-
-
-_HAS_CHILDREN: Final = "EXISTS (SELECT 1 FROM tasks c WHERE c.parent_id = tasks.task_id)"
-
-
-def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDetail | None:
-    """Return everything about one task; None if it is not in the store."""
-    has_children = _HAS_CHILDREN if "tasks_children" in tx.indexes else "FALSE"
-    row = tx.first(
-        f"""
-        SELECT rowid AS seq, substr(params, 1, ?) AS params, substr(completed_payload, 1, ?) AS result, steps,
-               retry_strategy AS retry, max_reclaims, limit_key, {has_children} AS has_children
-        FROM tasks WHERE task_id = ?
-        """,  # noqa: S608 - constants
-        (_DETAIL_VALUE_LIMIT + 1, _DETAIL_VALUE_LIMIT + 1, task_id),
-    )
-    tasks = task_rows(tx, [row["seq"]], totals) if row else ()
-    if not row or not tasks:
-        return None
-    parents = chosen_tasks(tx, [tasks[0].parent_id], totals) if tasks[0].parent_id else ()
-    attempts, waits = _attempts(tx, tasks[0]), _waits(tx, task_id)
-    paused, queue_limits, _ = restrictions(tx)
-    limit = None
-    if row["limit_key"] is not None:
-        from dura.store.queries.limits import key_limit  # Only loaded for stores that have limits.
-
-        limit = key_limit(tx, task_id)
-    return record(
-        TaskDetail,
-        row,
-        task=tasks[0],
-        params=shortened(row["params"], _DETAIL_VALUE_LIMIT),
-        result=shortened(row["result"], _DETAIL_VALUE_LIMIT),
-        steps=declared_steps(row["steps"]) or (),
-        attempts=attempts,
-        checkpoints=_checkpoints(tx, tasks[0], attempts),
-        waits=waits,
-        retries=retries_of(tx, tasks[0], waits),
-        abandoned=abandoned_steps(tx, task_id),
-        paused=next((each for each in paused if each.queue == tasks[0].queue), None),
-        queue_limit=next((each for each in queue_limits if each.queue == tasks[0].queue), None),
-        limit=limit,
-        worker_gone=_worker_gone(tx, attempts),
-        parent=parents[0] if parents else None,
-        family=_family(tx, task_id, totals) if row["has_children"] else None,
-    )
-
-
-def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:
-    children, rows = families.count_children(tx, task_id), families.tree(tx, task_id)
-    tasks = {task.task_id: task for task in task_rows(tx, [row["seq"] for row in rows], totals)}
-    counts = families.count_descendants(tx, task_id)
-    return Family(
-        children=children,
-        **{state.value: counts.get(state, 0) for state in State},
-        capped=tx.truncated or sum(counts.values()) == families.MOST_COUNTED,
-        tree=tuple(
-            record(Descendant, row, task=task, params=shortened(str(row["params"]), families.LONGEST_PARAMS))
-            for row in rows
-            if (task := tasks.get(row["task_id"]))
-        ),
-    )
-
-
-def _worker_gone(tx: ReadTransaction, attempts: Sequence[AttemptRow]) -> bool:
-    holder = attempts[-1].worker_id if attempts and attempts[-1].state == State.RUNNING else None
-    return holder is not None and presences(tx, [holder])[holder] == "gone"
-
-
-def _attempts(tx: ReadTransaction, task: TaskRow) -> tuple[AttemptRow, ...]:
-    rows = tx.rows(
-        """
-        SELECT run_id, attempt, state, claimed_by AS worker_id, available_at, started_at, completed_at, failed_at,
-               claim_expires_at, claim_token, reclaims, deferrals, sleep_cause, wake_event, failure_reason, unfit, unreached,
-               lost, progress, CASE WHEN attempt > ? THEN log END AS log
-        FROM runs WHERE task_id = ? ORDER BY attempt DESC LIMIT ?
-        """,
-        (task.attempts - _MOST_LOGS, task.task_id, _MOST_ATTEMPTS),
-    )
-    return tuple(
-        record(
-            AttemptRow,
-            row,
-            ended_at=_ended_at(row, task),
-            wake_event=awaited_event(row),
-            failure_reason=shortened(row["failure_reason"], _DETAIL_VALUE_LIMIT),
-            unreached=declared_steps(row["unreached"]) or (),
-            progress=progress_of(row["progress"]),
-            log=_whole_lines(row["log"]),
-            loss=loss_of(row),
-        )
-        for row in reversed(rows)
-    )
-
-
-def _whole_lines(log: str | None) -> str | None:
-    """Return a log without its first line if that was cut: what is left of it could be a secret without its name."""
-    text = None if log is None else str(log)
-    return text if text is None or len(text) < LONGEST_LOG else text.partition("\n")[2]
-
-
-def _ended_at(row: Row, task: TaskRow) -> datetime | None:
-    match row["state"]:
-        case State.COMPLETED:
-            return moment_of(row["completed_at"])
-        case State.FAILED:
-            return moment_of(row["failed_at"])
-        case State.CANCELLED if row["run_id"] == task.run_id:
-            # A cancelled run has no time of its own.
-            return task.ended_at
-    return None
-
-
-def _checkpoints(
-    tx: ReadTransaction, task: TaskRow, attempts: Sequence[AttemptRow]
-) -> tuple[CheckpointRow, ...]:
-    rows = tx.rows(
-        with_fragments(
-            f"""
-        SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(@outcome_bytes), 0) AS size,
-               owner_run_id AS run_id, updated_at AS finished_at, {tx.outcome_kind} AS kind
-        FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid DESC LIMIT ?
-        """  # noqa: S608 - constants
-        ),
-        (_DETAIL_VALUE_LIMIT + 1, task.task_id, _MOST_STEPS + 1),
-    )
-    rows.reverse()
-    runs = {attempt.run_id: attempt for attempt in attempts}
-    previous = task.started_at
-    if len(rows) > _MOST_STEPS:
-        previous = moment_of(rows.pop(0)["finished_at"])
-    found = []
-    for row in rows:
-        finished_at, run = moment_of(row["finished_at"]), runs.get(row["run_id"])
-        starts = [moment for moment in (previous, run.started_at if run else None) if moment is not None]
-        seconds = None
-        if finished_at is not None and starts and row["kind"] not in NOT_STEPS:
-            # The clock may have been set back.
-            seconds = max(0.0, (finished_at - max(starts)).total_seconds())
-        interrupted = run is not None and (run.reclaims or run.deferrals)
-        found.append(
-            record(
-                CheckpointRow,
-                row,
-                value=shortened(row["value"], _DETAIL_VALUE_LIMIT),
-                seconds=seconds,
-                seconds_exact=not interrupted or (seconds or 0.0) < _EXACT_BELOW,
-            )
-        )
-        # The step around a spawn goes on.
-        if row["kind"] != OutcomeKind.STEP_SPAWN:
-            previous = finished_at or previous
-    return tuple(found)
-
-
-def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
-    rows = tx.rows(
-        f"""
-        SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at, w.asked_at,
-               {PARKED} AND w.unreached IS NULL AS waiting,
-               CASE WHEN (w.timeout_at IS NULL OR w.timeout_at >= ?)
-                    AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name) THEN w.question END AS question
-        FROM runs r CROSS JOIN waits w ON w.run_id = r.run_id CROSS JOIN tasks t ON t.task_id = w.task_id
-        WHERE r.task_id = ? AND {IS_STEP_WAIT} ORDER BY r.attempt, w.rowid LIMIT 200
-        """,  # noqa: S608 - constants
-        (tx.now, task_id),
-    )
-    return tuple(
-        record(
-            Waiter,
-            row,
-            question=question_in(row),
-            remaining=families.remaining(tx, task_id, row["event_name"]),
-        )
-        for row in rows
-    )
 
 
 # --- before an action on several --------------------------------------------------------------------------------------

@@ -45,6 +45,7 @@ class FileReadTransaction(ReadTransaction):
         self.counts_failures = version >= versions.FIRST_WITH_ALL_COUNTERS and not has_triggers(connection)
         if version < versions.FIRST_WITH_KINDS:
             self.records_steps, self.outcome_kind = False, versions.DERIVED_KIND
+        self.records_pools = version >= versions.FIRST_WITH_POOLS
         self.indexes = frozenset(
             row[0] for row in self.rows("SELECT name FROM sqlite_master WHERE type = 'index'")
         )

@@ -23,6 +23,8 @@ from dura.store.core.marks import mark_of
 FIRST_WITH_ALL_COUNTERS: Final = 6
 """Older ones did not keep all numbers that are in `counts`."""
 
+FIRST_WITH_POOLS: Final = 9
+
 FIRST_WITH_KINDS: Final = 8
 """Older ones have neither the kinds of outcomes nor the attempts of steps."""
 
@@ -128,7 +130,9 @@ def has_application_tables(connection: sqlite3.Connection) -> bool:
     """Whether the file has other tables than those of a store."""
     views = {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'view'")}
     return bool(
-        own_tables(connection) - views - {*COLUMNS_1_3_0, "failure_counts", "step_attempts", FENCE_TABLE}
+        own_tables(connection)
+        - views
+        - {*COLUMNS_1_3_0, "failure_counts", "step_attempts", "dura_pools", FENCE_TABLE}
     )
 
 

@@ -1,0 +1,74 @@
+"""A line of the verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import StrEnum
+
+from dura.presentation.cells import Cell
+
+
+class Severity(StrEnum):
+    """How much a problem matters. The values are part of the JSON, and never change."""
+
+    NOTICE = "notice"
+    """Worth knowing, while all is well."""
+    WARNING = "warning"
+    CRITICAL = "critical"
+    """Tasks cannot finish until somebody acts."""
+
+
+class Kind(StrEnum):
+    """What a problem is. The values are part of the JSON and of metrics, and never change."""
+
+    MOVED = "moved"
+    DEADLOCK = "deadlock"
+    HUNG = "hung"
+    BLOCKED_LOOP = "blocked_loop"
+    CRASHES = "crashes"
+    WORKER_DIED = "worker_died"
+    LEASE_EXPIRED = "lease_expired"
+    NO_POOL = "no_pool"
+    NOT_TAKEN = "not_taken"
+    CANNOT_RUN = "cannot_run"
+    PAUSED = "paused"
+    KEY_BACKLOG = "key_backlog"
+    BACKLOG = "backlog"
+    SCHEDULE_PAUSED = "schedule_paused"
+    SCHEDULE_UNSERVED = "schedule_unserved"
+    FAILED = "failed"
+    UNDO_FAILED = "undo_failed"
+    RETRYING = "retrying"
+    QUESTIONS = "questions"
+    LARGE_LOG = "large_log"
+    UNKNOWN = "unknown"
+    ALERT = "alert"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """Something that an operator should know of."""
+
+    kind: Kind
+    severity: Severity
+    weight: int
+    """Among those of the same severity, the largest comes first."""
+    key: str
+    """Identifies the problem for as long as it lasts."""
+    text: Cell
+    view: str
+    """The view that shows more: the name that `dura-tui --view` takes."""
+    filter: str = ""
+    """The filter to open it with."""
+    task_id: str | None = None
+    """The task that causes it, if one does."""
+    tasks: int = 0
+    """Number of tasks that it concerns, with those that it holds up."""
+    advice: str = ""
+    """The action that helps."""
+
+
+def worst(problems: Iterable[Problem]) -> Severity | None:
+    """The highest severity among the problems; None if there are none."""
+    return max((problem.severity for problem in problems), key=list(Severity).index, default=None)

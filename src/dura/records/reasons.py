@@ -1,0 +1,106 @@
+"""Why live tasks are not finished."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from dura.records.pools import StackFrame, StepInProgress
+
+
+class Cause(StrEnum):
+    """The kinds of reasons. The values are part of the JSON, and never change."""
+
+    # These lead to another task.
+    KEY = "key"
+    CHILDREN = "children"
+    TASK = "task"
+    QUEUE_LIMIT = "queue_limit"
+    WORKERS_BUSY = "workers_busy"
+    LOOP = "loop"
+
+    # These end by themselves, or when somebody acts.
+    RUNNING = "running"
+    READY = "ready"
+    TIMER = "timer"
+    RETRY = "retry"
+    EVENT = "event"
+    QUESTION = "question"
+    UNKNOWN = "unknown"
+
+    # These need an operator.
+    PAUSED = "paused"
+    HUNG = "hung"
+    BLOCKED_LOOP = "blocked_loop"
+    CRASHES = "crashes"
+    WORKER_DIED = "worker_died"
+    LEASE_EXPIRED = "lease_expired"
+    NO_POOL = "no_pool"
+    NOT_TAKEN = "not_taken"
+    CANNOT_RUN = "cannot_run"
+    DEADLOCK = "deadlock"
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Reason:
+    """Why one task is not finished. In a chain, the next reason is that of the task that it waits for."""
+
+    cause: Cause
+    task_id: str
+    name: str
+    queue: str
+    subject: str = ""
+    """The key, event, step, worker or operator that the cause is about."""
+    note: str = ""
+    """The text of a question, the error before a retry, or why no worker can run the task."""
+    since: datetime | None = None
+    until: datetime | None = None
+    """When it ends at the latest."""
+    count: int | None = None
+    """Of slots, busy or idle workers, or crashes."""
+    step: StepInProgress | None = None
+    stack: tuple[StackFrame, ...] = ()
+    """Where it hangs, the outermost call first."""
+    usual_seconds: float | None = None
+    """How long the step took in completed tasks of the same name."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Holdup:
+    """Chains that end for the same reason."""
+
+    chain: tuple[Reason, ...]
+    """The longest of them."""
+    tasks: int
+    """Number of tasks that have the reason at its end."""
+    waiting: int
+    """Number of tasks that wait for those."""
+    waiting_since: datetime | None
+    growing: bool = False
+    """Whether tasks have joined the line for a key since it last moved."""
+    capped: bool = False
+    """Whether there may be more."""
+
+    @property
+    def end(self) -> Reason:
+        """The reason at the end of the chains."""
+        return self.chain[-1]
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class OpenFailures:
+    """Tasks that failed with the same type of error in the last day, and that nobody has dealt with."""
+
+    error_type: str
+    names: tuple[str, ...]
+    """Those with the most tasks first."""
+    tasks: int
+    capped: bool
+    """Whether there may be more."""
+    first_at: datetime | None
+    latest_at: datetime | None
+    latest_error: str
+    """Type and message, shortened."""
+    alike: bool
+    """Whether all their messages are the same."""
