@@ -77,6 +77,8 @@ class Outcome:
     """The task and its latest run after the action, if the engine returns them."""
     emitted: Emitted | None = None
     lease_ends_at: datetime | None = None
+    asked_at: datetime | None = None
+    """When a stack was requested."""
     error: EngineError | None = None
     """The engine's refusal, if it has raised one."""
 

@@ -150,3 +150,30 @@ class Release(TaskRequest):
             seen_claim_token=self.target.claim_token,
         )
         return Outcome(f"released {self.target.title}: another worker can take it over", task=ref)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Acknowledge(TaskRequest):
+    """Take a failure off the list of problems."""
+
+    name = "acknowledge"
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """A failure that is acknowledged already is skipped."""
+        target = self.target
+        if not engine.acknowledge_task(self.task_id, actor=actor, reason=reason, seen_run_id=target.run_id):
+            return Outcome(f"the failure of {target.title} is already acknowledged", Status.SKIPPED)
+        return Outcome(f"acknowledged the failure of {target.title}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestStack(TaskRequest):
+    """Ask where a running task is."""
+
+    name = "stack"
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """Its pool answers later."""
+        target = self.target
+        asked_at = engine.request_stack(self.task_id, actor=actor, reason=reason, seen_run_id=target.run_id)
+        return Outcome(f"asked where {target.title} is: its page shows the answer", asked_at=asked_at)

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import sys
 from argparse import Namespace
-from dataclasses import asdict, dataclass
-from typing import Any, Literal
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final, Literal
 
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
@@ -17,12 +18,28 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import abandon_result, ask, complain, is_terminal, note, say, say_json
-from dura.display import of_limit, plural, printable, short_id
+from dura.display import number, of_limit, plural, printable, short_id
 from dura.monitor import Monitor
+from dura.records import TaskQuery, TaskRow, Want
 from dura.states import State
 
 Claims = Literal["never", "if named", "always"]
 """When an action compares a task's claim: never, if `RUN@TOKEN` names one, or always, by default with the one that was found."""
+
+
+_PAGE: Final = 1_000
+_LISTED: Final = 20
+"""Tasks that are listed before the question whether to act on them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Matching:
+    """All tasks that match a query, and that an action would change."""
+
+    query: TaskQuery
+    applies: Callable[[TaskRow], bool]
+    about: str
+    """Continues `3 tasks`, for the audit."""
 
 
 def act(args: Namespace, request: Request) -> Outcome:
@@ -39,7 +56,12 @@ def act(args: Namespace, request: Request) -> Outcome:
 
 
 def act_on_tasks(
-    args: Namespace, action: type[TaskRequest], *, claims: Claims = "never", **options: Any
+    args: Namespace,
+    action: type[TaskRequest],
+    *,
+    claims: Claims = "never",
+    matching: Matching | None = None,
+    **options: Any,
 ) -> Exit:
     """Act on the tasks in `args.ids`, one after the other, and report each. A command that has `--yes` asks first.
 
@@ -47,12 +69,16 @@ def act_on_tasks(
         args: The command line.
         action: What to do.
         claims: When the action is refused for a task that has been claimed again.
+        matching: The tasks to act on, in place of those in `args.ids`.
         options: The other fields of `action`.
     """
     results: list[_Result] = []
     try:
         with open_engine(args) as engine, open_monitor(args) as monitor:
-            targets = _find_targets(monitor, action.name, args.ids, claims, results)
+            if matching is None:
+                targets = _find_targets(monitor, action.name, args.ids, claims, results)
+            else:
+                targets = _all_matching(monitor, matching)
             _confirm(args, action.name, list(targets.values()))
             named = list(targets.items())
 
@@ -61,7 +87,7 @@ def act_on_tasks(
                 _report(results[-1], json=args.json)
 
             requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
-            about = f"{plural(len(targets), 'task')} named on the command line"
+            about = f"{plural(len(targets), 'task')} {matching.about if matching else 'named on the command line'}"
             perform_all(engine, requests, args.actor, args.reason, about=about, report=report)
     finally:
         if args.json and results:
@@ -110,13 +136,31 @@ def _find_targets(
     return targets
 
 
+def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
+    """The tasks by id. They are all read first, so that those that match later are left alone."""
+    targets: dict[str, Found] = {}
+    query = replace(matching.query, limit=_PAGE)
+    while (page := monitor.snapshot(Want(tasks=query)).tasks) is not None:
+        targets |= {task.task_id: Found(task, task.run_id) for task in page.tasks if matching.applies(task)}
+        if page.next_page is None:
+            break
+        query = replace(query, after=page.next_page)
+    if page is None or page.truncated:
+        note("note: the search ended early, so there may be more: repeat the command")
+    if not targets:
+        raise CommandFailed(f"{monitor.path} has no tasks {matching.about}: nothing was done")
+    return targets
+
+
 def _confirm(args: Namespace, name: str, targets: list[Found]) -> None:
     """On a terminal, ask before acting on several tasks."""
     if getattr(args, "yes", True) or len(targets) < 2 or not is_terminal(sys.stdin):
         return
-    for task in (found.task for found in targets):
+    for task in (found.task for found in targets[:_LISTED]):
         attempt = of_limit(task.attempts, task.max_attempts)
         note(f"  {short_id(task.task_id)}  {task.state:<9}  attempt {attempt}  {task.name}")
+    if len(targets) > _LISTED:
+        note(f"  and {number(len(targets) - _LISTED)} more")
     if ask(f"{name} these {plural(len(targets), 'task')}? [y/N] ").lower() not in ("y", "yes"):
         raise CommandFailed(f"nothing was done: {name} was not confirmed")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime
-from functools import partial
 from typing import Any
 
 from dura.checks import (
@@ -38,7 +37,7 @@ class OperatorCalls(OpenedStore):
 
         Args:
             bulk: The action, with its final counts.
-            action: What was done: `emit`, `extend`, `requeue`, `cancel`, `wake`, `release` or `delete`.
+            action: What was done: `emit`, `extend`, `requeue`, `cancel`, `wake`, `release`, `acknowledge` or `delete`.
             how: `done`, `stopped`, or what went wrong.
         """
         check_text(action, "action")
@@ -302,124 +301,61 @@ class OperatorCalls(OpenedStore):
         by, seen = actor_of(actor, reason), _seen(seen_run_id, seen_claim_token)
         return self.database.write(lambda tx: operators.release(tx, task_id, seen, by))
 
-    def pause_queue(self, queue: str, *, actor: str | None = None, reason: str | None = None) -> bool:
-        """Pause a queue: no worker of any process starts its tasks until `resume_queue`. Running tasks continue.
+    def acknowledge_task(
+        self,
+        task_id: str,
+        *,
+        actor: str | BulkAction | None = None,
+        reason: str | None = None,
+        seen_run_id: str | None = None,
+    ) -> bool:
+        """Acknowledge the failure of a task, so that monitors no longer report it. The task stays failed.
+
+        If it is requeued and fails again, that is reported.
 
         Args:
-            queue: The queue. It need not have tasks yet.
-            actor: Who pauses it, for the audit.
+            task_id: The task.
+            actor: Who acknowledges it, for the audit.
             reason: Why, for the audit.
+            seen_run_id: The latest run that was seen.
 
         Returns:
-            False if it was paused already.
-        """
-        check_name(queue, "queue")
-        by = actor_of(actor, reason)
-        return self.database.write(lambda tx: operators.pause(tx, queue, by))
-
-    def resume_queue(self, queue: str, *, actor: str | None = None, reason: str | None = None) -> bool:
-        """Resume a paused queue.
-
-        Args:
-            queue: The queue.
-            actor: Who resumes it, for the audit.
-            reason: Why, for the audit.
-
-        Returns:
-            False if it was not paused.
-        """
-        check_name(queue, "queue")
-        by = actor_of(actor, reason)
-        return self.database.write(lambda tx: operators.resume(tx, queue, by))
-
-    def limit_queue(self, queue: str, concurrency: int | None) -> None:
-        """Set how many tasks of a queue may run at once, in all pools together. Running tasks continue.
-
-        Args:
-            queue: The queue. It need not have tasks yet.
-            concurrency: How many; None removes the limit.
-        """
-        check_name(queue, "queue")
-        if concurrency is not None:
-            check_integer(concurrency, "concurrency", least=1)
-        self.database.write(lambda tx: operators.limit_queue(tx, queue, concurrency))
-
-    def pause_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
-        """Pause a schedule: it spawns no tasks until `resume_schedule`, also after workers have restarted.
-
-        Args:
-            name: The schedule.
-            actor: Who acts, for the audit.
-            reason: Why, for the audit.
-
-        Returns:
-            False if it was paused already.
+            False if this failure was acknowledged already.
 
         Raises:
-            ActionRefused: There is no such schedule.
+            ActionRefused: The task has not failed, or has moved on since it was seen.
+            TaskNotFound: The task does not exist.
         """
-        from dura.store.operations import schedules
+        check_text(task_id, "task_id")
+        by, seen = actor_of(actor, reason), _seen(seen_run_id)
+        return self.database.write(lambda tx: operators.acknowledge(tx, task_id, seen, by))
 
-        return self.database.write(
-            partial(schedules.pause, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
-        )
-
-    def resume_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
-        """Resume a paused schedule. The times that have passed meanwhile get no tasks.
+    def request_stack(
+        self,
+        task_id: str,
+        *,
+        actor: str | BulkAction | None = None,
+        reason: str | None = None,
+        seen_run_id: str | None = None,
+    ) -> datetime:
+        """Ask the pool of a running task to store where it is. A `Monitor` then has that in `TaskDetail.in_progress`.
 
         Args:
-            name: The schedule.
-            actor: Who acts, for the audit.
+            task_id: The task.
+            actor: Who asks, for the audit.
             reason: Why, for the audit.
+            seen_run_id: The latest run that was seen.
 
         Returns:
-            False if it was not paused.
+            When it was asked. The answer has a `stack_at` that is not earlier.
 
         Raises:
-            ActionRefused: There is no such schedule.
+            ActionRefused: The task is not running, or has moved on since it was seen.
+            TaskNotFound: The task does not exist.
         """
-        from dura.store.operations import schedules
-
-        return self.database.write(
-            partial(schedules.resume, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
-        )
-
-    def run_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> TaskRef:
-        """Spawn the task of a schedule now, even if it is paused. Its next due time stays as it is.
-
-        Args:
-            name: The schedule.
-            actor: Who acts, for the audit.
-            reason: Why, for the audit.
-
-        Returns:
-            The new task.
-
-        Raises:
-            ActionRefused: There is no such schedule.
-        """
-        from dura.store.operations import schedules
-
-        return self.database.write(
-            partial(schedules.run_now, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
-        )
-
-    def delete_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> None:
-        """Delete a schedule; its tasks stay. The next worker that starts with it in its code registers it again.
-
-        Args:
-            name: The schedule.
-            actor: Who acts, for the audit.
-            reason: Why, for the audit.
-
-        Raises:
-            ActionRefused: There is no such schedule.
-        """
-        from dura.store.operations import schedules
-
-        self.database.write(
-            partial(schedules.delete, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
-        )
+        check_text(task_id, "task_id")
+        by, seen = actor_of(actor, reason), _seen(seen_run_id)
+        return from_text(self.database.write(lambda tx: operators.request_stack(tx, task_id, seen, by)))
 
     def cancel_duplicate_tasks(self, task_name: str) -> tuple[str | None, int]:
         """Cancel all live tasks of a name except the oldest.

@@ -143,6 +143,34 @@ class _Requeue(Action):
         return [_run(request.target)], options
 
 
+class _Acknowledge(Action):
+    name = "acknowledge"
+    hotkey = "K"
+    label = "acknowledge"
+    help = "Take a failed task off the list of problems"
+    title = "Acknowledge this failure?"
+    many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
+    states = frozenset({State.FAILED})
+    needs = "only a failed task can be acknowledged"
+
+    def why_not(self, target: Target) -> str | None:
+        if target.acknowledged:
+            return f"the failure of {target.title} is already acknowledged"
+        return super().why_not(target)
+
+    def kind(self, target: Target) -> str:
+        return "acknowledged" if target.acknowledged else super().kind(target)
+
+    def effect(self, target: Target) -> str:  # noqa: ARG002
+        return "It stays failed, and is reported again only if it fails again."
+
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.Acknowledge(target=request.target)
+
+    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+        return [_run(request.target)], []
+
+
 class _Cancel(Action):
     name = "cancel"
     hotkey = "c"
@@ -317,6 +345,7 @@ ACTIONS: Final[dict[str, Action]] = {
         _Answer(),
         _Extend(),
         _Requeue(),
+        _Acknowledge(),
         _Cancel(),
         _Wake(),
         _Release(),
@@ -334,10 +363,10 @@ OFFERED: Final[dict[str, tuple[str, ...]]] = {
     "overview": ("cleanup",),
     "leases": ("extend", "cancel", "release"),
     "sleeping": ("wake", "emit", "cancel"),
-    "tasks": ("requeue", "cancel", "wake", "extend"),
+    "tasks": ("requeue", "cancel", "wake", "extend", "acknowledge"),
     "events": ("emit",),
     "state": ("delete",),
-    "failures": ("requeue",),
+    "failures": ("requeue", "acknowledge"),
     "approvals": ("emit", "cancel"),
 }
 """By the name of a view, the actions that it offers for marked rows and for all that match its filter."""

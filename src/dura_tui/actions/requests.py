@@ -27,6 +27,8 @@ class Target(request.Target):
     """What the task asks people there."""
     worker_gone: bool = False
     """Whether the process of its worker is known to be gone."""
+    acknowledged: bool = False
+    """Whether it has failed, and that is acknowledged."""
     value: str = ""
     """The value of the state key in one line, as it is shown."""
     paused: bool = False

@@ -1,4 +1,4 @@
-"""Failures in groups: what fails alike, and how often lately. A whole group can be requeued."""
+"""Failures in groups: what fails alike, and how often lately. A whole group can be requeued or acknowledged."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class FailuresView(FilteredView[FailureGroup]):
         "tried again. The bars show attempts in the last hour (5 minutes each) and the last day (1 hour "
         "each).",
         "{other-way}  groups by error or by step    enter  its failed tasks    {requeue}  requeues the "
-        "group's failed tasks",
+        "group's failed tasks    {acknowledge}  acknowledges them",
     )
 
     def __init__(self, *, id: str) -> None:  # noqa: A002

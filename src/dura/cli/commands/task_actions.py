@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
 
-from dura.actions.tasks import Cancel, Extend, Release, Requeue, Wake
+from dura.actions.tasks import Acknowledge, Cancel, Extend, Release, Requeue, Wake
 from dura.cli import arguments, values
-from dura.cli.acting import act_on_tasks
+from dura.cli.acting import Matching, act_on_tasks
 from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.opening import open_engine
+from dura.filters import to_line
+from dura.records import TaskQuery
+from dura.states import State
 
 
 def _extend_arguments(parser: ArgumentParser) -> None:
@@ -70,6 +73,44 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
 def requeue(args: Namespace) -> Exit:
     """Give failed or cancelled tasks a new attempt."""
     return act_on_tasks(args, Requeue, keep_checkpoints=not args.from_scratch, from_step=args.from_step)
+
+
+def _acknowledge_arguments(parser: ArgumentParser) -> None:
+    help_text = "a failed task: at least 4 characters of its id, or the whole id of its run"
+    arguments.add(parser, "ids", "ID", help_text, nargs="*")
+    parser.add_argument("--all", action="store_true", help="all failed tasks")
+    help_text = "all failed tasks that match, for example 'name:import_* error:timeout'"
+    arguments.add(parser, "--filter", "LINE", help_text, values.conditions, default=())
+    arguments.yes(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="acknowledge",
+    group=Group.ACT,
+    summary="take failed tasks off the list of problems",
+    about=(
+        "The tasks stay failed and can still be requeued. If one fails again, it is reported again. "
+        "Acknowledging a task covers its failed children."
+    ),
+    takes="(ID [ID ...] | --all | --filter LINE)",
+    arguments=_acknowledge_arguments,
+    examples=(
+        "dura acknowledge orders.db 7f3a9c12 --reason 'refunded by hand'",
+        "dura acknowledge orders.db --filter 'name:import_* error:KeyError'",
+    ),
+)
+def acknowledge(args: Namespace) -> Exit:
+    """Acknowledge failures."""
+    if bool(args.ids) == bool(args.all or args.filter):
+        raise CommandFailed("give either the ids of tasks, or --all or --filter", Exit.USAGE)
+    if args.ids:
+        return act_on_tasks(args, Acknowledge)
+    about = "with a new failure" + (f" that match {to_line(args.filter)}" if args.filter else "")
+    failed = TaskQuery(state=State.FAILED, where=args.filter)
+    return act_on_tasks(
+        args, Acknowledge, matching=Matching(failed, lambda task: not task.acknowledged, about)
+    )
 
 
 def _cancel_arguments(parser: ArgumentParser) -> None:

@@ -13,6 +13,7 @@ from dura.records import AuditQuery, AuditRow, Want
 _ACTION_STYLES: Final = {
     "emit": "cyan", "requeue": "yellow", "cancel": "red", "wake": "magenta", "extend": "blue",
     "set": "yellow", "delete": "red", "cleanup": "red", "release": "yellow", "pause": "yellow", "resume": "green",
+    "acknowledge": "green", "spawn": "cyan", "rerun": "cyan", "stack": "blue",
 }  # fmt: skip
 """Other actions are shown in the colour of plain text."""
 
@@ -52,7 +53,7 @@ AUDIT: Final[Table[AuditRow]] = Table(
             sort="age",
             sort_key=lambda row: latest_first(row.at),
         ),
-        Column("ACTION", 8, _action, sort="action", sort_key="action"),
+        Column("ACTION", 11, _action, sort="action", sort_key="action"),
         Column("TARGET", 0, _target, middle=True, sort="target", sort_key="target"),
         Column("CHANGE", 0, _change, min_width=100),
         text("ACTOR", "actor", 0, min_width=60, sort="actor"),

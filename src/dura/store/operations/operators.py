@@ -118,7 +118,7 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     """
     task_id, run = task.run.task_id, task.run
     if other := replacement(task.ending):
-        raise task.refused("requeue", f"task {other} has taken its place. Requeue that one")
+        raise task.refused("requeue", f"task {other} has taken its place. Requeue that one if it fails")
     columns = (
         "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
         "parent_id, parent_step, limit_key, limit_count"
@@ -132,9 +132,11 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
         "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",
         (task_id, ref.task_id),
     )
-    if new.parent_id is not None:
-        ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}
-        tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (json.dumps(ending), task_id))
+    ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}
+    tx.execute(
+        "UPDATE tasks SET ending = ?, acknowledged_run = last_attempt_run WHERE task_id = ?",
+        (json.dumps(ending), task_id),
+    )
     after = f"task {ref.task_id}, from scratch, since the steps were undone"
     record(tx, by, "requeue", task_id, run_id=ref.run_id, before=task.state, after=after, on_task=True)
     return ref
@@ -250,6 +252,42 @@ def release(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         tx, by, "release", task_id, run_id=run.run_id, before=State.RUNNING, after=State.PENDING, on_task=True
     )
     return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def acknowledge(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> bool:
+    """Note that an operator knows of the failure of the task's latest run. Returns False if that is noted already."""
+    task = find_task(tx, task_id)
+    task.check(seen, "acknowledge")
+    if task.state != State.FAILED:
+        raise task.refused("acknowledge", f"it is {task.state}, not failed")
+    run_id = task.run.run_id
+    changed = tx.changes(
+        "UPDATE tasks SET acknowledged_run = ? WHERE task_id = ? AND COALESCE(acknowledged_run, '') != ?",
+        (run_id, task_id, run_id),
+    )
+    if changed:
+        record(
+            tx,
+            by,
+            "acknowledge",
+            task_id,
+            run_id=run_id,
+            before=State.FAILED,
+            after="acknowledged",
+            on_task=True,
+        )
+    return bool(changed)
+
+
+def request_stack(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> str:
+    """Ask the pool of a running task for its stack. Returns when."""
+    task = find_task(tx, task_id)
+    task.check(seen, "get the stack of")
+    if task.state != State.RUNNING:
+        raise task.refused("get the stack of", f"it is {task.state}, not running")
+    tx.execute("UPDATE runs SET stack_wanted_at = ? WHERE run_id = ?", (tx.now, task.run.run_id))
+    record(tx, by, "stack", task_id, run_id=task.run.run_id, after="asked where it is", on_task=True)
+    return tx.now
 
 
 def pause(tx: Transaction, queue: str, by: Actor) -> bool:

@@ -1,0 +1,133 @@
+"""Calls that decide when tasks may start: pausing and limiting queues, and operating schedules."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from dura.checks import check_integer, check_name
+from dura.engine.base import OpenedStore, actor_of
+from dura.records import TaskRef
+from dura.store.operations import operators
+
+
+class SchedulingCalls(OpenedStore):
+    """Calls on queues and schedules. With an `actor`, they write an audit entry in the same transaction."""
+
+    def pause_queue(self, queue: str, *, actor: str | None = None, reason: str | None = None) -> bool:
+        """Pause a queue: no worker of any process starts its tasks until `resume_queue`. Running tasks continue.
+
+        Args:
+            queue: The queue. It need not have tasks yet.
+            actor: Who pauses it, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            False if it was paused already.
+        """
+        check_name(queue, "queue")
+        by = actor_of(actor, reason)
+        return self.database.write(lambda tx: operators.pause(tx, queue, by))
+
+    def resume_queue(self, queue: str, *, actor: str | None = None, reason: str | None = None) -> bool:
+        """Resume a paused queue.
+
+        Args:
+            queue: The queue.
+            actor: Who resumes it, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            False if it was not paused.
+        """
+        check_name(queue, "queue")
+        by = actor_of(actor, reason)
+        return self.database.write(lambda tx: operators.resume(tx, queue, by))
+
+    def limit_queue(self, queue: str, concurrency: int | None) -> None:
+        """Set how many tasks of a queue may run at once, in all pools together. Running tasks continue.
+
+        Args:
+            queue: The queue. It need not have tasks yet.
+            concurrency: How many; None removes the limit.
+        """
+        check_name(queue, "queue")
+        if concurrency is not None:
+            check_integer(concurrency, "concurrency", least=1)
+        self.database.write(lambda tx: operators.limit_queue(tx, queue, concurrency))
+
+    def pause_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
+        """Pause a schedule: it spawns no tasks until `resume_schedule`, also after workers have restarted.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            False if it was paused already.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store.operations import schedules
+
+        return self.database.write(
+            partial(schedules.pause, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
+
+    def resume_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
+        """Resume a paused schedule. The times that have passed meanwhile get no tasks.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            False if it was not paused.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store.operations import schedules
+
+        return self.database.write(
+            partial(schedules.resume, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
+
+    def run_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> TaskRef:
+        """Spawn the task of a schedule now, even if it is paused. Its next due time stays as it is.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Returns:
+            The new task.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store.operations import schedules
+
+        return self.database.write(
+            partial(schedules.run_now, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
+
+    def delete_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> None:
+        """Delete a schedule; its tasks stay. The next worker that starts with it in its code registers it again.
+
+        Args:
+            name: The schedule.
+            actor: Who acts, for the audit.
+            reason: Why, for the audit.
+
+        Raises:
+            ActionRefused: There is no such schedule.
+        """
+        from dura.store.operations import schedules
+
+        self.database.write(
+            partial(schedules.delete, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
+        )
