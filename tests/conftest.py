@@ -6,6 +6,7 @@ import gc
 import os
 import shutil
 import signal
+import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -39,6 +40,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's background job ignores Ctrl-C, and so would every program that a test starts.
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    # Screens show local time, here and in the programs that tests start.
+    os.environ["TZ"] = "UTC"
+    time.tzset()
     # However busy the machine is, no look at a store is cut short; tests about that have watches of their own.
     ReadTransaction.__init__.__defaults__ = (60.0,)
     # Nor has an example to be found or tried in time, and but for a soak they are the same each time.

@@ -25,6 +25,7 @@ from dura.clock import Clock, system_clock
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN, Redaction
+from dura.shown_time import show_local
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import Outcome
 from dura_tui.dialogs.dialog import Dialog
@@ -106,6 +107,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         super().__init__()
         self.begin_with_theme(self.settings.theme)
         self.title = "dura"
+        show_local(not self.settings.utc)
         self.keymap = self.settings.keymap
         self.set_keymap(self.keymap.as_textual())
         self.demo = demo
@@ -281,6 +283,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
             self.exit()
 
     def on_unmount(self) -> None:
+        show_local(False)
         self.stop_feed()
 
     def stop_feed(self) -> None:

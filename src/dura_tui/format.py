@@ -8,6 +8,7 @@ from dura.display import number, plural, printable, printable_lines, short_id, s
 from dura.presentation.text import (
     ago,
     at,
+    at_with_zone,
     bar,
     failure_lines,
     is_cut,
@@ -16,13 +17,16 @@ from dura.presentation.text import (
     rate,
     whole_duration,
 )
+from dura.shown_time import date_and_time
 
 __all__ = [
     "ago",
     "at",
+    "at_with_zone",
     "bar",
     "clip",
     "clip_middle",
+    "date_and_time",
     "failure_lines",
     "is_cut",
     "json_line",

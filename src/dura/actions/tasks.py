@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from dura.actions.request import By, Outcome, Request, Status
 from dura.errors import ActionRefused, TaskNotFound
 from dura.presentation.steps import after_requeue
-from dura.presentation.text import at, countdown
+from dura.presentation.text import at_with_zone, countdown
 from dura.states import TERMINAL, State
 
 if TYPE_CHECKING:
@@ -47,7 +47,9 @@ class Extend(TaskRequest):
         target, now = self.target, engine.now()
         seconds = self.seconds if self.until is None else (self.until - now).total_seconds()
         if seconds <= 0:
-            return Outcome(f"the new end of the lease, {at(self.until, now)} UTC, has passed", Status.REFUSED)
+            return Outcome(
+                f"the new end of the lease, {at_with_zone(self.until, now)}, has passed", Status.REFUSED
+            )
         ends_at = engine.extend_claim(
             run_id=target.run_id or "",
             by_secs=seconds,

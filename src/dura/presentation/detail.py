@@ -365,6 +365,6 @@ FACTS: Final[Table[Fact]] = Table(
         Column("VALUE", 0, lambda fact, _: fact.cells[1], fills=True),
         Column("SIZE", 7, lambda fact, _: fact.cells[2], min_width=64, right=True),
         Column("TOOK", 7, lambda fact, _: fact.cells[3], right=True),
-        Column("AT (UTC)", 11, lambda fact, _: fact.cells[4], min_width=54, right=True),
+        Column("AT", 11, lambda fact, _: fact.cells[4], min_width=54, right=True, zoned=True),
     ),
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from rich.console import Console
@@ -93,16 +94,17 @@ class Page:
         needed = [
             max((row[place].cell_len for row in rows), default=0) for place in range(len(table.columns))
         ]
-        widths = _all_widths(table.columns, needed)
+        titled = [replace(column, label=column.title(context.now)) for column in table.columns]
+        widths = _all_widths(titled, needed)
         if not self.piped:
-            widths = _fitting_widths(table.columns, needed, widths, self._console.width)
+            widths = _fitting_widths(titled, needed, widths, self._console.width)
         # Ids come first, where they are easy to copy.
         widths = dict(
             sorted(widths.items(), key=lambda item: (table.columns[item[0]].label != "ID", item[0]))
         )
         header = [
             Text(column.label if len(column.label) <= widths.get(place, 0) else column.short, "bold")
-            for place, column in enumerate(table.columns)
+            for place, column in enumerate(titled)
         ]
         self._begun = True
         lines = [_line(row, table.columns, widths) for row in (header, *rows)]

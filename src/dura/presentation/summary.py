@@ -12,6 +12,7 @@ from dura.durations import duration
 from dura.presentation.cells import FAINT, STYLES, Cell, cell, waited
 from dura.presentation.text import at_least, compact, who_paused
 from dura.records import Snapshot, StoreServer, Throughput
+from dura.shown_time import date_and_time
 from dura.states import State
 
 _RATE_SECONDS: Final = 300.0
@@ -34,7 +35,7 @@ def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
     """Names and values."""
     facts = [
         ("store", cell(printable(snapshot.file.path), "bold")),
-        ("read at", cell(f"{snapshot.taken_at:%Y-%m-%d %H:%M:%S} UTC")),
+        ("read at", cell(date_and_time(snapshot.taken_at))),
         ("server" if snapshot.file.server else "file", file(snapshot)),
         ("tasks", _totals(snapshot)),
         ("ready", ready(snapshot, snapshot.taken_at)),

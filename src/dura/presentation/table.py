@@ -14,6 +14,7 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.text import ago, at_least, compact, rate
 from dura.records import Condition, Snapshot, TaskTimes, Want
+from dura.shown_time import zone
 
 Record = TypeVar("Record")
 
@@ -89,6 +90,12 @@ class Column:
     sort_key: str | Callable[[Any], Any] = ""
     """What is compared: a field of the records, or a function of a record. Empty if the store sorts."""
     largest_first: bool = False
+    zoned: bool = False
+    """Whether it shows times of day. Its title then names their zone, and it grows for a time that names another."""
+
+    def title(self, now: datetime) -> str:
+        """Its label as a header shows it."""
+        return f"{self.label} ({zone(now)})" if self.zoned else self.label
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,6 +20,7 @@ from dura.reserved import (
     WaitKind,
     wait_target,
 )
+from dura.shown_time import in_zone, zone
 
 NOTHING: Final = "\N{EN DASH}"
 """Shown where there is no value."""
@@ -82,10 +83,23 @@ def who_paused(queue: PausedQueue, now: datetime) -> str:
 
 
 def at(moment: datetime | None, now: datetime) -> str:
-    """The time of day in UTC, with the date if that is not today's."""
+    """The time of day in the zone that is shown, with the date if that is not today's.
+
+    It names its zone only if the clocks were changed between then and now, since a title names the present one.
+    """
     if moment is None:
         return NOTHING
-    return f"{moment:%H:%M:%S}" if moment.date() == now.date() else f"{moment:%m-%d %H:%M}"
+    then, now = in_zone(moment), in_zone(now)
+    text = f"{then:%H:%M:%S}" if then.date() == now.date() else f"{then:%m-%d %H:%M}"
+    return text if then.utcoffset() == now.utcoffset() else f"{text} {zone(moment)}"
+
+
+def at_with_zone(moment: datetime | None, now: datetime) -> str:
+    """`at` for a sentence, which always names the zone."""
+    if moment is None:
+        return NOTHING
+    name = f" {zone(moment)}"
+    return at(moment, now).removesuffix(name) + name
 
 
 def is_cut(text: str | None) -> bool:

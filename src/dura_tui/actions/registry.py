@@ -114,8 +114,8 @@ class _Extend(Action):
 
     def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:
         """With the time of day, since a countdown would be out of date while it is shown."""
-        expires = fmt.at(outcome.lease_ends_at, now)
-        return f"extended the lease of {request.target.title}: it now expires at {expires} UTC"
+        expires = fmt.at_with_zone(outcome.lease_ends_at, now)
+        return f"extended the lease of {request.target.title}: it now expires at {expires}"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         return [_claim(request.target)], [f"--until={to_text(request.until)}"] if request.until else []

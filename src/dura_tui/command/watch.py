@@ -1,12 +1,13 @@
 """Follows one task until it ends, and prints a line for each thing that happens to it. Never imports Textual.
 
-On a terminal, a last line says where the task is now. The exit code is the outcome, so that a script can wait for a task.
+On a terminal, times are local, and a last line says where the task is now. The exit code is the outcome, so that a script can wait
+for a task.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from io import TextIOWrapper
@@ -30,6 +31,7 @@ from dura.presentation.printing import to_text
 from dura.presentation.steps import failure_of_step, outcome, retry_wait
 from dura.presentation.text import at, awaited, failure, took, who_lost, whole_duration
 from dura.records import AttemptRow, Progress, TaskDetail, Want
+from dura.shown_time import is_local, show_local, time_of_day
 from dura.states import TERMINAL, State
 from dura_tui.format import clip
 
@@ -88,7 +90,9 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
     live = Live(console=console, auto_refresh=False, transient=True) if console.is_terminal else None
     shown, logs = "", _Logs(console)
     earlier: Progress | None = None
-    with live or nullcontext():
+    with live or nullcontext(), ExitStack() as afterwards:
+        show_local(console.is_terminal)
+        afterwards.callback(show_local, False)
         while True:
             try:
                 snapshot = monitor.snapshot(Want(task_id=task_id))
@@ -99,7 +103,7 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
                 if detail is None:
                     console.print(Text(f"task {task_id} is not in the store any more"))
                     return NOT_FOUND
-                _tell(console, list(happenings(detail, now)), told)
+                _tell(console, list(happenings(detail, now)), told, now)
                 logs.print_new(detail)
                 if detail.task.state in TERMINAL:
                     console.print(to_text(_outcome(detail)), soft_wrap=True)
@@ -140,7 +144,7 @@ class _Logs:
                 self._console.print(to_text((("  │ ", FAINT), *line)), soft_wrap=True)
 
 
-def _tell(console: Console, happened: list[Happening], told: set[Hashable]) -> None:
+def _tell(console: Console, happened: list[Happening], told: set[Hashable], now: datetime) -> None:
     new = [happening for happening in happened if happening.key not in told]
     if not told and len(new) > _STEPS_BEFORE:
         console.print(Text(f"… {plural(len(new) - _STEPS_BEFORE, 'line')} before", style="dim"))
@@ -148,8 +152,13 @@ def _tell(console: Console, happened: list[Happening], told: set[Hashable]) -> N
         new = new[-_STEPS_BEFORE:]
     for happening in new:
         told.add(happening.key)
-        time = f"{happening.at:%H:%M:%S}  " if happening.at else " " * 10
+        time = f"{_time(happening.at)}  " if happening.at else " " * (len(_time(now)) + 2)
         console.print(to_text(((time, FAINT), *happening.pieces)), soft_wrap=True)
+
+
+def _time(moment: datetime) -> str:
+    """In a pipe, where it is always UTC, the time has eight characters for scripts to cut off."""
+    return time_of_day(moment) if is_local() else f"{moment:%H:%M:%S}"
 
 
 def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:

@@ -362,7 +362,7 @@ class _CleanupDialog(ActionDialog):
         found = self._removable
         if found is None:
             return [] if self._wrong else [cell("Counting what would go …", "bright_black")]
-        before = f"{found.before:%Y-%m-%d %H:%M:%S} UTC"
+        before = fmt.date_and_time(found.before)
         if self.number is None:
             return [cell(f"Nothing to remove: nothing ended before {before}.")]
         tasks = fmt.plural(found.tasks, "task") + " or more" * found.capped

@@ -120,7 +120,10 @@ def help_lines(view: str, about: tuple[str, ...], keymap: Keymap = DEFAULT_KEYMA
             f"Values that may be secret are shown as {MARK}. Start the monitor with --reveal to see them.",
             "bright_black",
         ),
-        cell("Times are UTC.", "bright_black"),
+        cell(
+            "Times are in the zone that the title names. Lines of a log have their worker's time.",
+            "bright_black",
+        ),
     ]
     return lines
 

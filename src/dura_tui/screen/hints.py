@@ -12,10 +12,12 @@ from dura_tui.settings.keys import PALETTE, Keymap
 from dura_tui.views.view import Hint, View
 
 
-def hints(view: View, operator: Operator, keymap: Keymap, *, frozen: bool) -> list[Hint]:
-    """The keys of a view, then those of actions and of the screen, the most important first."""
+def hints(
+    view: View, operator: Operator, keymap: Keymap, *, frozen: bool, more: Sequence[Hint] = ()
+) -> list[Hint]:
+    """The keys of a view, then those of actions, `more`, and those of the screen, the most important first."""
     freeze = ("p", "go on" if frozen else "freeze", "screen.freeze")
-    found = [*view.hints(), *_actions(view, operator)]
+    found = [*view.hints(), *_actions(view, operator), *more]
     if view.marked() or view.all_filtered():
         # What was searched for is there, so the keys of actions come before those that search.
         found.sort(key=lambda hint: hint[2] in ("screen.filter", "screen.sort"))

@@ -14,6 +14,7 @@ from textual.binding import Binding, BindingType
 from textual.screen import Screen
 from textual.widgets import Static
 
+from dura import shown_time
 from dura.address import short_name
 from dura.checks import absolute
 from dura.errors import InvalidFilter
@@ -53,6 +54,9 @@ if TYPE_CHECKING:
 
 _OUTCOME_SECONDS: Final = 12.0
 """How long the outcome of an action is shown."""
+
+_ROOM_FOR_TABS: Final = 14
+"""Lines of a screen on which the tabs may take a second row."""
 
 
 class MainScreen(Screen[None]):
@@ -155,10 +159,13 @@ class MainScreen(Screen[None]):
         if self.is_active:
             # Below a dialog, Textual would draw the whole screen for each change.
             views_key = app.keymap.first("views") or PALETTE
-            self._tabs.put(tab_line(width, self._offered(), self.panes.tab, views_key))
+            rows = 2 if self.size.height >= _ROOM_FOR_TABS else 1
+            self._tabs.put(tab_line(width, self._offered(), self.panes.tab, views_key, rows=rows))
+            self._tabs.set_class("\n" in self._tabs.text, "-two-rows")
         self._draw_trouble(fresh, now)
         self._draw_status(now)
-        self._keys.put(key_line(width, hints(self.view, app.operator, app.keymap, frozen=app.frozen)))
+        keys = hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())
+        self._keys.put(key_line(width, keys))
 
     def _badges(self) -> list[tuple[str, str]]:
         app, badges = self.dura_app, []
@@ -460,6 +467,18 @@ class MainScreen(Screen[None]):
             are_up = bool(self.dura_app.alarms.lines)
             self.tell("the alerts that are up are quiet already" if are_up else "no alert is up")
         self.draw_lines()
+
+    def action_utc(self) -> None:
+        """Switch between local time and UTC, also on a frozen screen."""
+        shown_time.show_local(not shown_time.is_local())
+        app, now = self.dura_app, self.dura_app.now()
+        self.panes.draw(app.snapshot.taken_at if app.frozen and app.snapshot else now)
+        self.tell(f"times are local: {shown_time.zone(now)}" if shown_time.is_local() else "times are in UTC")
+
+    def action_fill(self) -> None:
+        if not self.panes.fill():
+            self.tell("no task is shown beside a list", done=False)
+        self.draw(self.dura_app.now())
 
     def action_theme(self) -> None:
         self.dura_app.next_theme()

@@ -48,6 +48,8 @@ class Settings:
     """Whether the line is slow: a tick of 5 s, no mouse, no animation."""
     mouse: bool = True
     theme: str = THEMES[0]
+    utc: bool = False
+    """Whether times are shown in UTC at the start, not in the machine's zone."""
     bell: bool = True
     """Whether a new alert rings the terminal's bell."""
     clipboard: str = CLIPBOARDS[0]
@@ -116,6 +118,9 @@ def default_text() -> str:
 
 # {", ".join(THEMES)}. The safe ones suit the colour-blind.
 #theme = "{THEMES[0]}"
+
+# Whether times are shown in UTC, not in this machine's time zone.
+#utc = false
 
 # Whether a new alert rings the terminal's bell.
 #bell = true
@@ -252,6 +257,7 @@ _ACCEPTED: Final[dict[str, tuple[Callable[[Any], bool], str]]] = {
     "slow": _BOOLEAN,
     "mouse": _BOOLEAN,
     "theme": _one_of(THEMES),
+    "utc": _BOOLEAN,
     "bell": _BOOLEAN,
     "clipboard": _one_of(CLIPBOARDS),
 }

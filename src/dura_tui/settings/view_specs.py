@@ -83,7 +83,7 @@ VIEW_SPECS: Final = (
         drawn_by="runs:LeasesView",
         tables=(LEASES,),
         filter=ViewFilter((*_RUN_FIELDS, "worker"), _OF_A_TASK, "name:import_* worker:web1* attempts>1"),
-        rank=7,
+        rank=5,
         always_used=True,
     ),
     ViewSpec(
@@ -93,7 +93,8 @@ VIEW_SPECS: Final = (
         drawn_by="runs:SleepingView",
         tables=(SLEEPING,),
         filter=ViewFilter((*_RUN_FIELDS, "event"), _OF_A_TASK, "name:import_* event:approved age>1h"),
-        rank=8,
+        rank=6,
+        always_used=True,
     ),
     ViewSpec(
         name="tasks",
@@ -112,7 +113,7 @@ VIEW_SPECS: Final = (
         drawn_by="events:EventsView",
         tables=(EVENTS,),
         filter=ViewFilter((), "part of an event's name"),
-        rank=10,
+        rank=11,
     ),
     ViewSpec(
         name="state",
@@ -121,7 +122,8 @@ VIEW_SPECS: Final = (
         drawn_by="state:StateView",
         tables=(NAMESPACES,),
         filter=ViewFilter((), "part of a key", on_screen=True),
-        rank=11,
+        rank=7,
+        always_used=True,
     ),
     ViewSpec(
         name="failures",
@@ -155,7 +157,7 @@ VIEW_SPECS: Final = (
         drawn_by="workers:WorkersView",
         tables=(WORKERS,),
         filter=ViewFilter((), "part of a worker's id", on_screen=True),
-        rank=4,
+        rank=8,
         always_used=True,
     ),
     ViewSpec(
@@ -165,7 +167,7 @@ VIEW_SPECS: Final = (
         drawn_by="queues:QueuesView",
         tables=(QUEUES,),
         filter=ViewFilter((), "part of a queue's name", on_screen=True),
-        rank=5,
+        rank=4,
         always_used=True,
     ),
     ViewSpec(
@@ -175,7 +177,7 @@ VIEW_SPECS: Final = (
         drawn_by="audit:AuditView",
         tables=(AUDIT,),
         filter=ViewFilter(("actor", "action", "target"), "part of a reason", "actor:ann action:requeue"),
-        rank=9,
+        rank=10,
     ),
     ViewSpec(
         name="schedules",
@@ -184,7 +186,7 @@ VIEW_SPECS: Final = (
         drawn_by="schedules:SchedulesView",
         tables=(SCHEDULES,),
         filter=ViewFilter((), "part of a schedule's name", on_screen=True),
-        rank=6,
+        rank=9,
         optional=True,
     ),
 )

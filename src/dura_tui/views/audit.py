@@ -9,6 +9,7 @@ from dura.display import printable
 from dura.presentation.lists.audit import AUDIT
 from dura.presentation.text import audit
 from dura.records import AuditPage, AuditQuery, AuditRow, Condition, TaskQuery, Want
+from dura.shown_time import date_and_time
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.view import View
 from dura_tui.widgets.text_view import json_view
@@ -65,4 +66,4 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
 
     def describe(self) -> str:
         entry = self.table.record
-        return f"{entry.at:%Y-%m-%d %H:%M:%S} {audit(entry.value)}" if entry and entry.at else ""
+        return f"{date_and_time(entry.at)} {audit(entry.value)}" if entry and entry.at else ""

@@ -17,7 +17,7 @@ from dura_tui.running_app import dura_app
 from dura_tui.settings.view_specs import VIEWS
 from dura_tui.views.all_views import make_views
 from dura_tui.views.overview import OverviewView
-from dura_tui.views.view import View
+from dura_tui.views.view import Hint, View
 from dura_tui.widgets.live_table import LiveTable
 
 if TYPE_CHECKING:
@@ -45,6 +45,10 @@ class Panes(Horizontal):
         """The view that has the keys: that of the tab, or `detail`."""
         self._has_room = False
         """Whether a list and a task fit beside each other."""
+        self._fills = False
+        """Whether an open task takes the list's room too."""
+        self._filled_from = "detail"
+        """The view that had the keys before that."""
         self._beside: str | None = None
         """The task that is shown beside the list, or about to be read."""
         self._following: Timer | None = None
@@ -82,6 +86,10 @@ class Panes(Horizontal):
     @property
     def _side_by_side(self) -> bool:
         """Whether a list and a task are shown beside each other."""
+        return self._both_fit and not (self._fills and self.shown == "detail")
+
+    @property
+    def _both_fit(self) -> bool:
         return self._has_room and self._list.HAS_TASKS and "detail" in self.views
 
     @property
@@ -129,11 +137,13 @@ class Panes(Horizontal):
         self.tab = name
         self._bring(name)
 
-    def show_task(self, task_id: str) -> None:
-        """Open a task."""
+    def show_task(self, task_id: str, *, fills: bool = False) -> None:
+        """Open a task; `fills` hides the list beside it until the task is left."""
         if not self._side_by_side or task_id != self._detail.task_id():
             self._detail.show_task(task_id)
         self._beside = task_id
+        if fills:
+            self._fills, self._filled_from = True, self.shown
         self._bring("detail")
 
     def leave_task(self) -> None:
@@ -141,7 +151,26 @@ class Panes(Horizontal):
         if self.shown == "detail":
             self._bring(self.tab)
 
+    def fill(self) -> bool:
+        """Let the task beside the list fill the screen, or bring the list back. Returns whether there is such a task."""
+        task_id = self._detail.task_id() if self.shown == "detail" else self._list.task_id()
+        if not self._both_fit or task_id is None:
+            return False
+        if self._side_by_side:
+            self.show_task(task_id, fills=True)
+        else:
+            self._fills = False
+            self._bring(self._filled_from)
+        return True
+
+    def hints(self) -> list[Hint]:
+        """The key that hides the list or brings it back, where it applies."""
+        if not self._both_fit or self._beside is None:
+            return []
+        return [("F", "fill screen" if self._side_by_side else "show list", "screen.fill")]
+
     def _bring(self, name: str) -> None:
+        self._fills = self._fills and name == "detail"
         self._returned = self._returned or not self.views[name].display
         self.shown = name
         self._arrange()

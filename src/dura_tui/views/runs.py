@@ -7,6 +7,7 @@ from dura.presentation.cells import plain
 from dura.presentation.lists.questions import heading
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
 from dura.records import Approval, Lease, Sleeper
+from dura.shown_time import date_and_time
 from dura.states import State
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import Hint, View
@@ -57,7 +58,7 @@ class SleepingView(FilteredView[Sleeper]):
         sleeper, totals = self.table.record, self.snapshot.totals() if self.snapshot else {}
         if sleeper is None:
             return ""
-        due = f"due {sleeper.due_at:%Y-%m-%d %H:%M:%S} UTC" if sleeper.due_at else "no deadline"
+        due = f"due {date_and_time(sleeper.due_at)}" if sleeper.due_at else "no deadline"
         return self.first_of(totals.get(State.SLEEPING)) + printable(f"task {sleeper.task_id}  {due}")
 
 
@@ -114,7 +115,7 @@ class ApprovalsView(FilteredView[Approval]):
             return printable(f"task {row.task_id}  {plain(heading(row.question, self.snapshot.taken_at))}")
         end = "waits without a deadline"
         if row.timeout_at is not None:
-            time = f"{row.timeout_at:%Y-%m-%d %H:%M:%S} UTC"
+            time = date_and_time(row.timeout_at)
             end = f"at {time} the step times out and the task goes on without an answer"
         shown = printable(f"event {row.event_name}  task {row.task_id}  {end}")
         return self.first_of(self.snapshot.waiting) + shown

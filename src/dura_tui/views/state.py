@@ -20,6 +20,7 @@ from dura.presentation.table import CellContext
 from dura.presentation.text import counted, json_line
 from dura.records import Condition, StateRow, Want
 from dura.reserved import RESERVED
+from dura.shown_time import date_and_time
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
 from dura_tui.running_app import dura_app
@@ -187,7 +188,7 @@ class StateView(View):
         if change is not None:
             before = clip(json_line(change.before), _BEFORE_CELLS)
             return printable(f"{row.key}  Δ was ") + before
-        return printable(f"{row.namespace} / {row.key}  {row.updated_at:%Y-%m-%d %H:%M:%S} UTC")
+        return printable(f"{row.namespace} / {row.key}  {date_and_time(row.updated_at)}")
 
     def open(self) -> None:
         """From a namespace to its keys, from a key to its value."""

@@ -23,8 +23,7 @@ ALWAYS_USED: Final = frozenset(view.name for view in VIEW_SPECS if view.always_u
 
 def used(snapshot: Snapshot) -> frozenset[str]:
     """The views that have something to show for this store."""
-    now = {"sleeping": snapshot.totals().get("sleeping"), "approvals": snapshot.waiting}
-    return ALWAYS_USED.union(snapshot.in_use, (name for name, count in now.items() if count))
+    return ALWAYS_USED.union(snapshot.in_use, ["approvals"] if snapshot.waiting else [])
 
 
 def tabs(

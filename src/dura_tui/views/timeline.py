@@ -22,6 +22,7 @@ from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.steps import mark, retry_history
 from dura.presentation.text import ago, is_timer, took, who_lost
 from dura.records import AttemptRow, CheckpointRow, StepRetry, TaskDetail, Waiter
+from dura.shown_time import time_of_day
 from dura.states import TERMINAL, SleepCause, State
 
 _DELAYED: Final = ("┄", "magenta")
@@ -268,7 +269,7 @@ def draw(track: Track, of: Scale, width: int) -> Cell:
 
 def axis(of: Scale, width: int) -> Cell:
     """The scale in words: when it begins, its middle, how long it is."""
-    left, right = f"{of.start:%H:%M:%S}", f"+{duration(of.seconds if of.seconds >= 0.01 else 0.0)}"
+    left, right = time_of_day(of.start), f"+{duration(of.seconds if of.seconds >= 0.01 else 0.0)}"
     middle = f"+{duration(of.seconds / 2)}"
     if len(left) + 2 <= width // 2 and width // 2 + len(middle) + 2 <= width - len(right):
         left = left.ljust(width // 2) + middle

@@ -1,6 +1,6 @@
 """The lines around a view: title, tabs, the outcome of the last action, the keys that apply now.
 
-Each is one line high, drawn from a few facts, and repainted only when its text differs.
+Each is drawn from a few facts, and repainted only when its text differs.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from rich.style import Style
 from rich.text import Text
 from textual.widget import Widget
 
+from dura.shown_time import time_of_day
 from dura_tui import format as fmt
 
 _GAP: Final = 2
@@ -99,8 +100,7 @@ def title_line(
     """Product, file, badges, freshness and time of day, as far as they fit."""
     right = [*badges, freshness.badge(now)]
     if width >= 60:
-        time = f"{now:%H:%M:%S}" if seconds else f"{now:%H:%M}"
-        right.append((time + (" UTC" if width >= 76 else ""), "bright_black"))
+        right.append((time_of_day(now, seconds=seconds), "bright_black"))
     while len(right) > 1 and sum(cell_len(text) + _GAP for text, _ in right) > width - 12:
         right.pop(-1 if right[-1][1] == "bright_black" else 0)
     room = width - sum(cell_len(text) + _GAP for text, _ in right) - 1
@@ -147,7 +147,7 @@ class Tab:
     count: str = ""
     """How much is in it; empty for nothing or unknown."""
     alert: str = ""
-    """The colour of a count that needs attention. Such a count is shown whenever its tab is."""
+    """The colour of a count that needs attention."""
     used: bool = True
     """Whether the store has anything to show there."""
 
@@ -157,39 +157,39 @@ class Tab:
         return f" {self.key} " if self.key else " "
 
 
-def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v") -> Text:
-    """The views by key and name, the active one reversed. Each is clickable.
+def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v", *, rows: int = 1) -> Text:
+    """The views by key, name and count, in at most `rows` rows, the active one reversed. Each is clickable.
 
     Where there is no room for all, the most important ones are shown. `more` is the key that lists all views; it is shown as
-    long as some are missing. Counts that need attention get their space first, the others get the rest.
+    long as some are missing.
     """
     shown = [tab for tab in tabs if tab.used or tab.name == active]
-    rest = f" {more} more " if len(shown) < len(tabs) else ""
-    while len(shown) > 1 and sum(map(_tab_width, shown)) + len(rest) > width:
+    rest = Text.assemble((f" {more} ", "bold blue"), ("more", _clicked("screen.views")))
+    while True:
+        parts = [_tab_text(tab, is_active=tab.name == active) for tab in shown]
+        lines = _in_rows([*parts, rest] if len(shown) < len(tabs) else parts, width)
+        if len(lines) <= rows or len(shown) == 1:
+            return Text("\n", no_wrap=True, overflow="crop", end="").join(lines[:rows])
         shown.remove(max(shown, key=lambda tab: (tab.name != active, tab.rank)))
-        rest = f" {more} more "
-    room = width - sum(map(_tab_width, shown)) - len(rest)
-    text = Text(no_wrap=True, overflow="crop", end="")
-    for tab in shown:
-        count = f" {tab.count}" if tab.count else ""
-        if count and not tab.alert:
-            room -= len(count)
-            count = count if room >= 0 else ""
-        if tab.name == active:
-            text.append(f"{tab.prefix}{tab.label}{count} ", "bold reverse blue")
+
+
+def _tab_text(tab: Tab, *, is_active: bool) -> Text:
+    """A count is in brackets, so that it cannot be taken for the next tab's key."""
+    count = f" ({tab.count}) " if tab.count else " "
+    if is_active:
+        return Text.assemble((f"{tab.prefix}{tab.label}{count}", "bold reverse blue"))
+    label = (tab.label, _clicked(f"screen.view('{tab.name}')"))
+    return Text.assemble((tab.prefix, "bold blue"), label, (count, tab.alert or "bright_black"))
+
+
+def _in_rows(parts: Sequence[Text], width: int) -> list[Text]:
+    lines: list[Text] = []
+    for part in parts:
+        if lines and lines[-1].cell_len + part.cell_len <= width:
+            lines[-1] += part
         else:
-            text.append(tab.prefix, "bold blue")
-            text.append(tab.label, _clicked(f"screen.view('{tab.name}')"))
-            text.append(f"{count} ", tab.alert or "bright_black")
-    if rest:
-        text.append(f" {more} ", "bold blue")
-        text.append("more", _clicked("screen.views"))
-    return text
-
-
-def _tab_width(tab: Tab) -> int:
-    """Cells of a tab, with its count only if that needs attention."""
-    return cell_len(f"{tab.prefix}{tab.label} ") + (len(tab.count) + 1 if tab.alert and tab.count else 0)
+            lines.append(part)
+    return lines
 
 
 def _clicked(action: str) -> Style:

@@ -117,6 +117,7 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self.cursor_row = 0
         self.marks = Marks[Record]()
         """The rows that are marked for an action."""
+        self._titles = [column.label for column in self.all_columns]
         self._widths: dict[int, int] = {}
         """The shown columns by their index in `all_columns`, with their widths."""
         self._needed: dict[int, int] = {}
@@ -171,6 +172,9 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """Show these rows in this order, keeping cursor and scroll position on their keys."""
         wanted = self._with_ghost(rows, now)
         self.marks.by_key.update({row.key: row.record for row in rows if row.key in self.marks.by_key})
+        if (titles := [column.title(now) for column in self.all_columns]) != self._titles:
+            self._titles = titles
+            self.refresh()
         self._make_room(rows)
         before, top = self.rows, self.scroll_offset.y
         if self._was_read and self.keys == tuple(wanted):
@@ -378,11 +382,12 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """Choose the widths again if a column has a longer text than before."""
         needed = {
             index: max(
-                self._needed.get(index, len(column.label) + 1),
+                self._needed.get(index, 0),
+                len(self._titles[index]) + 1,
                 max((sum(cell_len(text) for text, _ in row.cells[index]) for row in rows), default=0),
             )
             for index, column in enumerate(self.all_columns)
-            if not (column.width or column.fills)
+            if column.zoned or not (column.width or column.fills)
         }
         if needed != self._needed:
             self._needed = needed
@@ -433,7 +438,7 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
 
     def _label(self, index: int, column: Column) -> str:
         """A column's header, with an arrow if the list is sorted by it."""
-        label = column.short if column.short and len(column.label) > column.width else column.label
+        label = column.short if column.short and len(column.label) > column.width else self._titles[index]
         if self._sort is None or self._sort[0] != column.sort:
             return label
         arrow = "▾" if column.largest_first != self._sort[1] else "▴"

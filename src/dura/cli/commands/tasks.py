@@ -23,7 +23,7 @@ from dura.presentation.family import family_progress
 from dura.presentation.journal import latest_log, log_lines, progress_line
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.tasks import TASKS
-from dura.presentation.text import at, failure_lines
+from dura.presentation.text import at_with_zone, failure_lines
 from dura.records import TASK_SORTS, Snapshot, TaskPage, TaskQuery, Want
 from dura.shell import quoted
 from dura.states import State
@@ -162,7 +162,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
     if failed:
         page.heading("Failures", f"the latest {len(shown)} of {number(len(failed))}; see --failures")
     for attempt in shown:
-        page.line((f"attempt {attempt.attempt}", "bold"), (f"  {at(attempt.ended_at, now)}", FAINT))
+        page.line((f"attempt {attempt.attempt}", "bold"), (f"  {at_with_zone(attempt.ended_at, now)}", FAINT))
         page.block(failure_lines(attempt.failure_reason or "", JSON_WIDTH), "red")
     logged = latest_log(found)
     if logged is not None and log:

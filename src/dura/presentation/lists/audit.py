@@ -47,9 +47,10 @@ AUDIT: Final[Table[AuditRow]] = Table(
     empty="No operator has acted on this store.",
     columns=(
         Column(
-            "AT (UTC)",
+            "AT",
             11,
             lambda row, context: cell(at(row.at, context.now), FAINT),
+            zoned=True,
             sort="age",
             sort_key=lambda row: latest_first(row.at),
         ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Final
 
 from dura.display import printable
@@ -10,12 +11,17 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, text
 from dura.presentation.text import ago, at
 from dura.records import ScheduleRow, Want
+from dura.shown_time import in_zone, zone
 
 
 def facts(row: ScheduleRow) -> list[str]:
     """What a narrow list has no room for: the schedule in words, its cron expression, and its next due times."""
-    times = ", ".join(f"{time:%Y-%m-%d %H:%M:%S}" for time in row.next_times)
-    lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times} UTC")
+    by_zone = groupby(row.next_times, key=zone)
+    times = ", ".join(
+        f"{', '.join(f'{in_zone(time):%Y-%m-%d %H:%M:%S}' for time in alike)} {name}"
+        for name, alike in by_zone
+    )
+    lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times}")
     return [printable(line) for line in lines if line]
 
 
@@ -69,7 +75,7 @@ SCHEDULES: Final[Table[ScheduleRow]] = Table(
         Column("WHEN", 0, lambda row, _: cell(printable(row.description or when(row))), min_width=40),
         Column("CRON", 0, _cron, min_width=220),
         Column("NEXT IN", 11, _next, right=True, sort="next", sort_key="next_at"),
-        Column("AT (UTC)", 0, _times, min_width=150),
+        Column("AT", 0, _times, min_width=150, zoned=True),
         Column("LAST", 22, _last, min_width=78),
         Column("LAST ID", 8, _last_id, min_width=190),
         Column("RECENT", 10, _recent, min_width=105),

@@ -1,0 +1,73 @@
+"""Times in the zone that this process shows: UTC, unless a screen has chosen the machine's own.
+
+Each moment gets the offset that applied at that moment, so times on both sides of a change of daylight saving time are right.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+_ABBREVIATION: Final = re.compile(r"(?!UTC|GMT)([A-Z]{3,5}|ChST)")
+"""Many zones have none. `TZ=UTC+2` makes one that calls itself UTC, and is not."""
+
+_is_local = False
+
+
+def show_local(local: bool) -> None:
+    """Show times in the machine's zone from now on, or in UTC. This applies to all threads."""
+    global _is_local
+    _is_local = local
+
+
+def is_local() -> bool:
+    """Whether times are shown in the machine's zone."""
+    return _is_local
+
+
+def in_zone(moment: datetime) -> datetime:
+    """A moment in the zone that is shown; unchanged if that would put it outside the calendar."""
+    moment = moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+    with suppress(OverflowError, ValueError, OSError):
+        return moment.astimezone(None if _is_local else UTC)
+    return moment
+
+
+def zone(moment: datetime) -> str:
+    """The name of the zone in which a moment is shown: `UTC`, `CEST`, `UTC+05:45`."""
+    shown = in_zone(moment)
+    if _ABBREVIATION.fullmatch(name := shown.tzname() or ""):
+        return name
+    offset = f"{shown:%z}"
+    return f"UTC{offset[:3]}:{offset[3:5]}".removesuffix(":00") if shown.utcoffset() else "UTC"
+
+
+def time_of_day(moment: datetime, *, seconds: bool = True) -> str:
+    """`14:30:05 CET`."""
+    return f"{in_zone(moment):{'%H:%M:%S' if seconds else '%H:%M'}} {zone(moment)}"
+
+
+def date_and_time(moment: datetime) -> str:
+    """`2026-01-31 14:30:05 CET`."""
+    return f"{in_zone(moment):%Y-%m-%d %H:%M:%S} {zone(moment)}"
+
+
+def as_typed(moment: datetime) -> datetime:
+    """What somebody means who types this time: if it has no zone, it is in the one that is shown.
+
+    Raises:
+        ValueError: The clocks skip that time or pass it twice, or it is outside the calendar.
+    """
+    if moment.tzinfo is not None or not _is_local:
+        return moment.replace(tzinfo=moment.tzinfo or UTC)
+    try:
+        first, second = (moment.replace(fold=fold).astimezone() for fold in (0, 1))
+    except (OverflowError, ValueError, OSError):
+        raise ValueError(f"{moment} is outside the calendar") from None
+    if first.replace(tzinfo=None) != moment or second.replace(tzinfo=None) != moment:
+        raise ValueError(f"{moment} does not exist: the clocks skip it")
+    if first != second:
+        raise ValueError(f"{moment} can mean {first} or {second}: write the one that you mean")
+    return first
