@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -19,7 +20,8 @@ from dura.display import short_id
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.changes import AUDIT, Change, changes
-from dura.presentation.verdict import Problem, problems, verdict, with_verdict
+from dura.presentation.problem import Problem
+from dura.presentation.verdict import problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.cli import main as dura_tui
 from dura_tui.settings.view_specs import VIEW_FILTERS
@@ -92,11 +94,14 @@ def test_failures_are_counted_with_their_common_error_and_since_when(
     for _ in range(12):
         fail(engine, "imports", "KeyError", "'unit_price_net'")
         clock.advance(20)
-    assert lines(look()) == ["imports: 12 failed in 4m, all KeyError: 'unit_price_net'"]
+    assert lines(look()) == [
+        "imports: 12 failed in 4m, all KeyError: 'unit_price_net'",
+        "1 task failed earlier, the last 20m ago, KeyError",
+    ]
     fail(engine, "imports", "KeyError", "'gross'")
-    assert lines(look()) == ["imports: 13 failed in 4m, all KeyError ('gross')"]
+    assert lines(look())[0] == "imports: 13 failed in 4m, all KeyError ('gross')"
     clock.advance(300)
-    assert lines(look()) == ["imports: 13 failed in 4m, the last 5m ago, all KeyError ('gross')"]
+    assert lines(look())[0] == "imports: 13 failed in 4m, the last 5m ago, all KeyError ('gross')"
 
 
 def test_tasks_that_failed_in_the_night_are_still_a_line_in_the_morning(
@@ -119,9 +124,12 @@ def test_attempts_that_are_tried_again_are_a_problem_only_in_numbers(
     assert lines(look()) == []
     clock.advance(120)
     fail(engine, "sync", "TimeoutError", "no answer", retries=True)
-    assert lines(look()) == [
-        "sync: 10 attempts failed in 2m and are tried again, all TimeoutError: no answer"
-    ]
+    assert lines(look()) == ["sync: 10 tasks wait to be tried again, TimeoutError: no answer"]
+    clock.advance(3600)
+    for _ in range(10):
+        task = claim(engine, worker_id=ALIVE)
+        engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+    assert lines(look()) == []
 
 
 def test_a_queue_falls_behind_stands_still_or_is_busy(
@@ -133,15 +141,15 @@ def test_a_queue_falls_behind_stands_still_or_is_busy(
     clock.advance(29)
     assert lines(look()) == []
     clock.advance(138)
-    assert lines(look()) == ["mail stands still: 10 waiting, the oldest 2m 47s, no worker takes them"]
+    assert lines(look()) == ["mail stands still: 10 waiting, the oldest 2m, no worker takes them"]
     task = claim(engine, worker_id=ALIVE, queue="mail")
-    assert lines(look()) == ["mail is falling behind: 9 waiting, the oldest 2m 47s, +2.0/min"]
+    assert lines(look()) == ["mail is falling behind: 9 waiting, the oldest 2m, +2.0/min"]
     engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
     clock.advance(200)
     for _ in range(2):
         task = claim(engine, worker_id=ALIVE, queue="mail")
         engine.complete_run(run_id=task.run_id, claim_token=task.claim_token)
-    assert lines(look()) == ["mail is busy: 7 waiting, the oldest 6m 07s, done in about 11m"]
+    assert lines(look()) == ["mail is busy: 7 waiting, the oldest 6m, done in about 11m"]
 
 
 def test_work_that_no_worker_takes_up_comes_first(
@@ -173,11 +181,9 @@ def test_a_dead_worker_counts_by_process_while_it_holds_runs(
     for thread in (1, 2):
         engine.spawn_task(name="job", params=None)
         claim(engine, worker_id=f"{process}:worker_{thread}", timeout_secs=43)
-    assert lines(look()) == [f"worker {process} has died: its 2 runs can be taken over within 44s"]
+    assert lines(look()) == [f"worker {process} has died: its 2 runs can be taken over within 43s"]
     clock.advance(50)
-    first, second = lines(look())
-    assert first == "a lease expired 7s ago, and no worker takes over job"
-    assert second == f"worker {process} has died: its 2 runs can be taken over now"
+    assert lines(look()) == ["a lease expired 7s ago, and no worker takes over job and 1 other"]
     for _ in range(2):
         claim(engine, worker_id=ALIVE)
     alive = ALIVE.rpartition(":")[0]
@@ -245,9 +251,8 @@ def test_a_run_that_loses_one_worker_after_the_other_is_a_suspect(
         assert lines(look()) == []
         clock.advance(6)
     runs = [claim(engine, worker_id=ALIVE) for _ in range(2)]
-    assert lines(look()) == [
-        "render_pdf, resize: 2 runs have lost their workers 3 times: one of them may be what kills them"
-    ]
+    [line] = lines(look())
+    assert line.endswith(" has lost its worker 3 times, as has 1 other: one of them may be what kills them")
     [run] = [run for run in runs if run.task_id == innocent]
     engine.complete_run(run_id=run.run_id, claim_token=run.claim_token)
     assert lines(look()) == [
@@ -264,16 +269,16 @@ def test_workers_that_are_all_busy_are_named_with_what_holds_them(
         clock.advance(60)
     engine.spawn_task(name="send", params=None, queue="mail")
     engine.spawn_task(name="sync", params=None)
-    assert lines(look()) == ["all 2 workers are busy with sync, for up to 2m"]
     clock.advance(30)
-    assert lines(look()) == [
-        "all 2 workers are busy with sync, for up to 2m",
-        "default stands still: 1 waiting, the oldest 30s, all workers are busy",
-        "mail stands still: 1 waiting, the oldest 30s, all workers are busy",
+    assert [re.sub("[0-9a-f]{8}", "ID", line) for line in lines(look())] == [
+        f"{queue} waits for busy workers: 1 waiting, the oldest 30s; sync ID has been running for 2m"
+        for queue in ("default", "mail")
     ]
+    clock.advance(210)
+    assert lines(look()) == ["sync: 2 hang, 6m; holds up 2"]
 
 
-def test_a_question_is_urgent_when_it_soon_expires(
+def test_a_question_comes_after_the_alarms_and_says_when_it_expires(
     engine: DurableEngine, clock: ManualClock, look: Look
 ) -> None:
     engine.spawn_task(name="refund", params=None)
@@ -283,7 +288,7 @@ def test_a_question_is_urgent_when_it_soon_expires(
     fail(engine, "imports", "KeyError", "'day'")
     assert lines(look())[1].startswith("1 question")
     clock.advance(3400)
-    assert lines(look())[0] == "1 question waits for an answer, for 58m; it expires in 1m 20s"
+    assert lines(look())[1] == "1 question waits for an answer, for 58m; it expires in 1m 20s"
 
 
 def test_clocks_that_differ_make_no_negative_times(

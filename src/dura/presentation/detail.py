@@ -10,7 +10,7 @@ from typing import Final
 
 from dura.display import printable, short_id, size
 from dura.durations import duration
-from dura.presentation import cells
+from dura.presentation import cells, why
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.error import step_under_way
 from dura.presentation.family import about, branches, whose
@@ -44,6 +44,8 @@ from dura.records import (
     Loss,
     PausedQueue,
     Question,
+    StackFrame,
+    StepInProgress,
     StepRetry,
     TaskDetail,
     TaskRow,
@@ -137,7 +139,13 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
     if task.started_at:
         pieces += [("   started ", FAINT), (f"{ago(task.started_at, now)} ago", "")]
     last = detail.attempts[-1] if detail.attempts else None
-    if task.state == State.RUNNING and task.ending is None and last and (step := step_under_way(detail)):
+    if recorded := next((step for step in detail.in_progress if step.step_name), None):
+        pieces += [
+            ("   in step ", ""),
+            (printable(recorded.step_name), "bold"),
+            (f" for {ago(recorded.since, now)}", ""),
+        ]
+    elif task.state == State.RUNNING and task.ending is None and last and (step := step_under_way(detail)):
         pieces += [("   ", ""), *step, (f" for {ago(_at_it_since(detail), now)}", "")]
     if task.ended_at and last and last.started_at:
         # From the first attempt to the last, a task may have lain for a week before somebody requeued it.
@@ -192,6 +200,10 @@ class Fact:
     """The parent or descendant that the line is about."""
     children_of: str = ""
     """The task whose children the line stands for."""
+    leads_to: str = ""
+    """The task at the end of this one's chain."""
+    stack: tuple[StackFrame, ...] = ()
+    """Where a step is."""
 
 
 def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
@@ -201,10 +213,16 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
     found += [_checkpoint(checkpoint, now, checkpoint.name in unreached) for checkpoint in detail.checkpoints]
     waiting = [wait for wait in detail.waits if wait.waiting or wait.question]
     found += [_wait(wait, now) for wait in waiting]
-    found += [_retry(retry, now) for retry in detail.retries]
+    executing = {step.step_name for step in detail.in_progress}
+    found += [_in_progress(step, now) for step in detail.in_progress]
+    found += [_retry(retry, now) for retry in detail.retries if retry.step_name not in executing]
     found += [_abandoned(step, now) for step in detail.abandoned]
     seen = {checkpoint.name for checkpoint in detail.checkpoints} | {wait.step_name for wait in waiting}
-    seen |= {retry.step_name for retry in detail.retries} | {step.step_name for step in detail.abandoned}
+    seen |= (
+        {retry.step_name for retry in detail.retries}
+        | {step.step_name for step in detail.abandoned}
+        | executing
+    )
     found += [
         _fact(f"step\0{name}", f"· {printable(name)}", FAINT)
         for name in dict.fromkeys(detail.steps)
@@ -218,7 +236,42 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
         found.append(_attempt(attempt, now, is_latest=attempt.run_id == detail.task.run_id))
         if attempt.loss is not None:
             found.append(_loss(attempt.run_id, attempt.loss, now))
-    return [*found, _section("DATA"), *_data(detail)]
+    return [*_end_of_chain(detail), *found, _section("DATA"), *_data(detail)]
+
+
+def why_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
+    """The chain of a task, the line of code at its end, and what helps. Empty if the summary says it all."""
+    if why.is_plain(detail.why):
+        return []
+    end = detail.why[-1]
+    lines = [why.sentence(detail.why, now)]
+    if end.stack:
+        lines.append((("  at ", FAINT), *why.where(end.stack)))
+    if advice := why.advice(end):
+        lines.append(cell(f"  → {advice}", FAINT))
+    return lines
+
+
+def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
+    """The line that leads to the last task of the chain; in a circle, to the next one."""
+    others = [each for each in detail.why if each.task_id != detail.task.task_id]
+    if others:
+        end = others[0] if detail.why[-1].task_id == detail.task.task_id else others[-1]
+        yield Fact("why", (cell("HELD UP BY", "bold cyan"), why.who(end), *[EMPTY] * 3), leads_to=end.task_id)
+
+
+def _in_progress(step: StepInProgress, now: datetime) -> Fact:
+    name = printable(step.step_name or "between steps")
+    tries = cell(f"attempt {step.attempt} of {step.attempts}  ", FAINT) if step.attempts else EMPTY
+    shown = (
+        (("  ▶ ", "blue"), (name, "bold")),
+        (*tries, *why.where(step.stack)),
+        EMPTY,
+        cell(ago(step.since, now)),
+        cell(at(step.since, now), FAINT),
+    )
+    title = f"where {name} was {ago(step.stack_at, now)} ago" if step.stack else ""
+    return Fact(f"step\0{step.step_name}\0now", shown, title, stack=step.stack)
 
 
 def _section(title: str) -> Fact:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from dura.clock import to_text
 from dura.jsontext import Stored, embedded, to_json
 from dura.presentation.cells import plain
+from dura.presentation.problem import Problem
 from dura.presentation.verdict import problems
 from dura.records import (
     Approval,
@@ -73,12 +74,23 @@ def status_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, A
         oldest_due=snapshot.oldest_due,
         paused=snapshot.paused,
         queue_limits=snapshot.queue_limits,
-        problems=[
-            {"text": plain(problem.text), "view": problem.view, "filter": problem.filter}
-            for problem in problems(snapshot, snapshot.taken_at)
-        ],
+        problems=[problem_document(problem) for problem in problems(snapshot, snapshot.taken_at)],
         **more,
     )
+
+
+def problem_document(problem: Problem) -> dict[str, Any]:
+    """A problem, with its text as plain text."""
+    return {
+        "text": plain(problem.text),
+        "view": problem.view,
+        "filter": problem.filter,
+        "kind": problem.kind.value,
+        "severity": problem.severity.value,
+        "tasks": problem.tasks,
+        "task_id": problem.task_id,
+        "advice": problem.advice,
+    }
 
 
 def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any]:

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from enum import StrEnum
 
+from dura.display import number
+from dura.filters import to_line
 from dura.presentation.cells import Cell
+from dura.records import Condition
 
 
 class Severity(StrEnum):
@@ -72,3 +76,26 @@ class Problem:
 def worst(problems: Iterable[Problem]) -> Severity | None:
     """The highest severity among the problems; None if there are none."""
     return max((problem.severity for problem in problems), key=list(Severity).index, default=None)
+
+
+# --- words ------------------------------------------------------------------------------------------------------------
+
+
+def bound(count: int, *, capped: bool) -> str:
+    """A number that may be too low."""
+    return f"at least {number(count)}" if capped else number(count)
+
+
+def seconds_since(moment: datetime | None, now: datetime) -> float:
+    """0 if the moment is not known."""
+    return 0.0 if moment is None else (now - moment).total_seconds()
+
+
+def field_filter(field: str, value: str) -> str:
+    """The filter line for one value of a field."""
+    return to_line((Condition(field=field, values=(value,)),))
+
+
+def text_filter(text: str) -> str:
+    """The filter line for a view that has no fields."""
+    return to_line((Condition(field="text", values=(text,)),), ())

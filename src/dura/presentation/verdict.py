@@ -1,63 +1,38 @@
-"""What is wrong with a store, in words, the worst first. Each problem says which view shows more, and with which filter.
+"""What is wrong with a store, in words, the worst first. Each problem says which view shows more, and what helps.
 
-Nothing is guessed: a count that may be too low says "at least", and what cannot be known from a store is left out.
+Problems of live tasks are the ends of their chains (`holdups`). This module adds those of failed tasks, schedules and the file.
+Nothing is guessed: a count that may be too low says "at least", and the verdict says what a store cannot tell.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.display import number, plural, printable, short_id, size
+from dura.display import printable, size
 from dura.durations import duration
-from dura.filters import to_line
-from dura.presentation.cells import Cell, cell
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.holdups import MOST_RETRIES, fate, holdup_problems, living
+from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.steps import tasks_waiting
 from dura.presentation.summary import settled
 from dura.presentation.takeovers import takeovers
-from dura.presentation.text import ago, rate, worker_process
-from dura.records import Condition, FailureGroup, PausedQueue, QueueRow, Snapshot, Want, WorkerRow
+from dura.presentation.text import ago
+from dura.records import Cause, OpenFailures, Snapshot, Want
 
 QUESTIONS: Final = 50
 """How many open questions are read."""
 
-
-def with_verdict(want: Want) -> Want:
-    """Add what has to be read to judge a store."""
-    return replace(
-        want,
-        queues=True,
-        schedules=True,
-        workers=True,
-        failure_groups="error",
-        questions=QUESTIONS,
-        throughput=True,
-        leases=max(want.leases, _LEASES),
-        deferred=True,
-        retrying=True,
-    )
-
-
 _RECENT_SECONDS: Final = 900.0
-"""How long after the last failure a burst still counts as going on."""
+"""How long after the last failure a burst has a line of its own."""
 
 _GOES_ON_SECONDS: Final = 60.0
-"""How long after the last failure a burst may still be going on, and how long there is a line for a worker that has died."""
+"""How long after the last failure a burst may still be going on, and how long a takeover is mentioned."""
 
-_DAY_SECONDS: Final = 86_400.0
-"""How long there is a line for tasks that failed and were not tried again."""
-
-_MOST_RETRIES: Final = 10
-"""How many attempts may fail in a burst, and be tried again, or tasks wait to retry a step, before there is a line for them."""
-
-_LONG_WAIT_SECONDS: Final = 30.0
-"""How long a run may wait for a worker before its queue is said to fall behind."""
-
-_LATE_SECONDS: Final = 5.0
-"""How long an expired lease may wait for the next claim, and any run for the first worker."""
+_OVERDUE_SECONDS: Final = 30.0
+"""How late a schedule may be."""
 
 _SOON_SECONDS: Final = 600.0
 """A question that expires within this time is urgent."""
@@ -66,32 +41,33 @@ _LARGE_LOG: Final = 256_000_000
 """Size of a write-ahead log, in bytes, from which on it is a problem, if it is also larger than the file: some reader keeps it from
 shrinking."""
 
-_LEASES: Final = 200
-"""How many running runs are read."""
-
-_MANY_CRASHES: Final = 3
-"""After how many lost workers a task is suspected of killing them."""
-
 _MOST_NAMES: Final = 2
 
+_SIGNS: Final = {
+    Severity.CRITICAL: ("! ", "bold red"),
+    Severity.WARNING: ("! ", "yellow"),
+    Severity.NOTICE: ("· ", FAINT),
+}
 
-@dataclass(frozen=True, slots=True)
-class Problem:
-    """A problem that needs a person."""
+_REQUEUE: Final = "requeue them, or acknowledge the failures"
 
-    weight: int
-    """The largest comes first."""
-    key: str
-    """Identifies the problem for as long as it lasts."""
-    text: Cell
-    view: str
-    """The view that shows more: the name that `dura-tui --view` takes."""
-    filter: str = ""
-    """The filter to open it with."""
+
+def with_verdict(want: Want) -> Want:
+    """Add what has to be read to judge a store."""
+    return replace(
+        want,
+        holdups=True,
+        open_failures=True,
+        schedules=True,
+        failure_groups="error",
+        questions=QUESTIONS,
+        throughput=True,
+        retrying=True,
+    )
 
 
 def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
-    """What is wrong, the worst first; empty if all is well.
+    """What an operator should know, the worst first. All is well if there are only notices.
 
     Args:
         snapshot: What was read; parts of `with_verdict` that it does not hold are not judged.
@@ -99,329 +75,265 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
     """
     if snapshot.moved is not None:
         # Nothing else can be helped here.
+        text = cell(printable(f"this store {snapshot.moved}"), "bold red")
         return [
-            Problem(1000, "moved", cell(printable(f"this store {snapshot.moved}"), "bold red"), "overview")
+            Problem(
+                kind=Kind.MOVED,
+                severity=Severity.CRITICAL,
+                weight=1000,
+                key="moved",
+                text=text,
+                view="overview",
+            )
         ]
     found = [
+        *holdup_problems(snapshot, now),
         *_failures(snapshot, now),
-        *_queues(snapshot, now),
-        *_schedules(snapshot),
-        *_deferred(snapshot),
+        *_pauses(snapshot, now),
+        *_schedules(snapshot, now),
+        *_pools(snapshot, now),
         *_retries(snapshot),
-        *_workers(snapshot, now),
-        *_busy(snapshot, now),
-        *_crashes(snapshot),
-        *_leases(snapshot, now),
         *_questions(snapshot, now),
-        *_file(snapshot),
+        *_store(snapshot),
     ]
-    return sorted(found, key=lambda problem: -problem.weight)
+    order = list(Severity)
+    return sorted(
+        found, key=lambda problem: (-order.index(problem.severity), -problem.weight, -problem.tasks)
+    )
+
+
+def alarms(found: Sequence[Problem]) -> list[Problem]:
+    """Those problems that keep all from being well."""
+    return [problem for problem in found if problem.severity is not Severity.NOTICE]
 
 
 def all_is_well(snapshot: Snapshot) -> Cell:
-    """The line for a store without problems."""
+    """The line for a store without alarms."""
     done = settled(snapshot.throughput) if snapshot.throughput is not None else ()
+    is_partial = any(part in snapshot.truncated for part in ("holdups", "open_failures"))
+    well = ("✓ all is well as far as was read  " if is_partial else "✓ all is well  ", "green")
     if snapshot.retrying:
-        return (("✓ all is well  ", "green"), *tasks_waiting(snapshot.retrying[0]), ("  ", ""), *done)
-    return (("✓ all is well  ", "green"), *done)
+        return (well, *tasks_waiting(snapshot.retrying[0]), ("  ", ""), *done)
+    return (well, *done, ("  no worker is running" if _has_no_worker(snapshot) else "", "yellow"))
+
+
+def signed(problem: Problem) -> Cell:
+    """The text of a problem, after the sign of its severity."""
+    return (_SIGNS[problem.severity], *problem.text)
 
 
 def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
-    """A line for each problem, or one that says that all is well."""
+    """Lines for each problem and what helps, after one that says that all is well if it is."""
     found = problems(snapshot, now)
-    return [(("! ", "bold red"), *problem.text) for problem in found] or [all_is_well(snapshot)]
+    lines = [] if alarms(found) else [all_is_well(snapshot)]
+    for problem in found:
+        lines.append(signed(problem))
+        if problem.advice and problem.severity is not Severity.NOTICE:
+            lines.append(cell(f"  → {problem.advice}", FAINT))
+    return lines
 
 
 # --- failures ---------------------------------------------------------------------------------------------------------
 
 
-def _failures(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
+def _failures(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A line for each error that tasks fail with now, and one for all that failed earlier."""
-    earlier: list[FailureGroup] = []
-    for group in snapshot.failure_groups.groups if snapshot.failure_groups else ():
-        past = (now - group.latest_at).total_seconds() if group.latest_at is not None else _DAY_SECONDS
-        if past < _RECENT_SECONDS and (group.burst.tasks or group.burst.attempts >= _MOST_RETRIES):
-            yield _failure(group, now)
-        elif group.tasks and past < _DAY_SECONDS:
-            earlier.append(group)
+    earlier, seen = [], set()
+    for each in snapshot.open_failures:
+        is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
+        if each.error_type not in seen and (is_recent or each.error_type == "UndoFailed"):
+            yield _failure(each, snapshot, now)
+        else:
+            earlier.append(each)
+        seen.add(each.error_type)
     if earlier:
-        assert snapshot.failure_groups is not None
-        yield _failed_earlier(earlier, now, capped=snapshot.failure_groups.tasks_capped)
+        yield _failed_earlier(earlier, now)
 
 
-def _failure(group: FailureGroup, now: datetime) -> Problem:
+def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:
     """For example `import_catalog: 3,000 failed in 4m, all KeyError: 'unit_price_net'`."""
-    burst, error = group.burst, printable(group.latest_error) or "no error was given"
-    names = f"{_names(burst.names)}: "
-    where = _error_filter(group)
-    if group.key == "UndoFailed":
-        text: Cell = ((names, "bold"), ("finished steps could not be undone, ", "bold red"), (error, ""))
-        return Problem(900, group.key, text, "failures", where)
-    if not burst.tasks:
-        many = f"{_bound(burst.attempts, capped=burst.capped)} attempts failed{_when(group, now)}"
-        text = ((names, "bold"), (f"{many} and are tried again, ", "yellow"), (_error(group), ""))
-        return Problem(300, group.key, text, "failures", where)
-    if burst.tasks == 1:
-        text = ((names, "bold"), (f"1 failed {ago(group.latest_at, now)} ago, ", "red"), (error, ""))
-        return Problem(350, group.key, text, "failures", where)
-    many = f"{_bound(burst.tasks, capped=burst.capped)} failed{_when(group, now)}, "
-    text = ((names, "bold"), (many, "red"), (_error(group), ""))
-    return Problem(500 + min(burst.tasks, 300), group.key, text, "failures", where)
+    error, tasks, capped = (
+        printable(failures.latest_error) or "no error was given",
+        failures.tasks,
+        failures.capped,
+    )
+    for group in snapshot.failure_groups.groups if capped and snapshot.failure_groups else ():
+        if group.key == failures.error_type and group.burst.tasks > tasks:
+            tasks, capped = group.burst.tasks, group.burst.capped
+    kind, severity, weight = Kind.FAILED, Severity.WARNING, 350 if tasks == 1 else 500 + min(tasks, 300)
+    if failures.error_type == "UndoFailed":
+        kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
+        text: Cell = (("finished steps could not be undone, ", "bold red"), (error, ""))
+    elif tasks == 1:
+        text = ((f"1 failed {ago(failures.latest_at, now)} ago, ", "red"), (error, ""))
+    else:
+        named = printable(failures.error_type)
+        errors = f"all {error}" if failures.alike else f"all {named} ({error.removeprefix(f'{named}: ')})"
+        text = ((f"{bound(tasks, capped=capped)} failed{_when(failures, now)}, ", "red"), (errors, ""))
+    return Problem(
+        kind=kind,
+        severity=severity,
+        weight=weight,
+        key=failures.error_type,
+        text=((f"{_names(failures.names)}: ", "bold"), *text),
+        view="failures",
+        filter=_error_filter(failures),
+        tasks=tasks,
+        advice=_REQUEUE,
+    )
 
 
-def _error(group: FailureGroup) -> str:
-    """The errors of a burst's attempts."""
-    error = printable(group.latest_error) or "no error was given"
-    if group.burst.alike:
-        return f"all {error}"
-    kind = printable(group.key)
-    return f"all {kind} ({error.removeprefix(f'{kind}: ')})"
+def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
+    """For example `12 tasks failed earlier, the last 5h ago, ValueError, TimeoutError`."""
+    latest = max((each.latest_at for each in groups if each.latest_at is not None), default=None)
+    kinds, tasks = sorted({each.error_type for each in groups}), sum(each.tasks for each in groups)
+    many = f"{bound(tasks, capped=groups[0].capped)} {'task' if tasks == 1 else 'tasks'}"
+    return Problem(
+        kind=Kind.FAILED,
+        severity=Severity.WARNING,
+        weight=150,
+        key="earlier",
+        text=(
+            (many, "bold"),
+            (f" failed earlier, the last {ago(latest, now)} ago, ", "yellow"),
+            (_names(kinds), ""),
+        ),
+        view="failures",
+        filter=_error_filter(groups[0]) if len(kinds) == 1 else "",
+        tasks=tasks,
+        advice=_REQUEUE,
+    )
 
 
-def _error_filter(group: FailureGroup) -> str:
+def _error_filter(failures: OpenFailures) -> str:
     # Attempts without a type are in a group whose name is not in the store.
-    known = group.latest_error.startswith(group.key)
-    return to_line((Condition(field="error", values=(group.key,)),)) if known else ""
+    known = failures.latest_error.startswith(failures.error_type)
+    return field_filter("error", failures.error_type) if known else ""
 
 
-def _failed_earlier(groups: Sequence[FailureGroup], now: datetime, *, capped: bool) -> Problem:
-    """For example `12 tasks failed earlier, the last 5h ago: ValueError, TimeoutError`."""
-    latest = max(group.latest_at for group in groups if group.latest_at is not None)
-    kinds = _names([group.key for group in groups])
-    many = plural(sum(group.tasks for group in groups), "task")
-    text: Cell = (
-        (f"at least {many}" if capped else many, "bold"),
-        (f" failed earlier, the last {ago(latest, now)} ago, ", "yellow"),
-        (kinds, ""),
-    )
-    return Problem(150, "earlier", text, "failures", _error_filter(groups[0]) if len(groups) == 1 else "")
+def _when(failures: OpenFailures, now: datetime) -> str:
+    """How long a burst of failures has lasted, and when it ended unless it goes on."""
+    since, latest = failures.first_at, failures.latest_at
+    if since is None or latest is None:
+        return ""
+    goes_on = seconds_since(latest, now) < _GOES_ON_SECONDS
+    lasted = ago(since, now if goes_on else latest)
+    ended = "" if goes_on else f", the last {ago(latest, now)} ago"
+    return f" in {'1s' if lasted == '0s' else lasted}{ended}"
 
 
-# --- queues, workers and leases ---------------------------------------------------------------------------------------
+def _names(names: Sequence[str]) -> str:
+    more = len(names) - _MOST_NAMES
+    shown = ", ".join(map(printable, names[:_MOST_NAMES]))
+    return f"{shown} and {more} more" if more > 0 else shown
 
 
-def _queues(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
-    paused = {queue.queue for queue in snapshot.paused}
-    yield from (_paused(queue, snapshot, now) for queue in snapshot.paused)
-    late = [
-        (queue, queue.oldest_due)
-        for queue in snapshot.queues
-        if queue.ready and queue.queue not in paused and queue.oldest_due is not None
-        if (now - queue.oldest_due).total_seconds() >= _LATE_SECONDS
-    ]
-    # The store does not know about idle workers, but an idle worker would claim a task at once.
-    if late and all(worker.presence == "gone" for worker in snapshot.workers):
-        ready = sum(queue.ready for queue, _ in late)
-        waiting = _bound(ready, capped=any(queue.ready_capped for queue, _ in late))
-        oldest = min(since for _, since in late)
-        text: Cell = (
-            ("no worker takes up tasks", "bold red"),
-            (f": {waiting} waiting, the oldest {_waited(oldest, now)}", ""),
-        )
-        yield Problem(850, "no worker", text, "queues")
-        return
-    why_not = ", all workers are busy" if _all_busy(snapshot) else ", no worker takes them"
-    stuck = _all_busy(snapshot) and all(
-        run.held_since is not None and (now - run.held_since).total_seconds() >= _LONG_WAIT_SECONDS
-        for worker in _alive(snapshot)
-        for run in worker.holding
-    )
-    for queue, since in late:
-        if (now - since).total_seconds() >= _LONG_WAIT_SECONDS:
-            stands = stuck or not (queue.out_per_minute or queue.running)
-            yield _behind(queue, since, now, why_not if stands and not _at_limit(queue) else None)
+# --- what holds up no task yet ----------------------------------------------------------------------------------------
 
 
-def _at_limit(queue: QueueRow) -> bool:
-    return queue.concurrency is not None and queue.running >= queue.concurrency
+def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A notice for each paused queue in which nothing waits."""
+    holding = {each.end.queue for each in snapshot.holdups if each.end.cause is Cause.PAUSED}
+    for paused in snapshot.paused:
+        if paused.queue not in holding:
+            since = f" for {ago(paused.at, now)}" if paused.at is not None else ""
+            by = f" by {printable(paused.by)}" if paused.by else ""
+            yield Problem(
+                kind=Kind.PAUSED,
+                severity=Severity.NOTICE,
+                weight=450,
+                key=f"paused {paused.queue}",
+                text=((printable(paused.queue), "bold"), (f" is paused{since}{by}", "yellow")),
+                view="queues",
+                filter=text_filter(paused.queue),
+                advice="resume the queue",
+            )
 
 
-def _paused(paused: PausedQueue, snapshot: Snapshot, now: datetime) -> Problem:
-    """For example `imports is paused for 5m by ann: 12 waiting`."""
-    waiting = next(
-        (_waiting(queue) for queue in snapshot.queues if queue.queue == paused.queue and queue.ready), ""
-    )
-    since = f" for {ago(paused.at, now)}" if paused.at is not None else ""
-    by = f" by {printable(paused.by)}" if paused.by else ""
-    text: Cell = (
-        (printable(paused.queue), "bold"),
-        (f" is paused{since}{by}", "yellow"),
-        (f": {waiting}" if waiting else "", ""),
-    )
-    return Problem(450, f"queue {paused.queue}", text, "queues", _text_filter(paused.queue))
-
-
-def _schedules(snapshot: Snapshot) -> Iterable[Problem]:
+def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A line for each schedule that is paused, or that no worker serves."""
-    now = snapshot.taken_at
+    served = {name for pool in living(snapshot) for name in pool.schedules}
+    is_known = bool(snapshot.pools) and not _has_strangers(snapshot)
     for row in snapshot.schedules:
+        kind, advice = Kind.SCHEDULE_UNSERVED, "start a worker of the application that has it"
         if row.paused_at is not None:
-            weight, what = 300, f"paused for {ago(row.paused_at, now)}"
-        elif row.next_at is not None and (now - row.next_at).total_seconds() > _LONG_WAIT_SECONDS:
-            weight, what = 500, f"overdue by {ago(row.next_at, now)}: no running worker has it"
+            kind, advice = Kind.SCHEDULE_PAUSED, "resume the schedule"
+            severity, what = Severity.NOTICE, f"is paused for {ago(row.paused_at, now)}"
+        elif seconds_since(row.next_at, snapshot.taken_at) > _OVERDUE_SECONDS:
+            severity, what = (
+                Severity.CRITICAL,
+                f"is overdue by {ago(row.next_at, now)}: no running worker has it",
+            )
+        elif is_known and row.name not in served:
+            severity, what = Severity.WARNING, "will not run: no running worker has it"
         else:
             continue
-        text: Cell = (("schedule ", ""), (printable(row.name), "bold"), (f" is {what}", "yellow"))
-        yield Problem(weight, f"schedule {row.name}", text, "schedules", _text_filter(row.name))
-
-
-def _behind(queue: QueueRow, oldest: datetime, now: datetime, why_not: str | None) -> Problem:
-    """For example `mail is falling behind: 251 waiting, the oldest 2m 47s, +40/min`. `why_not`: why none of its tasks runs."""
-    growth = queue.in_per_minute - queue.out_per_minute
-    if why_not is not None:
-        how, more, style, weight = "stands still", why_not, "bold red", 700
-    elif growth > 0:
-        how, more, style, weight = "is falling behind", f", +{rate(growth)}/min", "yellow", 400
-    else:
-        left = queue.drain_seconds
-        more = f", done in about {duration(left)}" if left else ""
-        how, style, weight = "is busy", "", 100
-    if _at_limit(queue):
-        how = f"is at its limit of {queue.concurrency}"
-    text: Cell = (
-        (printable(queue.queue), "bold"),
-        (f" {how}", style),
-        (f": {_waiting(queue)}, the oldest {_waited(oldest, now)}{more}", ""),
-    )
-    return Problem(weight, f"queue {queue.queue}", text, "queues", _text_filter(queue.queue))
-
-
-def _waiting(queue: QueueRow) -> str:
-    return f"{_bound(queue.ready, capped=queue.ready_capped)} waiting"
-
-
-def _workers(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
-    """A line for each process that is gone and still holds runs, or has just lost some."""
-    gone: defaultdict[str, list[WorkerRow]] = defaultdict(list)
-    for worker in snapshot.workers:
-        if worker.presence == "gone" and worker.leases:
-            gone[worker_process(worker.worker_id)].append(worker)
-    others = any(worker.presence != "gone" for worker in snapshot.workers)
-    for process, workers in gone.items():
-        runs = sum(worker.leases for worker in workers)
-        ends = [run.expires_at for worker in workers for run in worker.holding if run.expires_at is not None]
-        left = (max(ends) - now).total_seconds() if ends else 0.0
-        what = "its run" if runs == 1 else f"its {number(runs)} runs"
-        if workers[0].leases_capped:
-            what = f"at least {number(runs)} of its runs"
-        then = f"{what} can be taken over" + (
-            f" within {duration(float(int(left) + 1))}" if left > 0 else " now"
+        yield Problem(
+            kind=kind,
+            severity=severity,
+            weight=500,
+            key=f"schedule {row.name}",
+            text=(("schedule ", ""), (printable(row.name), "bold"), (f" {what}", "yellow")),
+            view="schedules",
+            filter=text_filter(row.name),
+            advice=advice,
         )
-        if not others:
-            then = f"no other worker is known that could take over {what}"
-        text: Cell = (
-            ("worker ", ""),
-            (printable(process), "bold"),
-            (" has died", "yellow" if others else "bold red"),
-            (f": {then}", ""),
+
+
+def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """That the last pool has died, unless a holdup says so; and which workers have just lost runs to others."""
+    causes = {each.end.cause for each in snapshot.holdups}
+    is_told = causes & {Cause.NO_POOL, Cause.WORKER_DIED}
+    if _has_no_worker(snapshot) and snapshot.pools[0].presence == "gone" and not is_told:
+        yield Problem(
+            kind=Kind.NO_POOL,
+            severity=Severity.WARNING,
+            weight=850,
+            key="no pool",
+            text=(("no worker is running", "bold red"), (fate(snapshot.pools[0], now), "")),
+            view="workers",
+            advice="start a worker",
         )
-        yield Problem(600 if others else 800, f"worker {process}", text, "workers", _text_filter(process))
-    for lost in takeovers(snapshot, now, _GOES_ON_SECONDS):
-        if lost.gone and lost.process not in gone:
-            text = (*lost.text, (f" {ago(lost.at, now)} ago", ""))
-            yield Problem(460, f"worker {lost.process}", text, "workers", _text_filter(lost.process))
+    for lost in takeovers(snapshot, now, _GOES_ON_SECONDS) if Cause.WORKER_DIED not in causes else ():
+        if lost.gone:
+            yield Problem(
+                kind=Kind.WORKER_DIED,
+                severity=Severity.NOTICE,
+                weight=460,
+                key=f"worker {lost.process}",
+                text=(*lost.text, (f" {ago(lost.at, now)} ago", "")),
+                view="workers",
+                filter=text_filter(lost.process),
+            )
 
 
-def _alive(snapshot: Snapshot) -> list[WorkerRow]:
-    return [worker for worker in snapshot.workers if worker.presence != "gone"]
+def _has_no_worker(snapshot: Snapshot) -> bool:
+    return bool(snapshot.pools) and not living(snapshot) and not _has_strangers(snapshot)
 
 
-def _all_busy(snapshot: Snapshot) -> bool:
-    """Whether every worker that is known to live has a run."""
-    alive = _alive(snapshot)
-    return bool(alive) and all(worker.leases for worker in alive)
+def _has_strangers(snapshot: Snapshot) -> bool:
+    """Whether workers that have not registered may be alive."""
+    registered = {worker for pool in snapshot.pools for worker in pool.worker_ids}
+    return any(each.presence != "gone" and each.worker_id not in registered for each in snapshot.workers)
 
 
-def _busy(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
-    """For example `all 4 workers are busy, 3 of them with sync_contact, for up to 12m (usually 90ms)`."""
-    paused = {queue.queue for queue in snapshot.paused}
-    waiting = any(
-        queue.ready and queue.queue not in paused and not _at_limit(queue) for queue in snapshot.queues
-    )
-    workers = _alive(snapshot)
-    runs = [run for worker in workers for run in worker.holding if run.held_since is not None]
-    if not waiting or not runs or not _all_busy(snapshot):
-        return
-    longest = min(runs, key=lambda run: run.held_since or now)
-    if (now - (longest.held_since or now)).total_seconds() < _LONG_WAIT_SECONDS:
-        return
-    alike = sum(any(run.name == longest.name for run in worker.holding) for worker in workers)
-    usual = next((times.run_median for times in snapshot.times if times.name == longest.name), None)
-    text: Cell = (
-        (
-            "the only worker is busy" if len(workers) == 1 else f"all {len(workers)} workers are busy",
-            "bold red",
-        ),
-        (f", {alike} of them with " if 1 < len(workers) != alike else " with ", ""),
-        (printable(longest.name), "bold"),
-        (f", for {'up to ' if alike > 1 else ''}{ago(longest.held_since, now)}", ""),
-        ("" if usual is None else f" (usually {duration(usual)})", ""),
-    )
-    yield Problem(720, "busy", text, "leases", _name_filter(longest.name))
-
-
-def _crashes(snapshot: Snapshot) -> Iterable[Problem]:
-    """Runs whose workers died or hung again and again. The others of a process die with the run that kills it."""
-    most = max((lease.reclaims for lease in snapshot.leases), default=0)
-    if most < _MANY_CRASHES:
-        return
-    suspects = [lease for lease in snapshot.leases if lease.reclaims == most]
-    names = sorted({lease.name for lease in suspects})
-    if len(suspects) == 1:
-        [run] = suspects
-        where = to_line((Condition(field="id", values=(run.task_id,)),))
-        text: Cell = (
-            (printable(run.name), "bold"),
-            (f" {short_id(run.task_id)} has lost its worker {most} times", "bold red"),
-            (": it may be what kills them", ""),
-        )
-    else:
-        where = _name_filter(names[0]) if len(names) == 1 else ""
-        text = (
-            (_names(names), "bold"),
-            (f": {number(len(suspects))} runs have lost their workers {most} times", "bold red"),
-            (": one of them may be what kills them", ""),
-        )
-    yield Problem(760, "crashes", text, "leases", where)
-
-
-def _deferred(snapshot: Snapshot) -> Iterable[Problem]:
-    """For example `send_invoice: no worker can run 300 tasks, it has no parameter vat, which is stored`."""
-    for tasks in snapshot.deferred:
-        many = "1 task" if tasks.tasks == 1 else f"{number(tasks.tasks)} tasks"
-        why = (tasks.unfit or "none knows this name").replace(f"{tasks.name} has", "it has", 1)
-        text: Cell = (
-            (printable(tasks.name), "bold"),
-            (f": no worker can run {many}", "bold red"),
-            (f", {printable(why)}", ""),
-        )
-        yield Problem(680, f"deferred {tasks.name}", text, "sleeping", _name_filter(tasks.name))
-
-
-def _retries(snapshot: Snapshot) -> Iterable[Problem]:
-    """A line for each step that many tasks wait to call again."""
+def _retries(snapshot: Snapshot) -> Iterator[Problem]:
+    """A notice for each step that has asked many tasks to wait."""
     for each in snapshot.retrying:
-        if each.tasks >= _MOST_RETRIES:
-            key = f"waiting {each.name} {each.retry.step_name}"
-            yield Problem(120, key, tasks_waiting(each), "sleeping", _name_filter(each.name))
+        if each.tasks >= MOST_RETRIES:
+            yield Problem(
+                kind=Kind.RETRYING,
+                severity=Severity.WARNING if each.retry.failures else Severity.NOTICE,
+                weight=120,
+                key=f"waiting {each.name} {each.retry.step_name}",
+                text=tasks_waiting(each),
+                view="sleeping",
+                filter=field_filter("name", each.name),
+                tasks=each.tasks,
+            )
 
 
-def _leases(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
-    lease = snapshot.leases[0] if snapshot.leases else None
-    if lease is None or lease.expires_at is None:
-        return
-    if (now - lease.expires_at).total_seconds() >= _LATE_SECONDS:
-        text: Cell = (
-            (f"a lease expired {ago(lease.expires_at, now)} ago", "bold red"),
-            (f", and no worker takes over {printable(lease.name)}", ""),
-        )
-        yield Problem(650, "lease", text, "leases")
-
-
-# --- people and the file ----------------------------------------------------------------------------------------------
-
-
-def _questions(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
+def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     asked = snapshot.questions
     if not asked:
         return
@@ -436,50 +348,44 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterable[Problem]:
     many = (
         "1 question waits"
         if len(asked) == 1
-        else f"{_bound(len(asked), capped=len(asked) == QUESTIONS)} questions wait"
+        else f"{bound(len(asked), capped=len(asked) == QUESTIONS)} questions wait"
     )
-    text: Cell = ((many, "bold"), (f" for an answer{oldest}{when}", "yellow" if soon else ""))
-    yield Problem(550 if soon else 200, "questions", text, "approvals")
+    yield Problem(
+        kind=Kind.QUESTIONS,
+        severity=Severity.NOTICE,
+        weight=550 if soon else 200,
+        key="questions",
+        text=((many, "bold"), (f" for an answer{oldest}{when}", "yellow" if soon else "")),
+        view="approvals",
+        tasks=len(asked),
+        advice="answer them",
+    )
 
 
-def _file(snapshot: Snapshot) -> Iterable[Problem]:
+def _store(snapshot: Snapshot) -> Iterator[Problem]:
     file = snapshot.file
     if file.wal_size > max(_LARGE_LOG, file.size):
-        text = f"the write-ahead log has grown to {size(file.wal_size)}: some program reads without an end"
-        yield Problem(250, "log", cell(text, "yellow"), "overview")
-
-
-# --- words ------------------------------------------------------------------------------------------------------------
-
-
-def _bound(count: int, *, capped: bool) -> str:
-    return f"at least {number(count)}" if capped else number(count)
-
-
-def _names(names: Sequence[str]) -> str:
-    more = len(names) - _MOST_NAMES
-    shown = ", ".join(map(printable, names[:_MOST_NAMES]))
-    return f"{shown} and {more} more" if more > 0 else shown
-
-
-def _when(group: FailureGroup, now: datetime) -> str:
-    """How long a burst of failures has lasted, and when it ended unless it goes on."""
-    since, latest = group.burst.since, group.latest_at
-    if since is None or latest is None:
-        return ""
-    goes_on = (now - latest).total_seconds() < _GOES_ON_SECONDS
-    lasted = ago(since, now if goes_on else latest)
-    ended = "" if goes_on else f", the last {ago(latest, now)} ago"
-    return f" in {'1s' if lasted == '0s' else lasted}{ended}"
-
-
-def _waited(since: datetime, now: datetime) -> str:
-    return duration(float(int(max((now - since).total_seconds(), 0.0))))
-
-
-def _name_filter(name: str) -> str:
-    return to_line((Condition(field="name", values=(name,)),))
-
-
-def _text_filter(text: str) -> str:
-    return to_line((Condition(field="text", values=(text,)),), ())
+        yield Problem(
+            kind=Kind.LARGE_LOG,
+            severity=Severity.WARNING,
+            weight=250,
+            key="log",
+            text=cell(
+                f"the write-ahead log has grown to {size(file.wal_size)}: some program reads without an end",
+                "yellow",
+            ),
+            view="overview",
+            advice="end the program that keeps a transaction open",
+        )
+    if not snapshot.records_pools:
+        yield Problem(
+            kind=Kind.UNKNOWN,
+            severity=Severity.NOTICE,
+            weight=0,
+            key="older",
+            text=cell(
+                "an older dura wrote this store: idle pools and steps in progress are not known", FAINT
+            ),
+            view="workers",
+            advice="upgrade the workers, which upgrades the store",
+        )

@@ -12,7 +12,7 @@ from dura.records import Snapshot, Want
 from dura_tui.actions.requests import Outcome
 
 if TYPE_CHECKING:
-    from dura.presentation.verdict import Problem
+    from dura.presentation.problem import Problem
     from dura_tui.actions.bulk import Tally
 
 

@@ -15,7 +15,8 @@ from textual.message import Message
 
 from dura.address import is_server, short_name, without_password
 from dura.clock import Clock
-from dura.presentation.verdict import Problem, problems, with_verdict
+from dura.presentation.problem import Problem
+from dura.presentation.verdict import alarms, problems, with_verdict
 from dura.records import Snapshot, Want
 from dura_tui.actions.operators import Operator
 from dura_tui.reading.feed import Feed
@@ -129,9 +130,8 @@ class OpenStore:
     def _judged(self, message: FromStore) -> None:
         """Find its problems, on the thread that has read the store."""
         if isinstance(message, SnapshotArrived):
-            self.post(
-                StoreJudged(message.snapshot, problems(message.snapshot, self._now_at(message.snapshot)))
-            )
+            found = problems(message.snapshot, self._now_at(message.snapshot))
+            self.post(StoreJudged(message.snapshot, alarms(found)))
         elif isinstance(message, ReadFailed):
             self.post(StoreJudged(None, (), message.reason))
 

@@ -19,7 +19,7 @@ s while 10,000 tasks a second end."""
 _LONGEST_SECONDS: Final = 15.0
 """The maximum age of the expensive parts, in seconds."""
 
-_EXPENSIVE: Final = ("throughput", "times", "failure_groups")
+_EXPENSIVE: Final = ("throughput", "times", "failure_groups", "open_failures")
 """The parts that take longer the more tasks have ended lately: numbers, and groups of failures."""
 
 
@@ -51,7 +51,9 @@ class SparingReader:
             self._full, self.is_behind = (want, found), False
             return found
         older = before[1]
-        found = source.snapshot(replace(want, throughput=False, times=False, failure_groups=None))
+        found = source.snapshot(
+            replace(want, throughput=False, times=False, failure_groups=None, open_failures=False)
+        )
         self.is_behind = True
         missing = tuple(part for part in older.truncated if part in _EXPENSIVE)
         return replace(
@@ -59,6 +61,7 @@ class SparingReader:
             throughput=older.throughput,
             times=older.times,
             failure_groups=older.failure_groups,
+            open_failures=older.open_failures,
             truncated=(*found.truncated, *missing),
             hidden=found.hidden or older.hidden,
         )

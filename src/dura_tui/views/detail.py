@@ -10,15 +10,17 @@ from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.containers import Horizontal
+from textual.widgets import Static
 
 from dura.display import printable
-from dura.presentation.cells import EMPTY, Cell, cell
-from dura.presentation.detail import FACTS, Fact, facts, summary
+from dura.presentation.cells import EMPTY, Cell, cell, plain
+from dura.presentation.detail import FACTS, Fact, facts, summary, why_lines
 from dura.presentation.error import failed_attempt
 from dura.presentation.family import family_progress
 from dura.presentation.journal import latest_log, log_lines, progress_line
-from dura.presentation.printing import to_text
+from dura.presentation.printing import lines, to_text
 from dura.presentation.table import Column
+from dura.presentation.why import stack_lines
 from dura.records import Condition, Progress, TaskDetail, TaskQuery, Want
 from dura_tui.actions.requests import Target
 from dura_tui.views import timeline
@@ -27,11 +29,13 @@ from dura_tui.widgets.bars import Line
 from dura_tui.widgets.error_text import ErrorText
 from dura_tui.widgets.live_table import LiveTable, Row
 from dura_tui.widgets.log_view import LogView
-from dura_tui.widgets.text_view import TextView, failure_view, json_view
+from dura_tui.widgets.text_view import TextView, failure_view, json_view, wrap
 
 _WAYS: Final = ("facts", "log", "timeline", "latest attempt")
 """What the view shows below its summary, in the order of the key that changes it."""
 _FACTS, _LOG, _TIMELINE, _LATEST = _WAYS
+
+_WHY_LINES: Final = 4
 
 _WIDE: Final = 100
 """Cells from which the bar of the progress is long."""
@@ -43,6 +47,8 @@ class DetailView(View):
     ABOUT = (
         "Steps in the order in which they finished, attempts with the latest first, then parameters and "
         "result.",
+        "A task that is held up begins with why: what it waits for, and what that waits for. enter  leads to "
+        "the end of this chain, and there shows the stack of a step that takes long.",
         "A failed task begins with its error, and the line of your code that raised it. enter  shows the "
         "line under the cursor in full: for an error, the traceback and the attempt's log.",
         "{other-way}  switches to the log, the timeline, and the timeline of the latest attempt. The log "
@@ -62,6 +68,7 @@ class DetailView(View):
         """Which of `_WAYS` is shown."""
         self._summary = (Line(id="what"), Line(id="doing"), Line(id="since"))
         self._error = ErrorText(id="error")
+        self._why = Static(id="why")
         self._progress = Line(id="progress")
         self._earlier: tuple[str, Progress] | None = None
         """The run whose progress was seen first, and that progress: it tells how fast the run gets on."""
@@ -80,6 +87,7 @@ class DetailView(View):
 
     def compose(self) -> ComposeResult:
         yield from self._summary
+        yield self._why
         yield self._error
         yield self._progress
         with Horizontal(id="facts"):
@@ -104,7 +112,7 @@ class DetailView(View):
         self.times.reset()
         for line in self._summary:
             line.put(Text(""))
-        self._error.display = self._progress.display = False
+        self._why.display = self._error.display = self._progress.display = False
 
     def want(self) -> Want:
         return Want(task_id=self._task_id)
@@ -148,15 +156,30 @@ class DetailView(View):
             line.put(to_text(((" ", ""), *cells)))
         found = facts(detail, now)
         self.table.show_rows([Row(fact.key, fact.cells, fact) for fact in found], now)
+        self._draw_why(detail, now)
         self._error.put(detail, now, self.size.width)
         self._draw_progress(detail, now)
         self._draw_log(detail)
         if first:
-            # Enter then reads the traceback.
-            failed = failed_attempt(detail)
-            self.table.move_to(failed.run_id if failed else found[1].key)
+            # Enter then leads to the end of the chain, or reads the traceback or the stack.
+            failed, telling = (
+                failed_attempt(detail),
+                (fact.key for fact in found if fact.leads_to or fact.stack),
+            )
+            self.table.move_to(next(telling, failed.run_id if failed else found[1].key))
         self._draw_times(detail, {fact.key: fact for fact in found}, now)
         self._preview()
+
+    def _draw_why(self, detail: TaskDetail, now: datetime) -> None:
+        sentence, *rest = why_lines(detail, now) or [EMPTY]
+        self._why.display = bool(sentence)
+        if sentence:
+            wrapped = wrap(sentence, max(self.size.width - 2, 20))
+            # The end of a chain matters more than its middle.
+            shown = (
+                wrapped if len(wrapped) <= _WHY_LINES else [wrapped[0], cell("…"), *wrapped[2 - _WHY_LINES :]]
+            )
+            self._why.update(lines([((" ", ""), *line) for line in (*shown, *rest)]))
 
     def _draw_progress(self, detail: TaskDetail, now: datetime) -> None:
         last = detail.attempts[-1] if detail.attempts else None
@@ -217,10 +240,14 @@ class DetailView(View):
         fact, read = self._fact, list[Hint]()
         if self._answers:
             read = [("enter", "answer", "screen.open")]
+        elif fact and fact.leads_to:
+            read = [("enter", "go there", "screen.open")]
         elif fact and (fact.relative or fact.children_of):
             read = [("enter", "open" if fact.relative else "list all", "screen.open")]
         elif fact and fact.title:
-            read = [("enter", "traceback" if fact.failure else "read", "screen.open")]
+            read = [
+                ("enter", "traceback" if fact.failure else "stack" if fact.stack else "read", "screen.open")
+            ]
         return [("esc", "back", "screen.back"), *read, ("t", self._next_way, "screen.other_way")]
 
     def describe(self) -> str:
@@ -239,17 +266,16 @@ class DetailView(View):
         fact = self._fact
         if self._answers:
             self.post_message(View.Act("answer"))
-        elif fact and fact.relative:
-            self._trail.append(fact.relative.task_id)
-            self.post_message(View.OpenTask(fact.relative.task_id))
+        elif fact and (other := fact.relative.task_id if fact.relative else fact.leads_to):
+            self._trail.append(other)
+            self.post_message(View.OpenTask(other))
         elif fact and fact.children_of:
             self.post_message(
                 View.ListTasks(TaskQuery(where=(Condition(field="parent", values=(fact.children_of,)),)))
             )
         elif fact and fact.title:
-            self.post_message(
-                View.ReadValue(fact.title, _stored(fact), fact.failure or fact.json or fact.log or "")
-            )
+            source = fact.failure or fact.json or fact.log or "\n".join(map(plain, stack_lines(fact.stack)))
+            self.post_message(View.ReadValue(fact.title, _stored(fact), source))
 
     def back(self) -> bool:
         """Return to the relative from which this task was opened."""
@@ -272,6 +298,8 @@ def _stored(fact: Fact | None) -> list[Cell]:
     """What is stored behind a line, in full."""
     if fact is None or not fact.title:
         return []
+    if fact.stack:
+        return stack_lines(fact.stack)
     found = (
         failure_view(fact.failure) if fact.failure is not None else json_view(fact.json) if fact.json else []
     )

@@ -12,14 +12,15 @@ from textual.containers import Horizontal, Vertical
 
 from dura.display import number, printable
 from dura.presentation import summary
-from dura.presentation.cells import FAINT, GLYPHS, STYLES, cell, plain
+from dura.presentation.cells import FAINT, GLYPHS, STYLES, Cell, cell, plain
 from dura.presentation.changes import Change, changes
 from dura.presentation.lists.queues import NAMES, NameTotal
 from dura.presentation.lists.workers import WORKERS
 from dura.presentation.printing import to_text
+from dura.presentation.problem import Problem, Severity
 from dura.presentation.table import CellContext, Column
 from dura.presentation.text import ago, at_least, compact
-from dura.presentation.verdict import Problem, all_is_well, problems
+from dura.presentation.verdict import alarms, all_is_well, problems
 from dura.records import Snapshot, TaskQuery, Want, WorkerRow
 from dura.records.requests import Period
 from dura.states import State
@@ -35,6 +36,9 @@ _CHANGE_COLUMNS: Final = (Column("AGO", 4, right=True), Column("CHANGED IN THE L
 _LINES_PER_PROBLEM: Final = 6
 """There is a line for a problem for each six lines of the screen."""
 
+_OVERLAP: Final = 6
+"""Characters of a cut line that the status line repeats."""
+
 
 class OverviewView(View):
     """The first thing to look at."""
@@ -43,7 +47,7 @@ class OverviewView(View):
         "What is wrong, the worst first. Then tasks by state, how many were completed and how many attempts "
         "failed, tasks by queue and name, and what changed in the last ten minutes. Larger screens also show "
         "how long tasks waited and ran (median and 95th percentile), and the workers.",
-        "enter  the list behind a problem or a change, or the tasks of a name    tab  the next table",
+        "enter  the task or list behind a problem or a change, or the tasks of a name    tab  the next table",
         "{other-way}  numbers of ten minutes, an hour or a day",
     )
 
@@ -51,7 +55,7 @@ class OverviewView(View):
         super().__init__(id=id)
         self.period: Period = "10m"
         """How far back numbers go."""
-        self._lines = {name: Line(id=name) for name in ("well", "totals", "words", "ready", "file")}
+        self._lines = {name: Line(id=name) for name in ("well", "more", "totals", "words", "ready", "file")}
         self._chart = Chart()
         self.problem_table = LiveTable[Problem](_PROBLEM_COLUMNS, empty="", id="problems")
         self.name_table = LiveTable[NameTotal](NAMES.columns, empty=NAMES.empty, id="names")
@@ -66,6 +70,7 @@ class OverviewView(View):
     def compose(self) -> ComposeResult:
         yield self._lines["well"]
         yield self.problem_table
+        yield self._lines["more"]
         yield self._lines["totals"]
         yield self._lines["words"]
         yield self._chart
@@ -113,11 +118,15 @@ class OverviewView(View):
         """The problems, or the line that there are none."""
         found = problems(snapshot, now)
         had_focus = self.problem_table.has_focus
+        lines = min(len(found), max(self.app.size.height // _LINES_PER_PROBLEM, 1))
         self.problem_table.show_rows([Row(each.key, (each.text,), each) for each in found], now)
-        lines = min(self.problem_table.row_count, max(self.app.size.height // _LINES_PER_PROBLEM, 1))
+        self._lines["more"].display = len(found) > lines
+        self._lines["more"].put(to_text(_counted(found, lines)))
+        self.problem_table.set_class(len(found) > lines, "-more")
         self.problem_table.styles.height = lines + 1
         self.problem_table.display = bool(lines)
-        self._lines["well"].display = not lines
+        self._lines["well"].display = not alarms(found)
+        self._lines["well"].set_class(bool(found), "-more")
         self._lines["well"].put(to_text((("", " "), *all_is_well(snapshot))))
         if had_focus and not lines:
             self.name_table.focus()
@@ -153,10 +162,7 @@ class OverviewView(View):
             return printable(f"worker {worker.worker_id}") if worker else ""
         if self.problem_table.has_focus:
             problem = self.problem_table.record
-            said = plain(problem.text) if problem else ""
-            room = self.size.width - 2
-            # The end of a line that is too long for its table is here.
-            return said if len(said) <= room else f"…{said[1 - room :]}"
+            return _rest_and_advice(problem, self.size.width - 2) if problem else ""
         total = self.name_table.record
         if total is None or not self.name_table.has_focus:
             return ""
@@ -164,13 +170,31 @@ class OverviewView(View):
         return printable(f"queue {total.queue}  {total.name}: {total.live:,} live, {ended:,} ended")
 
     def open(self) -> None:
-        """From a problem or a change to the list that shows more, from a name to its tasks."""
+        """From a problem to the task that causes it or, as from a change, to the list that shows more; from a name to its tasks."""
+        if self.problem_table.has_focus and (problem := self.problem_table.record) and problem.task_id:
+            self.post_message(View.OpenTask(problem.task_id))
+            return
         for table in (self.problem_table, self.change_table):
             if table.has_focus and (record := table.record) is not None:
                 self.post_message(View.ShowList(record.view, record.filter))
         if self.name_table.has_focus and self.name_table.record:
             total = self.name_table.record
             self.post_message(View.ListTasks(TaskQuery(queue=total.queue, name=total.name)))
+
+
+def _counted(found: list[Problem], shown: int) -> Cell:
+    """For example `3 more below, 1 of them critical`."""
+    critical = sum(each.severity is Severity.CRITICAL for each in found[shown:])
+    of_them = f", {critical} of them critical" if critical else ""
+    style = "bold red" if critical else "yellow" if alarms(found[shown:]) else FAINT
+    return cell(f" ↓ {len(found) - shown} more of {len(found)}{of_them}", style)
+
+
+def _rest_and_advice(problem: Problem, room: int) -> str:
+    """What helps, after the end of a line that is too long for its table."""
+    said, advice = plain(problem.text), f"→ {problem.advice}" if problem.advice else ""
+    rest = f"…{said[room - _OVERLAP :]}" if len(said) > room else "" if advice else said
+    return f"{rest}  {advice}".strip()
 
 
 def _next(period: Period) -> Period:

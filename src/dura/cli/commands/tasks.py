@@ -151,6 +151,8 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
         page.line(*progress)
     if family := family_progress(found.family):
         page.line(*family)
+    for line in detail.why_lines(found, now):
+        page.line(*line)
     page.line()
     for line in (error := error_lines(found, now)):
         page.line(*line)

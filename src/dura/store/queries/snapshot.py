@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Concatenate, ParamSpec
 
 from dura.records import Snapshot, StoreFile, Want
+from dura.states import LIVE
 from dura.store.queries.conditions import known_words
 from dura.store.queries.events import (
     approvals,
@@ -19,6 +21,7 @@ from dura.store.queries.events import (
 )
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import failed_tasks, failures
+from dura.store.queries.open_failures import open_failures
 from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
@@ -29,6 +32,7 @@ from dura.store.queries.steps import retrying_tasks
 from dura.store.queries.task_detail import task_detail
 from dura.store.queries.task_list import count_tasks, task_page
 from dura.store.queries.tasks import StepTotals, chosen_tasks, find_tasks, finished_steps, removable
+from dura.store.queries.why.holdups import Surroundings, holdups, why
 from dura.store.queries.workers import workers
 
 P = ParamSpec("P")
@@ -59,7 +63,9 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("leases", leases, want.leases, want.where)
     if want.sleepers:
         read("sleepers", sleepers, want.sleepers, want.where)
-    if want.deferred:
+    # The reasons of tasks depend on the pools, the workers and the queues.
+    reasons = want.holdups or want.task_id is not None
+    if want.deferred or reasons:
         read("deferred", deferred_tasks)
     if want.retrying:
         read("retrying", retrying_tasks)
@@ -88,14 +94,18 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("failure_groups", failure_groups, want.failure_groups, want.where)
     if want.failed_tasks is not None:
         read("failed_tasks", failed_tasks, want.failed_tasks)
-    if want.workers:
+    if want.workers or reasons:
         read("workers", workers)
-    if want.pools or want.workers:
+    if want.pools or want.workers or reasons:
         read("pools", pools)
     if want.registered:
         read("registered", registered_tasks)
-    if want.queues:
+    if want.queues or reasons:
         read("queues", queues, parts["counts"])
+    if want.holdups:
+        read("holdups", holdups, _surroundings(parts))
+    if want.open_failures:
+        read("open_failures", open_failures)
     if want.schedules and ("in_use" not in parts or "schedules" in parts["in_use"]):
         from dura.store.queries.schedules import schedules
 
@@ -111,6 +121,9 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         parts["matching"], parts["matching_capped"] = parts["matching"]
     if want.task_id is not None:
         read("task", task_detail, want.task_id, totals)
+        if parts["task"] is not None and parts["task"].task.state in LIVE:
+            with tx.part("task"):
+                parts["task"] = replace(parts["task"], why=why(tx, want.task_id, _surroundings(parts)))
     if want.namespaces:
         read("namespaces", namespaces)
     if want.namespace is not None and want.state_key is None:
@@ -147,6 +160,10 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         file=file,
         records_pools=tx.records_pools,
         counts_exact="counts" not in tx.truncated_parts,
-        truncated=tuple(tx.truncated_parts),
+        truncated=tuple(dict.fromkeys(tx.truncated_parts)),
         **parts,
     )
+
+
+def _surroundings(parts: dict[str, Any]) -> Surroundings:
+    return Surroundings(*(parts[name] for name in Surroundings._fields))

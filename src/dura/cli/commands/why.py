@@ -1,0 +1,63 @@
+"""The command that says why a task is not finished."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace
+
+from dura.cli import arguments
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import find_task
+from dura.cli.opening import open_monitor
+from dura.cli.output import note, say_json
+from dura.display import printable, short_id
+from dura.presentation import why as words
+from dura.presentation.cells import FAINT, plain
+from dura.presentation.documents import document
+from dura.presentation.text import ago
+from dura.records import Want
+
+
+def _why_arguments(parser: ArgumentParser) -> None:
+    arguments.add(parser, "id", "ID", "at least 4 characters of its id, or the whole id of one of its runs")
+    arguments.reveal(parser)
+
+
+@command(
+    name="why",
+    group=Group.SHOW,
+    summary="why a task is not finished",
+    about=(
+        "Says what a task waits for, what that waits for, and so on. If the chain ends at a step that takes long, "
+        "it prints where that is."
+    ),
+    takes="ID",
+    arguments=_why_arguments,
+    examples=("dura why orders.db 7f3a9c12", "dura why orders.db 7f3a9c12 --json | jq '.why[-1].cause'"),
+)
+def why(args: Namespace) -> Exit:
+    """Show the chain of a task's reasons."""
+    with open_monitor(args) as monitor:
+        task_id = find_task(monitor, args.id).task.task_id
+        snapshot = monitor.snapshot(Want(task_id=task_id))
+    if snapshot.task is None:
+        raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
+    task, chain, now = snapshot.task.task, snapshot.task.why, snapshot.taken_at
+    ended = f"{printable(task.name)} {short_id(task_id)} is {task.state}, since {ago(task.ended_at, now)} ago"
+    text = words.sentence(chain, now) or ((ended, ""),)
+    advice = words.advice(chain[-1]) if chain else ""
+    if args.json:
+        facts = {"task_id": task_id, "state": task.state, "text": plain(text), "advice": advice}
+        say_json(document(taken_at=now, **facts, why=chain, truncated=snapshot.truncated))
+        return Exit.DONE
+    from dura.presentation.printing import Page
+
+    if not snapshot.records_pools:
+        note("note: an older dura wrote this store, so idle pools and steps in progress are not known")
+    page = Page()
+    page.line(*text)
+    for line in words.stack_lines(chain[-1].stack) if chain else ():
+        page.line(("  ", ""), *line)
+    if advice:
+        page.line((f"→ {advice}", FAINT))
+    return Exit.DONE

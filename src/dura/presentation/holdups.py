@@ -1,0 +1,261 @@
+"""The ends of chains as problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Final
+
+from dura.display import number, plural, printable
+from dura.durations import duration
+from dura.presentation import why
+from dura.presentation.cells import Cell
+from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
+from dura.presentation.text import ago, countdown, rate, worker_process
+from dura.records import Cause, Holdup, PoolRow, Snapshot
+
+_LATE_SECONDS: Final = 5.0
+"""How long a run may wait for the first worker."""
+
+_LONG_WAIT_SECONDS: Final = 30.0
+"""How long a run may wait for a worker before its queue is said to fall behind."""
+
+_LONG_LINE_SECONDS: Final = 300.0
+"""How long a task may wait for a key before the line is mentioned."""
+
+_LONG_LINE: Final = 10
+"""From this length on, such a line is a warning if it stands still or grows."""
+
+MOST_RETRIES: Final = 10
+"""How many tasks may wait to be tried again before there is a line for them."""
+
+_WEIGHTS: Final = {
+    Cause.DEADLOCK: 880, Cause.NO_POOL: 850, Cause.BLOCKED_LOOP: 820, Cause.HUNG: 800, Cause.CRASHES: 760, Cause.NOT_TAKEN: 700,
+    Cause.CANNOT_RUN: 680, Cause.LEASE_EXPIRED: 650, Cause.WORKER_DIED: 600, Cause.PAUSED: 450,
+}  # fmt: skip
+
+_Words = tuple[Severity, Cell, str, str]
+"""With the view that shows more, and its filter."""
+
+
+def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A problem for each holdup that an operator should know of."""
+    for holdup in snapshot.holdups:
+        if holdup.end.cause in _WEIGHTS:
+            yield _trouble(holdup, snapshot, now)
+        elif holdup.chain[0].cause is Cause.KEY:
+            yield from _line(holdup, now)
+        elif holdup.chain[0].cause is Cause.RETRY:
+            yield from _retrying(holdup)
+        else:
+            yield from _backlog(holdup, snapshot, now)
+
+
+def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
+    end = holdup.end
+    of_queue = end.cause in (Cause.NO_POOL, Cause.NOT_TAKEN, Cause.PAUSED, Cause.CANNOT_RUN)
+    severity, text, view, line = (_of_waiting if of_queue else _of_running)(holdup, snapshot, now)
+    held_up = f"; holds up {bound(holdup.waiting, capped=holdup.capped)}" if holdup.waiting else ""
+    about = {Cause.HUNG: end.name, Cause.CANNOT_RUN: end.name}.get(
+        end.cause, end.queue if of_queue else end.subject
+    )
+    return Problem(
+        kind=Kind(end.cause.value),
+        severity=severity,
+        weight=_WEIGHTS[end.cause],
+        key=f"{end.cause} {about} {end.step.step_name if end.cause is Cause.HUNG and end.step else ''}".rstrip(),
+        text=(*text, (held_up, "bold")),
+        view=view,
+        filter=line,
+        task_id=None if of_queue or end.cause is Cause.WORKER_DIED else end.task_id,
+        tasks=holdup.tasks + holdup.waiting,
+        advice=why.advice(end),
+    )
+
+
+def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
+    end, tasks = holdup.end, holdup.tasks
+    name, lasted, process = (printable(end.name), "bold"), ago(end.since, now), worker_process(end.subject)
+    where = ((" in ", ""), *why.where(end.stack)) if end.stack else ()
+    by_name = field_filter("name", end.name)
+    if end.cause is Cause.HUNG:
+        step = f"{printable(end.step.step_name)}: " if end.step and end.step.step_name else ""
+        verb = " hangs, " if tasks == 1 else f": {number(tasks)} hang, "
+        text = (name, (verb, "bold red"), (f"{step}{lasted}", ""), *where, (why.usually(end), ""))
+        return Severity.CRITICAL if holdup.waiting else Severity.WARNING, text, "leases", by_name
+    if end.cause is Cause.BLOCKED_LOOP:
+        text = (
+            name,
+            (" blocks the event loop", "bold red"),
+            (f" of {printable(process)}: {lasted}", ""),
+            *where,
+        )
+        return Severity.CRITICAL, text, "leases", by_name
+    if end.cause is Cause.DEADLOCK:
+        circle = holdup.chain[-1 - (end.count or 1) :]
+        keys = [each.subject for each in circle if each.cause is Cause.KEY]
+        on = f" on key {printable(', '.join(dict.fromkeys(keys)))}" if keys else ""
+        names = printable(" → ".join(each.name for each in circle))
+        text = (("deadlock", "bold red"), (f" of {plural(end.count or 1, 'task')}{on}: {names}", ""))
+        return Severity.CRITICAL, text, "tasks", field_filter("id", end.task_id)
+    if end.cause is Cause.CRASHES:
+        others = f", as {'has' if tasks == 2 else 'have'} {plural(tasks - 1, 'other')}" if tasks > 1 else ""
+        lost = (f" has lost its worker {end.count} times{others}", "bold red")
+        text = (*why.who(end), lost, (f": {'one of them' if others else 'it'} may be what kills them", ""))
+        return Severity.CRITICAL, text, "leases", ""
+    if end.cause is Cause.LEASE_EXPIRED:
+        more = f" and {plural(tasks - 1, 'other')}" if tasks > 1 else ""
+        text = (
+            (f"a lease expired {lasted} ago", "bold red"),
+            (f", and no worker takes over {name[0]}{more}", ""),
+        )
+        return Severity.CRITICAL, text, "leases", ""
+    runs = "its run" if tasks == 1 else f"its {number(tasks)} runs"
+    others_live = any(each.presence != "gone" for each in snapshot.workers) or bool(living(snapshot))
+    when = f"within {countdown(end.until, now)}" if end.until and end.until > now else "now"
+    then = (
+        f"{runs} can be taken over {when}"
+        if others_live
+        else f"no other worker is known that could take over {runs}"
+    )
+    text = (
+        ("worker ", ""),
+        (printable(process), "bold"),
+        (" has died", "yellow" if others_live else "bold red"),
+    )
+    severity = Severity.WARNING if others_live else Severity.CRITICAL
+    return severity, (*text, (f": {then}", "")), "workers", text_filter(process)
+
+
+def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
+    end, tasks = holdup.end, number(holdup.tasks)
+    queue, of_queue = (printable(end.queue), "bold"), text_filter(end.queue)
+    is_late = seconds_since(end.since, now) >= _LATE_SECONDS
+    oldest = f"{tasks} waiting, the oldest {ago(end.since, now)}"
+    if end.cause is Cause.PAUSED:
+        by = f" by {printable(end.subject)}" if end.subject else ""
+        text: Cell = (
+            queue,
+            (f" is paused for {ago(end.since, now)}{by}", "yellow"),
+            (f": {tasks} waiting", ""),
+        )
+        return Severity.WARNING, text, "queues", of_queue
+    if end.cause is Cause.NOT_TAKEN:
+        text = (queue, (" stands still", "bold red"), (f": {oldest}, {why.not_taken(end)}", ""))
+        return Severity.CRITICAL, text, "queues", of_queue
+    if end.cause is Cause.CANNOT_RUN:
+        cannot = (f": no worker can run {plural(holdup.tasks, 'task')}", "bold red")
+        text = ((printable(end.name), "bold"), cannot, (f", {why.cannot_run(end)}", ""))
+        severity = Severity.CRITICAL if end.count or end.note else Severity.WARNING
+        return severity, text, "tasks", field_filter("name", end.name)
+    last = next((pool for pool in snapshot.pools if pool.pool_id == end.subject), None)
+    nobody = "no worker is running" if snapshot.pools else "no worker takes up tasks"
+    head: Cell = (("no worker serves ", "bold red"), queue) if end.count else ((nobody, "bold red"),)
+    need = oldest if is_late else f"{plural(holdup.tasks, 'task')} will need one"
+    # A pool that was stopped is usually started again before anything is due.
+    unexpected = last is None or last.presence == "gone"
+    severity = Severity.CRITICAL if is_late else Severity.WARNING if unexpected else Severity.NOTICE
+    return severity, (*head, (f": {need}{fate(last, now)}", "")), "queues", of_queue if end.count else ""
+
+
+def living(snapshot: Snapshot) -> list[PoolRow]:
+    """The pools that are not known to have ended."""
+    return [pool for pool in snapshot.pools if pool.presence in ("alive", "unknown")]
+
+
+def fate(pool: PoolRow | None, now: datetime) -> str:
+    """For example `; web1:90 has died`."""
+    if pool is None:
+        return ""
+    how = "has died" if pool.presence == "gone" else f"stopped {ago(pool.stopped_at, now)} ago"
+    return printable(f"; {pool.host}:{pool.pid} {how}")
+
+
+def _line(holdup: Holdup, now: datetime) -> Iterator[Problem]:
+    """For example `40 wait for key deploy:prod, the oldest 2h: deploy 7f3a has waited for 2h for an answer to “Go on?”`."""
+    first, end = holdup.chain[0], holdup.end
+    if seconds_since(holdup.waiting_since, now) < _LONG_LINE_SECONDS:
+        return
+    count = holdup.tasks + holdup.waiting
+    moves = end.cause in (Cause.RUNNING, Cause.READY) and not holdup.growing
+    piles_up = count >= _LONG_LINE and not moves
+    yield Problem(
+        kind=Kind.KEY_BACKLOG,
+        severity=Severity.WARNING if piles_up else Severity.NOTICE,
+        weight=560,
+        key=f"key {first.subject}",
+        text=(
+            (
+                f"{bound(count, capped=holdup.capped)} {'waits' if count == 1 else 'wait'} for key ",
+                "yellow" if piles_up else "",
+            ),
+            (printable(first.subject), "bold"),
+            (f", the oldest {ago(holdup.waiting_since, now)}: ", ""),
+            *why.sentence(holdup.chain[1:] or holdup.chain, now),
+        ),
+        view="sleeping",
+        filter=field_filter("name", first.name),
+        task_id=end.task_id,
+        tasks=count,
+        advice=why.advice(end) or ("raise the limit, or let its holders finish sooner" if piles_up else ""),
+    )
+
+
+def _retrying(holdup: Holdup) -> Iterator[Problem]:
+    end = holdup.end
+    if holdup.tasks >= MOST_RETRIES:
+        many = f"{bound(holdup.tasks, capped=holdup.capped)} tasks wait to be tried again"
+        yield Problem(
+            kind=Kind.RETRYING,
+            severity=Severity.WARNING,
+            weight=300,
+            key=f"retrying {end.name}",
+            text=(
+                (f"{printable(end.name)}: ", "bold"),
+                (many, "yellow"),
+                (f", {printable(end.note)}" if end.note else "", ""),
+            ),
+            view="sleeping",
+            filter=field_filter("name", end.name),
+            tasks=holdup.tasks,
+            advice="correct the cause, then wake them",
+        )
+
+
+def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """For example `mail is falling behind: 251 waiting, the oldest 2m 47s, +40/min`."""
+    first = holdup.chain[0]
+    queue = next((each for each in snapshot.queues if each.queue == first.queue), None)
+    if queue is None or seconds_since(queue.oldest_due, now) < _LONG_WAIT_SECONDS:
+        return
+    growth, left = queue.in_per_minute - queue.out_per_minute, queue.drain_seconds
+    severity, weight = Severity.WARNING, 400
+    if not queue.out_per_minute and first.cause is Cause.WORKERS_BUSY:
+        how, more = "waits for busy workers", ""
+    elif growth > 0:
+        how, more = "is falling behind", f", +{rate(growth)}/min"
+    else:
+        how, more = "is busy", f", done in about {duration(left)}" if left else ""
+        severity, weight = Severity.NOTICE, 100
+    if first.cause is Cause.QUEUE_LIMIT:
+        how = f"is at its limit of {queue.concurrency}"
+    waiting = (
+        f"{bound(queue.ready, capped=queue.ready_capped)} waiting, the oldest {ago(queue.oldest_due, now)}"
+    )
+    is_slow = len(holdup.chain) > 1 and seconds_since(holdup.end.since, now) >= _LONG_WAIT_SECONDS
+    yield Problem(
+        kind=Kind.BACKLOG,
+        severity=severity,
+        weight=weight,
+        key=f"queue {queue.queue}",
+        text=(
+            (printable(queue.queue), "bold"),
+            (f" {how}", "yellow" if severity is Severity.WARNING else ""),
+            (f": {waiting}{more}", ""),
+            *((("; ", ""), *why.sentence(holdup.chain[1:], now)) if is_slow else ()),
+        ),
+        view="queues",
+        filter=text_filter(queue.queue),
+        tasks=queue.ready,
+        advice="raise the limit of the queue" if first.cause is Cause.QUEUE_LIMIT else "start more workers",
+    )

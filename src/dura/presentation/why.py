@@ -1,0 +1,211 @@
+"""Why a task is not finished, in words."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+from dura.display import number, plural, printable, short_id
+from dura.durations import duration
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.text import ago, countdown, worker_process
+from dura.records import Cause, Reason, StackFrame
+
+_MOST_LINKS: Final = 8
+"""Of a longer chain, the middle is left out."""
+
+_LONGEST_NOTE: Final = 120
+
+_MOVING: Final = frozenset(
+    {Cause.RUNNING, Cause.READY, Cause.TIMER, Cause.RETRY, Cause.EVENT, Cause.QUESTION}
+)
+
+_ADVICE: Final = {
+    Cause.DEADLOCK: "cancel one task of the circle",
+    Cause.HUNG: "restart its worker, or cancel the task; a timeout on the step prevents this",
+    Cause.BLOCKED_LOOP: "restart its worker; await the call, or make it a step, which runs on a thread",
+    Cause.CRASHES: "cancel the task, and read the log of its worker",
+    Cause.WORKER_DIED: "start a worker, or release the task to another one",
+    Cause.LEASE_EXPIRED: "start a worker, or restart those that hang",
+    Cause.NO_POOL: "start a worker that serves its queue",
+    Cause.NOT_TAKEN: "check the queues and lanes of the workers, or restart them",
+    Cause.CANNOT_RUN: "start a worker with code that fits, or cancel the tasks",
+    Cause.PAUSED: "resume the queue",
+    Cause.QUESTION: "answer the question",
+    Cause.EVENT: "emit the event",
+}
+
+
+def sentence(chain: Sequence[Reason], now: datetime) -> Cell:
+    """For example `order 17 waits for key deploy:prod, held by release 9, which has been in step upload for 2h (usually 3s)`."""
+    if not chain:
+        return EMPTY
+    skipped = max(len(chain) - _MOST_LINKS, 0)
+    pieces = [*who(chain[0]), (" ", "")]
+    for index, reason in enumerate(chain[:-1]):
+        if skipped and _MOST_LINKS // 2 <= index < _MOST_LINKS // 2 + skipped:
+            if index == _MOST_LINKS // 2:
+                pieces += [
+                    (f"waits, through {plural(skipped - 1, 'other')}, for ", ""),
+                    *who(chain[index + skipped]),
+                ]
+                pieces.append((", which ", ""))
+            continue
+        following = chain[index + 1]
+        pieces += [*_link(reason), (" ", ""), *who(following)]
+        pieces.append((": " if following.cause is Cause.DEADLOCK else ", which ", ""))
+    return (*pieces, *predicate(chain[-1], now))
+
+
+def is_plain(chain: Sequence[Reason]) -> bool:
+    """Whether a chain says no more than the state of its task does."""
+    return not chain or (len(chain) == 1 and chain[0].cause in _MOVING and not chain[0].stack)
+
+
+def who(reason: Reason) -> Cell:
+    """The task that a reason is about."""
+    return (
+        (printable(reason.name), "bold"),
+        (f" {short_id(reason.task_id)}" if reason.task_id else "", FAINT),
+    )
+
+
+def advice(reason: Reason) -> str:
+    """The action that helps against the end of a chain; empty if there is only waiting."""
+    return _ADVICE.get(reason.cause, "")
+
+
+def _link(reason: Reason) -> Cell:
+    """What a task waits for, so that the name of the next task can follow."""
+    subject, count = (printable(reason.subject), "cyan"), reason.count or 1
+    held = (", held by" if count == 1 else f", whose {number(count)} slots are held, one by", "")
+    match reason.cause:
+        case Cause.KEY:
+            return (("waits for key ", ""), subject, held)
+        case Cause.QUEUE_LIMIT:
+            return (("waits for the limit of queue ", ""), (printable(reason.queue), "cyan"), held)
+        case Cause.WORKERS_BUSY:
+            busy = "the only one is busy with" if count == 1 else f"all {number(count)} are busy, one with"
+            return cell(f"waits for a worker: {busy}")
+        case Cause.LOOP:
+            return cell("waits for its event loop, held by")
+        case Cause.CHILDREN:
+            return cell("waits for its child")
+        case _:
+            return cell("waits for")
+
+
+def predicate(reason: Reason, now: datetime) -> Cell:
+    """The end of a chain, after the name of its task."""
+    subject, process = printable(reason.subject), printable(worker_process(reason.subject))
+    since = f" for {ago(reason.since, now)}" if reason.since else ""
+    left = countdown(reason.until, now) if reason.until and reason.until > now else ""
+    at_most, note = f", for at most {left} more" if left else "", _one_line(reason.note)
+    match reason.cause:
+        case Cause.RUNNING | Cause.HUNG:
+            return _working(reason, now)
+        case Cause.READY:
+            return cell("is due, and waits for the next free worker")
+        case Cause.TIMER:
+            return cell(f"sleeps{f' in step {subject}' if subject else ''} for another {left or '0s'}")
+        case Cause.RETRY:
+            what = f"calls step {subject} again" if subject else "is tried again"
+            return cell(f"{what} in {left or '0s'}{f', after {note}' if note else ''}")
+        case Cause.EVENT:
+            return (("waits for event ", ""), (subject, "cyan"), (at_most, ""))
+        case Cause.QUESTION:
+            return ((f"has waited{since} for an answer to ", ""), (f"“{note}”", "cyan"), (at_most, ""))
+        case Cause.PAUSED:
+            by = f" by {subject}" if subject else ""
+            return cell(f"waits in queue {printable(reason.queue)}, paused{since}{by}", "yellow")
+        case Cause.BLOCKED_LOOP:
+            return cell(f"has blocked the event loop of {process}{since}", "bold red")
+        case Cause.CRASHES:
+            return cell(f"has lost its worker {reason.count} times, and may be what kills them", "bold red")
+        case Cause.WORKER_DIED:
+            when = f"within {left}" if left else "now"
+            return cell(f"has lost its worker {process}; another can take over {when}", "yellow")
+        case Cause.LEASE_EXPIRED:
+            return cell(f"has had an expired lease{since}, and no worker takes over", "bold red")
+        case Cause.NO_POOL:
+            return cell(f"is due, but no worker serves queue {printable(reason.queue)}", "bold red")
+        case Cause.NOT_TAKEN:
+            return cell(f"has been due{since}, but {not_taken(reason)}", "bold red")
+        case Cause.CANNOT_RUN:
+            return cell(f"no worker can run: {cannot_run(reason)}", "bold red")
+        case Cause.DEADLOCK:
+            return cell(f"a deadlock{f', until a timeout in {left}' if left else ''}", "bold red")
+        case Cause.KEY | Cause.QUEUE_LIMIT | Cause.WORKERS_BUSY | Cause.LOOP | Cause.CHILDREN | Cause.TASK:
+            return (*_link(reason), (" a task that was not read", FAINT))
+        case Cause.UNKNOWN:
+            return cell("waits for more than was read", FAINT)
+
+
+def _working(reason: Reason, now: datetime) -> Cell:
+    hung = "bold red" if reason.cause is Cause.HUNG else ""
+    if reason.since is None:
+        return cell("is running")
+    lasted = (f" for {ago(reason.since, now)}", hung)
+    if reason.step and reason.step.step_name:
+        step = (printable(reason.step.step_name), "bold")
+        return (("has been in step ", hung), step, lasted, (attempt_of(reason), ""), (usually(reason), ""))
+    return (("has shown no progress" if hung else "has been running", hung), lasted, (usually(reason), ""))
+
+
+def attempt_of(reason: Reason) -> str:
+    """For example `, attempt 3 of 12`; empty for the first."""
+    step = reason.step
+    return (
+        f", attempt {step.attempt} of {step.attempts}"
+        if step and step.attempts and (step.attempt or 1) > 1
+        else ""
+    )
+
+
+def usually(reason: Reason) -> str:
+    """For example ` (usually 3s)`."""
+    return "" if reason.usual_seconds is None else f" (usually {duration(reason.usual_seconds)})"
+
+
+def not_taken(reason: Reason) -> str:
+    """That no worker takes tasks, though some could."""
+    return (
+        f"none of {plural(reason.count, 'idle worker')} takes them"
+        if reason.count
+        else "no worker takes them"
+    )
+
+
+def cannot_run(reason: Reason) -> str:
+    """Why no worker can run a task."""
+    return _one_line(reason.note).replace(f"{reason.name} has", "it has", 1) or "none knows this name"
+
+
+def _one_line(text: str) -> str:
+    line = " ".join(text.split())
+    return printable(line if len(line) <= _LONGEST_NOTE else f"{line[:_LONGEST_NOTE]}…")
+
+
+# --- stacks -----------------------------------------------------------------------------------------------------------
+
+
+def where(stack: Sequence[StackFrame]) -> Cell:
+    """The innermost line of the application's own code, for example `gateway.py:36, sock.recv(4096)`; empty if there is none."""
+    frame = next((each for each in reversed(stack) if each.own), stack[-1] if stack else None)
+    if frame is None:
+        return EMPTY
+    file = re.split(r"[\\/]", frame.path)[-1]
+    return ((printable(f"{file}:{frame.line}"), "cyan"), (f", {printable(frame.code or frame.function)}", ""))
+
+
+def stack_lines(stack: Sequence[StackFrame]) -> list[Cell]:
+    """A stack as Python prints it, the innermost call last. The frames of libraries are faint."""
+    lines: list[Cell] = []
+    for frame in stack:
+        place = printable(f"{frame.path}:{frame.line}")
+        lines.append(((place, "cyan" if frame.own else FAINT), (f" in {printable(frame.function)}", FAINT)))
+        if frame.code:
+            lines.append(cell(f"    {printable(frame.code)}", "bold" if frame.own else FAINT))
+    return lines

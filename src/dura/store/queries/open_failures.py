@@ -1,0 +1,95 @@
+"""Failed tasks that nobody has dealt with.
+
+A failure is dealt with if an operator has acknowledged it, or if the task's parent is responsible for it: the parent still waits
+for its group, or has received the failure and gone on, as after `try_map`. The child of a failed parent shares its fate.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+from dura.clock import add_seconds
+from dura.records import OpenFailures
+from dura.reserved import CHILDREN_ENDED
+from dura.states import OutcomeKind, State
+from dura.store.core.connection import Row
+from dura.store.core.counts import ERROR, MESSAGE
+from dura.store.core.statement import with_fragments
+from dura.store.queries.failures import NO_TYPE
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
+
+_DAY_SECONDS: Final = 86_400.0
+_BURST_SECONDS: Final = 300.0
+"""Longest time between two failures of a burst."""
+_MOST: Final = 2_000
+
+_PARENT_STATE: Final = "(SELECT p.state FROM tasks p WHERE p.task_id = t.parent_id)"
+
+_HANDLED: Final = f"""
+    t.parent_id IS NOT NULL AND COALESCE({_PARENT_STATE}, 'failed') != 'failed' AND (
+        EXISTS (SELECT 1 FROM waits w WHERE w.event_name = '{CHILDREN_ENDED}' || t.parent_id || '/' || t.parent_step @for_each_row)
+        OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.parent_id AND c.updated_at >= t.terminal_at AND c.kind = CASE
+            WHEN EXISTS (SELECT 1 FROM checkpoints s WHERE s.child_id = t.task_id @for_each_row)
+            THEN '{OutcomeKind.FAILED_RESULT}' ELSE '{OutcomeKind.FAILED_GROUP}' END @for_each_row))
+"""  # noqa: S608 - constants
+
+
+def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
+    """Return those of the last day by the type of their error: the latest burst of each, and then all before it."""
+    since = add_seconds(tx.now, -_DAY_SECONDS)
+    if "tasks_terminal" in tx.indexes:
+        order = "t.terminal_at >= :since ORDER BY t.terminal_at"
+    else:
+        order = "t.terminal_at IS NOT NULL ORDER BY t.rowid"
+    rows = tx.rows(
+        with_fragments(f"""
+        SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, {_PARENT_STATE} AS parent_state, {ERROR} AS type, {MESSAGE} AS message
+        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.last_attempt_run FROM tasks t
+              WHERE t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run
+              AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
+        CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.terminal_at >= :since
+        """),  # noqa: S608 - constants
+        {"since": since, "most": _MOST},
+    )
+    by_type: defaultdict[str, list[Row]] = defaultdict(list)
+    for row in sorted(_without_excused_children(rows), key=lambda row: str(row["terminal_at"]), reverse=True):
+        by_type[str(row["type"] or NO_TYPE)].append(row)
+    capped = len(rows) == _MOST or tx.truncated
+    return tuple(
+        _summary(kind, part, capped=capped) for kind, alike in by_type.items() for part in _split(alike)
+    )
+
+
+def _without_excused_children(rows: Sequence[Row]) -> list[Row]:
+    """Leave out those whose parents have failed too, and were dealt with. A parent that ended first may be too old to be here."""
+    kept = list(rows)
+    while True:
+        ids = {row["task_id"] for row in kept}
+        rest = [row for row in kept if row["parent_state"] != State.FAILED or row["parent_id"] in ids]
+        if len(rest) == len(kept):
+            return kept
+        kept = rest
+
+
+def _split(rows: Sequence[Row]) -> Iterator[Sequence[Row]]:
+    for index, (later, earlier) in enumerate(pairwise(moment_of(row["terminal_at"]) for row in rows), 1):
+        if later is None or earlier is None or (later - earlier).total_seconds() > _BURST_SECONDS:
+            yield from (rows[:index], rows[index:])
+            return
+    yield rows
+
+
+def _summary(kind: str, rows: Sequence[Row], *, capped: bool) -> OpenFailures:
+    return OpenFailures(
+        error_type=kind,
+        names=tuple(name for name, _ in Counter(str(row["task_name"]) for row in rows).most_common()),
+        tasks=len(rows),
+        capped=capped,
+        first_at=moment_of(rows[-1]["terminal_at"]),
+        latest_at=moment_of(rows[0]["terminal_at"]),
+        latest_error=": ".join(str(part) for part in (rows[0]["type"], rows[0]["message"]) if part),
+        alike=len({row["message"] for row in rows}) == 1,
+    )

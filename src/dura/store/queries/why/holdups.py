@@ -1,0 +1,227 @@
+"""The chain of one task, and the ends of all chains in groups.
+
+A store may have a million live tasks, so not all are read. Those that are due are counted by queue and name, and the first in
+the line for a key stands for all of it. A task that waits for a time, an event or an answer is only read if another waits for it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from dura.records import Cause, CountRow, DeferredTasks, Holdup, PoolRow, QueueRow, Reason, WorkerRow
+from dura.reserved import CHILDREN_ENDED, ENDED, LIMIT_EVENT
+from dura.states import State
+from dura.store.core.counts import ERROR, MESSAGE
+from dura.store.core.statement import with_fragments
+from dura.store.queries.read_transaction import ReadTransaction, distinct, moment_of
+from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain
+from dura.store.queries.why.live_tasks import LiveTasks
+
+_MOST_KEYS: Final = 300
+_MOST_IN_LINE: Final = 10_000
+_MOST_PARENTS: Final = 300
+"""Tasks that wait for their children, and as many that wait for another task."""
+_MOST_SLEEPERS: Final = 1_000
+
+_CHILDREN_OF_ONE: Final = 200
+_CHILDREN_OF_EACH: Final = 4
+
+_LAST: Final = chr(0x10FFFF)
+
+_IN_LINE: Final = "FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE @of_event"
+_FIRST_IN_LINE: Final = with_fragments(
+    f"SELECT w.event_name, w.task_id {_IN_LINE} ORDER BY @wait_order LIMIT 1"
+)
+
+
+class Surroundings(NamedTuple):
+    """The parts of a snapshot that the reasons depend on."""
+
+    counts: Sequence[CountRow]
+    queues: Sequence[QueueRow]
+    pools: Sequence[PoolRow]
+    workers: Sequence[WorkerRow]
+    deferred: Sequence[DeferredTasks]
+
+    def live_tasks(self, tx: ReadTransaction, children: int) -> LiveTasks:
+        """The running tasks, to which others can be added."""
+        return LiveTasks(
+            tx, children=children, queues=self.queues, pools=self.pools, workers=self.workers, deferred=self.deferred
+        )  # fmt: skip
+
+
+def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason, ...]:
+    """Return the chain of a task; empty if it has ended."""
+    live = around.live_tasks(tx, _CHILDREN_OF_ONE)
+    live.read([task_id])
+    return chain(live.nodes, task_id) if task_id in live.nodes else ()
+
+
+def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
+    """Return the ends that need an operator, the lines for keys and queues that lead to other ends, and tasks that wait to retry."""
+    live = around.live_tasks(tx, _CHILDREN_OF_EACH)
+    due = dict(_add_due(live, around))
+    lines = _lines(tx, live)
+    waiters = []
+    for prefix in (CHILDREN_ENDED, ENDED):
+        found = tx.rows(
+            "SELECT task_id FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name LIMIT ?",
+            (prefix, prefix + _LAST, _MOST_PARENTS),
+        )
+        live.is_partial |= len(found) == _MOST_PARENTS
+        waiters += [row[0] for row in found]
+    live.read([*lines, *waiters])
+    groups: dict[object, Holdup] = {}
+    for name in live.nodes:
+        reasons = chain(live.nodes, name)
+        tasks = due.get(name) or lines.get(name) or int(not _is_counted_elsewhere(reasons))
+        if (key := _group_of(reasons, is_line=name in due or name in lines)) is not None:
+            holdup = _holdup(reasons, tasks, capped=name in lines and tasks == _MOST_IN_LINE)
+            if name in lines and reasons[-1].cause not in TROUBLE:
+                holdup = replace(holdup, growing=_has_grown(tx, reasons))
+            groups[key] = _merged(groups[key], holdup) if key in groups else holdup
+    retries = _retries(tx)
+    tx.truncated |= live.is_partial
+    return (*(each for each in groups.values() if each.tasks or each.waiting), *retries)
+
+
+def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]:
+    """Add a node for the tasks of each queue and name that want a worker, or have none. Yields their names and sizes."""
+    pending: Counter[tuple[str, str]] = Counter()
+    waiting: Counter[tuple[str, str]] = Counter()
+    for row in around.counts:
+        if row.state in (State.PENDING, State.SLEEPING):
+            waiting[row.queue, row.name] += row.count
+            pending[row.queue, row.name] += row.count if row.state == State.PENDING else 0
+    queues = {queue.queue: queue for queue in around.queues}
+    # The names of sleeping tasks that are due are not known.
+    pending.update({(queue.queue, ""): queue.ready - queue.pending for queue in around.queues})
+    for (queue, name), count in pending.items():
+        row = queues.get(queue)
+        wait = live.ready.wait_of("", name, queue, row.oldest_due if row else None)
+        if wait.reason.cause is not Cause.PAUSED and (unserved := live.ready.unserved(queue, name)):
+            wait, count = Wait(unserved), waiting[queue, name]
+        if count > 0:
+            live.nodes[f"{queue}\0{name}"] = Node([wait])
+            yield f"{queue}\0{name}", count
+
+
+def _lines(tx: ReadTransaction, live: LiveTasks) -> dict[str, int]:
+    """The first task in the line for each key, and the length of the line."""
+    keys = f"waits WHERE event_name >= '{LIMIT_EVENT}' AND event_name < '{LIMIT_EVENT}{_LAST}'"
+    events = [(event,) for event in distinct(tx, "event_name", keys, _MOST_KEYS)]
+    live.is_partial |= len(events) == _MOST_KEYS
+    length = "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w"
+    lengths = dict(zip(events, tx.counts(length, [(*each, _MOST_IN_LINE) for each in events]), strict=True))
+    return {
+        task_id: lengths.get((event,)) or 1 for event, task_id in tx.rows_for_each(_FIRST_IN_LINE, events)
+    }
+
+
+def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
+    """Whether a task is among those that a line, or the node of a queue and name, stands for."""
+    in_line = (
+        Cause.KEY,
+        Cause.QUEUE_LIMIT,
+        Cause.WORKERS_BUSY,
+        Cause.READY,
+        Cause.NOT_TAKEN,
+        Cause.PAUSED,
+        Cause.CANNOT_RUN,
+    )
+    first, end = reasons[0], reasons[-1]
+    return first.cause in in_line or (end.cause is Cause.NO_POOL and first.queue == end.queue)
+
+
+def _group_of(reasons: Sequence[Reason], *, is_line: bool) -> object:
+    """What a chain has in common with the others of its holdup; None if it belongs to none."""
+    first, end = reasons[0], reasons[-1]
+    if end.cause not in TROUBLE:
+        return (
+            None if not is_line else (Cause.KEY, first.subject) if first.cause is Cause.KEY else first.queue
+        )
+    process = end.subject.rpartition(":")[0]
+    common = {
+        Cause.HUNG: (end.name, end.step.step_name if end.step else ""),
+        Cause.BLOCKED_LOOP: process,
+        Cause.WORKER_DIED: process,
+        Cause.DEADLOCK: end.subject,
+        Cause.CANNOT_RUN: end.name,
+        Cause.NO_POOL: end.queue if end.count else None,
+        Cause.PAUSED: end.queue,
+        Cause.NOT_TAKEN: end.queue,
+    }
+    return end.cause, common.get(end.cause)
+
+
+def _holdup(reasons: tuple[Reason, ...], tasks: int, *, capped: bool) -> Holdup:
+    end = reasons[-1]
+    if end.cause is Cause.DEADLOCK:
+        own = int(end.task_id == reasons[0].task_id and tasks > 0)
+    else:
+        own = tasks if len(reasons) == 1 else 0
+    return Holdup(
+        chain=reasons, tasks=own, waiting=tasks - own, waiting_since=reasons[0].since, capped=capped
+    )
+
+
+def _merged(one: Holdup, other: Holdup) -> Holdup:
+    def telling(holdup: Holdup) -> tuple[bool, float, int]:
+        """The chain to show: that to the end which has lasted longest, and of those the longest."""
+        since = holdup.end.since
+        return since is not None, -since.timestamp() if since else 0.0, len(holdup.chain)
+
+    return Holdup(
+        chain=max(one, other, key=telling).chain,
+        tasks=one.tasks + other.tasks,
+        waiting=one.waiting + other.waiting,
+        waiting_since=min(filter(None, (one.waiting_since, other.waiting_since)), default=None),
+        capped=one.capped or other.capped,
+    )
+
+
+def _has_grown(tx: ReadTransaction, reasons: Sequence[Reason]) -> bool:
+    """Whether a task has joined the line for a key since the holder that its chain leads to has started."""
+    if reasons[0].cause is not Cause.KEY or len(reasons) < 2:
+        return False
+    row = tx.first(
+        """
+        SELECT (SELECT t.enqueue_at FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id
+                WHERE w.rowid = (SELECT max(rowid) FROM waits WHERE event_name = ?)), first_started_at
+        FROM tasks WHERE task_id = ?
+        """,
+        (f"{LIMIT_EVENT}{reasons[0].subject}", reasons[1].task_id),
+    )
+    joined, started = map(moment_of, row or (None, None))
+    return joined is not None and started is not None and joined > started
+
+
+def _retries(tx: ReadTransaction) -> list[Holdup]:
+    """The tasks of each name that wait for another attempt after a failure, among the sleepers that are due next."""
+    rows = tx.rows(
+        """
+        SELECT t.task_id, t.task_name, t.queue, t.attempts, r.available_at
+        FROM (SELECT task_id, available_at, sleep_cause, started_at FROM runs WHERE state = 'sleeping' ORDER BY available_at LIMIT ?) r
+        CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.sleep_cause = 'backoff' AND r.started_at IS NULL
+        """,
+        (_MOST_SLEEPERS,),
+    )
+    sizes = Counter(row["task_name"] for row in rows)
+    found = []
+    for task_id, name, queue, attempts, due in {row["task_name"]: row for row in reversed(rows)}.values():
+        failed = tx.first(
+            f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE r.task_id = ? AND r.attempt = ? - 1",  # noqa: S608 - constants
+            (task_id, attempts),
+        )
+        note = ": ".join(str(part) for part in failed or () if part)
+        until: datetime | None = moment_of(due)
+        end = Reason(
+            cause=Cause.RETRY, task_id=str(task_id), name=str(name), queue=str(queue), note=note, until=until
+        )
+        capped = len(rows) == _MOST_SLEEPERS
+        found.append(Holdup(chain=(end,), tasks=sizes[name], waiting=0, waiting_since=None, capped=capped))
+    return found

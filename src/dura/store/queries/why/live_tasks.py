@@ -1,0 +1,186 @@
+"""Reads live tasks, then those that they wait for, and so on."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dura.records import Cause, Condition, DeferredTasks, PoolRow, QueueRow, Reason, WorkerRow
+from dura.reserved import ALL_EVENTS, LIMIT_STEP, WaitKind, wait_target
+from dura.states import SleepCause, State
+from dura.store.core.connection import Row
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.queries.questions import question_in
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.runs import leases
+from dura.store.queries.steps import RESUMES_AT, next_retries
+from dura.store.queries.why.chains import Node, Wait, decide
+from dura.store.queries.why.ready import ReadyTasks
+from dura.store.queries.why.running import RunningTasks
+
+_MOST_RUNNING: Final = 2_000
+_MOST_TASKS: Final = 4_000
+"""How many other tasks are read."""
+_MOST_LINKS: Final = 100
+"""The length of the longest chain."""
+_MOST_WAITS: Final = 200
+"""Of one task, and holders of one key."""
+
+_UNREAD: Final = ""
+"""In place of tasks that were not read."""
+
+_TASKS: Final = f"""
+    SELECT t.task_id, t.task_name, t.queue, t.parent_id, t.parent_step, t.limit_count, t.enqueue_at,
+           r.state, r.sleep_cause, r.wake_event, r.available_at, r.unfit, {RESUMES_AT}
+    FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value CROSS JOIN runs r ON r.run_id = t.last_attempt_run
+    WHERE t.terminal_at IS NULL
+"""  # noqa: S608 - constants
+
+_WAITS: Final = f"SELECT * FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL LIMIT ?"  # noqa: S608 - constants
+
+_CAUSES: Final = {
+    WaitKind.EVENT: Cause.EVENT, WaitKind.SLEEP: Cause.TIMER, WaitKind.POLL: Cause.TIMER, WaitKind.ANSWER: Cause.QUESTION,
+    WaitKind.TASK: Cause.TASK, WaitKind.CHILDREN: Cause.CHILDREN, WaitKind.LIMIT: Cause.KEY, WaitKind.SEVERAL: Cause.UNKNOWN,
+}  # fmt: skip
+
+
+class LiveTasks:
+    """The running tasks of a store, and any others that are asked for, as nodes of `chains`.
+
+    Args:
+        tx: The store.
+        children: How many live children of a group are read, besides those that are known for another reason.
+        queues: As `queries.queues` returns them, like `pools`, `workers` and `deferred`.
+        pools: See above.
+        workers: See above.
+        deferred: See above.
+    """
+
+    def __init__(
+        self,
+        tx: ReadTransaction,
+        *,
+        children: int,
+        queues: Sequence[QueueRow],
+        pools: Sequence[PoolRow],
+        workers: Sequence[WorkerRow],
+        deferred: Sequence[DeferredTasks],
+    ) -> None:
+        self._tx, self._children = tx, children
+        held = leases(tx, _MOST_RUNNING)
+        self.is_partial = len(held) == _MOST_RUNNING
+        """Whether a limit has kept tasks from being read."""
+        self._running = RunningTasks(tx, held, pools)
+        waits = [(lease, self._running.wait_of(lease)) for lease in held]
+        self.ready = ReadyTasks(
+            tx.moment, queues=queues, pools=pools, workers=workers, deferred=deferred, running=self._running, held=waits
+        )  # fmt: skip
+        self.nodes = {lease.task_id: Node([wait]) for lease, wait in waits}
+        self._asked: set[str] = {_UNREAD}
+        self._holders: dict[str, list[str]] = {}
+        self._members: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        """The live children that were read, by parent and step."""
+        self._stuck = [lease.task_id for lease, wait in waits if wait.reason.cause is not Cause.RUNNING]
+
+    def read(self, task_ids: Iterable[str]) -> None:
+        """Add these tasks, if they live, and all that they wait for. Then decide the nodes."""
+        # Those that are stuck have nodes already, but their parents are not known yet.
+        wanted = [*task_ids, *self._stuck]
+        for _ in range(_MOST_LINKS):
+            new = [each for each in dict.fromkeys(wanted) if each not in self._asked]
+            new = new[: max(_MOST_TASKS - len(self._asked), 0)]
+            if not new:
+                break
+            self._asked.update(new)
+            wanted = self._add(self._tx.rows(_TASKS, (json.dumps(new),)))
+        self.is_partial |= any(each not in self._asked for each in wanted)
+        decide(self.nodes)
+
+    def _add(self, rows: Sequence[Row]) -> list[str]:
+        """Make nodes of these tasks. Returns the tasks that they wait for."""
+        tx = self._tx
+        parked = [row for row in rows if row["wake_event"] is not None and str(row["available_at"]) > tx.now]
+        waits: defaultdict[str, list[Row]] = defaultdict(list)
+        for wait in tx.rows_for_each(_WAITS, [(row["task_id"], _MOST_WAITS) for row in parked]):
+            waits[wait["task_id"]].append(wait)
+        retries = next_retries(tx, rows)
+        added = []
+        for row in rows:
+            if row["parent_id"] is not None:
+                self._members[row["parent_id"], row["parent_step"]].append(row["task_id"])
+            if row["task_id"] not in self.nodes:
+                retry = retries.get(row["task_id"])
+                node = self._node(
+                    row, waits[row["task_id"]], (retry.step_name, retry.reason) if retry else None
+                )
+                self.nodes[row["task_id"]] = node
+                added += node.waits
+        groups = [
+            (each.reason.task_id, each.reason.subject)
+            for each in added
+            if each.reason.cause is Cause.CHILDREN
+        ]
+        children = tx.rows_for_each(
+            "SELECT task_id FROM tasks WHERE parent_id = ? AND parent_step = ? AND terminal_at IS NULL LIMIT ?",
+            [(*group, self._children) for group in groups],
+        )
+        return [*(other for each in added for other in each.others), *(child[0] for child in children)]
+
+    def _node(self, row: Row, waits: Sequence[Row], retry: tuple[str, str] | None) -> Node:
+        task_id, name, queue = str(row["task_id"]), str(row["task_name"]), str(row["queue"])
+        due, event = moment_of(row["available_at"]), row["wake_event"]
+        reason = Reason(cause=Cause.TIMER, task_id=task_id, name=name, queue=queue, until=due)
+        if row["state"] == State.RUNNING:
+            found = leases(self._tx, 1, (Condition(field="id", values=(task_id,)),))
+            return Node(
+                [self._running.wait_of(found[0]) if found else Wait(replace(reason, cause=Cause.UNKNOWN))]
+            )
+        if row["state"] == State.PENDING or str(row["available_at"]) <= self._tx.now:
+            return Node([self.ready.wait_of(task_id, name, queue, due)])
+        if row["sleep_cause"] == SleepCause.DEFERRED:
+            return Node([Wait(replace(reason, cause=Cause.CANNOT_RUN, note=str(row["unfit"] or "")))])
+        if row["sleep_cause"] == SleepCause.BACKOFF:
+            step, note = retry or ("", "")
+            return Node([Wait(replace(reason, cause=Cause.RETRY, subject=step, note=note))])
+        if event is None:
+            return Node([Wait(reason)])
+        several = wait_target(str(event)).kind is WaitKind.SEVERAL
+        own = [
+            wait
+            for wait in waits
+            if wait["step_name"] != LIMIT_STEP and (several or wait["event_name"] == event)
+        ]
+        found_waits = [self._wait(row, reason, str(wait["event_name"]), wait) for wait in own]
+        if len(waits) == _MOST_WAITS:
+            found_waits.append(Wait(replace(reason, cause=Cause.UNKNOWN)))
+        return Node(found_waits or [self._wait(row, reason, str(event), None)], needs_all=event == ALL_EVENTS)
+
+    def _wait(self, task: Row, reason: Reason, event: str, wait: Row | None) -> Wait:
+        kind, subject = wait_target(event)
+        reason = replace(reason, cause=_CAUSES[kind], subject=subject)
+        if kind is WaitKind.TASK:
+            return Wait(reason, [subject])
+        if kind is WaitKind.CHILDREN:
+            return Wait(reason, self._members[reason.task_id, subject], needs_all=True)
+        if kind is WaitKind.LIMIT:
+            count = task["limit_count"] if isinstance(task["limit_count"], int) else None
+            return Wait(
+                replace(reason, since=moment_of(task["enqueue_at"]), count=count), self._holders_of(subject)
+            )
+        if wait is not None and kind is not WaitKind.EVENT:
+            reason = replace(reason, subject=str(wait["step_name"]))
+        if wait is not None and (question := question_in(wait)) is not None:
+            reason = replace(reason, note=question.text, since=question.asked_at)
+        return Wait(reason)
+
+    def _holders_of(self, key: str) -> list[str]:
+        if key not in self._holders:
+            rows = self._tx.rows(
+                "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL LIMIT ?",
+                (key, _MOST_WAITS),
+            )
+            self._holders[key] = sorted(row[0] for row in rows) + [_UNREAD] * (len(rows) == _MOST_WAITS)
+        return self._holders[key]

@@ -1,0 +1,124 @@
+"""Why no worker has taken a task that is due."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from dura.records import Cause, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
+from dura.store.queries.why.chains import Wait, rank
+from dura.store.queries.why.running import LATE_SECONDS, RunningTasks
+
+LONG_WAIT_SECONDS: Final = 30.0
+"""How long a run may wait for a worker before its queue is said to fall behind."""
+
+
+class ReadyTasks:
+    """The reasons of tasks that want a worker.
+
+    A worker that has not registered may serve any queue and know any name. As long as one may be alive, nothing is said to
+    lack a pool.
+    """
+
+    def __init__(
+        self,
+        now: datetime,
+        *,
+        queues: Sequence[QueueRow],
+        pools: Sequence[PoolRow],
+        workers: Sequence[WorkerRow],
+        deferred: Sequence[DeferredTasks],
+        running: RunningTasks,
+        held: Sequence[tuple[Lease, Wait]],
+    ) -> None:
+        self._now, self._running = now, running
+        self._queues = {queue.queue: queue for queue in queues}
+        self._pools = pools
+        self._living = [pool for pool in pools if pool.presence in ("alive", "unknown")]
+        registered = {worker for pool in pools for worker in pool.worker_ids}
+        self._strangers = [
+            each for each in workers if each.presence != "gone" and each.worker_id not in registered
+        ]
+        self._deferred = {each.name: each for each in deferred}
+        self._by_worker: defaultdict[str, list[Reason]] = defaultdict(list)
+        self._by_queue: defaultdict[str, list[Reason]] = defaultdict(list)
+        for lease, wait in held:
+            self._by_worker[lease.worker_id].append(wait.reason)
+            self._by_queue[lease.queue].append(wait.reason)
+        self._known: dict[tuple[str, str], Wait] = {}
+
+    def unserved(self, queue: str, name: str) -> Reason | None:
+        """Why no worker could run a task even if it were due; None if one may."""
+        row = self._queues.get(queue)
+        due = row.oldest_due if row else None
+        reason = Reason(cause=Cause.NO_POOL, task_id="", name=name, queue=queue, since=due)
+        if (deferred := self._deferred.get(name)) is not None:
+            return replace(reason, cause=Cause.CANNOT_RUN, note=deferred.unfit or "", count=deferred.tasks)
+        serving = [pool for pool in self._living if pool.serves(queue)]
+        if self._strangers or not (self._pools or self._age(due) >= LATE_SECONDS):
+            return None
+        if not serving:
+            last = next((pool for pool in self._pools if pool.serves(queue)), None)
+            return replace(reason, subject=last.pool_id if last else "", count=len(self._living))
+        if name and not any(name in pool.task_names for pool in serving):
+            return replace(reason, cause=Cause.CANNOT_RUN)
+        return None
+
+    def wait_of(self, task_id: str, name: str, queue: str, since: datetime | None) -> Wait:
+        """What a task that is due waits for. Without a name, that is any task of the queue."""
+        if (queue, name) not in self._known:
+            self._known[queue, name] = self._wait(queue, name)
+        wait = self._known[queue, name]
+        since = wait.reason.since if wait.reason.cause is Cause.PAUSED else since
+        return Wait(replace(wait.reason, task_id=task_id, since=since), wait.others)
+
+    def _wait(self, queue: str, name: str) -> Wait:
+        row = self._queues.get(queue)
+        reason = Reason(cause=Cause.READY, task_id="", name=name, queue=queue)
+        if row is None:
+            return Wait(reason)
+        if row.paused_at is not None:
+            return Wait(replace(reason, cause=Cause.PAUSED, subject=row.paused_by or "", since=row.paused_at))
+        if (unserved := self.unserved(queue, name)) is not None:
+            return Wait(unserved)
+        if row.concurrency is not None and row.running >= row.concurrency:
+            return _behind(
+                replace(reason, cause=Cause.QUEUE_LIMIT, count=row.concurrency), self._by_queue[queue]
+            )
+        pools = [each for each in self._living if each.serves(queue) and name in ("", *each.task_names)]
+        rooms = [self._room(pool, name) for pool in pools]
+        rooms += [(1, self._by_worker[worker.worker_id]) for worker in self._strangers]
+        idle = sum(max(slots - len(taken), 0) for slots, taken in rooms)
+        if rooms and not idle:
+            busy = replace(reason, cause=Cause.WORKERS_BUSY, count=sum(slots for slots, _ in rooms))
+            return _behind(busy, [each for _, taken in rooms for each in taken])
+        stands = not (row.out_per_minute or row.running) and self._age(row.oldest_due) >= LONG_WAIT_SECONDS
+        if stands and all(self._age(pool.started_at) >= LATE_SECONDS for pool in pools):
+            return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=idle if pools else None))
+        return Wait(reason)
+
+    def _room(self, pool: PoolRow, name: str) -> tuple[int, list[Reason]]:
+        """How many such tasks a pool can run at once, and those that take up that room."""
+        held = [each for worker in pool.worker_ids for each in self._by_worker[worker]]
+        on_threads = [each for each in held if each.name not in pool.async_names]
+        # Threads claim the async tasks too.
+        if name not in pool.async_names or len(on_threads) >= len(pool.worker_ids):
+            return len(pool.worker_ids), on_threads
+        on_loop = [each for each in held if each.name in pool.async_names]
+        if self._running.is_blocked(pool):
+            return len(on_loop), on_loop
+        return pool.concurrency or 0, on_loop
+
+    def _age(self, moment: datetime | None) -> float:
+        return 0.0 if moment is None else (self._now - moment).total_seconds()
+
+
+def _behind(reason: Reason, running: Sequence[Reason]) -> Wait:
+    """A wait for any of these running tasks. It leads to the one that is most likely to end."""
+    ranks: Mapping[str, int] = {
+        each.task_id: rank(Cause.BLOCKED_LOOP if each.cause is Cause.LOOP else each.cause) for each in running
+    }
+    return Wait(reason, [min(ranks, key=ranks.__getitem__)] if ranks else [])

@@ -1,0 +1,143 @@
+"""Whether a running task makes progress."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from dura.records import Cause, Lease, PoolRow, Reason
+from dura.states import State
+from dura.store.queries.presence import presences
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.recent import ended_tasks
+from dura.store.queries.why.chains import Wait
+
+LATE_SECONDS: Final = 5.0
+"""How long an expired lease may wait for the next claim, and any run for the first worker."""
+
+_SLOW_SECONDS: Final = 60.0
+"""No step hangs before this time."""
+
+_TIMES_THE_USUAL: Final = 3
+"""A step hangs after this many times what nine tenths of the same steps took."""
+
+_WITHOUT_HISTORY_SECONDS: Final = 300.0
+"""When a step hangs of which no finished one is known."""
+
+_BLOCKED_SECONDS: Final = 5.0
+
+_MANY_CRASHES: Final = 3
+"""After how many lost workers a task is suspected of killing them."""
+
+_LATEST_TASKS: Final = 2_000
+_TASKS_PER_NAME: Final = 20
+_STEPS_PER_TASK: Final = 200
+
+
+class RunningTasks:
+    """The reasons of running tasks."""
+
+    def __init__(self, tx: ReadTransaction, leases: Sequence[Lease], pools: Sequence[PoolRow]) -> None:
+        self._tx = tx
+        self._pool_of = {worker: pool for pool in reversed(pools) for worker in pool.worker_ids}
+        self._present = presences(tx, {lease.worker_id for lease in leases})
+        self._most_crashes = max((lease.reclaims for lease in leases), default=0)
+        self._completed: dict[str, list[tuple[str, datetime | None, datetime | None]]] | None = None
+        self._times: dict[str, dict[str, list[float]]] = {}
+
+    def wait_of(self, lease: Lease) -> Wait:
+        """What keeps a task that has a worker from finishing."""
+        step = next((each for each in lease.in_progress if each.step_name), None)
+        step = step or next(iter(lease.in_progress), None)
+        reason = Reason(
+            cause=Cause.RUNNING,
+            task_id=lease.task_id,
+            name=lease.name,
+            queue=lease.queue,
+            subject=lease.worker_id,
+            since=step.since if step else lease.held_since if lease.held_exact else None,
+            step=step,
+            stack=step.stack if step else (),
+        )
+        pool = self._pool_of.get(lease.worker_id)
+        if self._age(lease.expires_at) >= LATE_SECONDS:
+            return Wait(replace(reason, cause=Cause.LEASE_EXPIRED, since=lease.expires_at))
+        # The other runs of a process die with the one that kills it, but less often.
+        if lease.reclaims == self._most_crashes >= _MANY_CRASHES and self._age(reason.since) < _SLOW_SECONDS:
+            return Wait(replace(reason, cause=Cause.CRASHES, count=lease.reclaims))
+        if self._present.get(lease.worker_id) == "gone":
+            return Wait(replace(reason, cause=Cause.WORKER_DIED, until=lease.expires_at))
+        if pool is not None and lease.name in pool.async_names and self.is_blocked(pool):
+            assert pool.blocked is not None
+            blocked = replace(reason, since=pool.blocked.since, stack=pool.blocked.stack)
+            if pool.blocked.task_id in (None, lease.task_id):
+                return Wait(replace(blocked, cause=Cause.BLOCKED_LOOP))
+            return Wait(replace(blocked, cause=Cause.LOOP), [pool.blocked.task_id or ""])
+        return Wait(self._judged(lease, reason))
+
+    def is_blocked(self, pool: PoolRow) -> bool:
+        """Whether the event loop of a pool has stood still for long."""
+        return pool.blocked is not None and self._age(pool.blocked.since) >= _BLOCKED_SECONDS
+
+    def _judged(self, lease: Lease, reason: Reason) -> Reason:
+        """`HUNG` if the task has shown no progress for unusually long."""
+        if self._age(reason.since) < _SLOW_SECONDS:
+            return reason
+        name = reason.step.step_name if reason.step else ""
+        signs = [reason.since, lease.progress.at if lease.progress else None]
+        if not name:
+            signs.append(self._last_step_at(lease.task_id))
+        quiet_since = max(sign for sign in signs if sign is not None)
+        if self._age(quiet_since) < _SLOW_SECONDS:
+            return reason
+        times = sorted(self._times_of(lease.name).get(name, ()))
+        usual = times[len(times) // 2] if times else None
+        longest = _TIMES_THE_USUAL * times[len(times) * 9 // 10] if times else _WITHOUT_HISTORY_SECONDS
+        if self._age(quiet_since) < longest:
+            return replace(reason, usual_seconds=usual)
+        return replace(reason, cause=Cause.HUNG, since=quiet_since, usual_seconds=usual)
+
+    def _age(self, moment: datetime | None) -> float:
+        return 0.0 if moment is None else (self._tx.moment - moment).total_seconds()
+
+    def _last_step_at(self, task_id: str) -> datetime | None:
+        row = self._tx.first("SELECT max(updated_at) FROM checkpoints WHERE task_id = ?", (task_id,))
+        return moment_of(row[0]) if row else None
+
+    def _times_of(self, name: str) -> dict[str, list[float]]:
+        """How long each step took in the latest completed tasks of a name. Those without steps have the empty step."""
+        if name in self._times:
+            return self._times[name]
+        times: defaultdict[str, list[float]] = defaultdict(list)
+        tasks = self._completed_tasks().get(name, [])[:_TASKS_PER_NAME]
+        steps: defaultdict[str, list[tuple[datetime, str]]] = defaultdict(list)
+        for task_id, step, at in self._tx.rows(
+            "SELECT c.task_id, c.checkpoint_name, c.updated_at FROM json_each(?) pick CROSS JOIN checkpoints c "
+            "ON c.task_id = pick.value LIMIT ?",
+            (json.dumps([task_id for task_id, _, _ in tasks]), _TASKS_PER_NAME * _STEPS_PER_TASK),
+        ):
+            if (finished := moment_of(at)) is not None:
+                steps[task_id].append((finished, step))
+        for task_id, began, ended in tasks:
+            if began is not None and ended is not None:
+                previous = began
+                for finished, step in sorted(steps[task_id]) or [(ended, "")]:
+                    times[step].append(max((finished - previous).total_seconds(), 0.0))
+                    previous = finished
+        self._times[name] = times
+        return times
+
+    def _completed_tasks(self) -> dict[str, list[tuple[str, datetime | None, datetime | None]]]:
+        if self._completed is None:
+            self._completed = defaultdict(list)
+            columns = "t.task_id, t.task_name, t.first_started_at, t.attempts"
+            for row in ended_tasks(self._tx, columns, State.COMPLETED, limit=_LATEST_TASKS):
+                # The time of a step that was tried again includes its pauses.
+                if row["attempts"] == 1:
+                    times = moment_of(row["first_started_at"]), moment_of(row["terminal_at"])
+                    self._completed[row["task_name"]].append((row["task_id"], *times))
+        return self._completed
