@@ -218,6 +218,8 @@ class Dura:
                 was=check_optional_name(was, "was"),
                 limit=limit,
                 deadline=deadline,
+                queue=queue,
+                priority=priority,
                 others=(task.definition for task in self.tasks.values()),
             )
             names = list(filter(None, (definition.name, definition.was)))
@@ -402,7 +404,9 @@ class Dura:
 
         if not self.tasks:
             raise InvalidValue(f"{self!r} has no tasks. Make some with @app.task, and import their modules.")
-        checked = WorkerOptions(engine=self.engine, handlers=self.handlers(), **options)
+        checked = WorkerOptions(
+            engine=self.engine, handlers=self.handlers(), schedules=tuple(self.schedules), **options
+        )
         for queue, concurrency in self.queue_limits.items():
             self.engine.limit_queue(queue, concurrency)
         return checked

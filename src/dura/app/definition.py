@@ -62,6 +62,8 @@ class Definition:
         was: str | None = None,
         limit: Limit | None = None,
         deadline: Duration | None = None,
+        queue: str = "default",
+        priority: int = 0,
         others: Iterable[Definition] = (),
     ) -> None:
         _check_function(fn, name)
@@ -75,6 +77,7 @@ class Definition:
         self.is_async = inspect.iscoroutinefunction(fn)
         self.takes_context = _takes_context(fn, is_async=self.is_async)
         self.deadline = deadline
+        self.queue, self.priority = queue, priority
         self.limit = limit
         if limit is not None:
             check_limit(limit, self, others)

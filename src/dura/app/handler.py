@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dura.app.attempt import keyed
 from dura.app.context import Context
 from dura.app.definition import Definition
+from dura.app.description import describe_task
 from dura.app.retrying import function_failed
 from dura.app.run import Stop, TaskRun, current_run
 from dura.app.run_store import RunStore
@@ -49,6 +50,10 @@ class Handler:
         """See `ClaimRequest.undoing`."""
         task = self.definition
         return task.takes_context and task.limit is None and task.deadline is None
+
+    def describe_task(self, name: str) -> dict[str, Any] | None:
+        """What a pool registers for one of the task's names; None for its former one."""
+        return describe_task(self.definition) if name == self.definition.name else None
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A process of the pool imports the task's modules instead of unpickling a function."""

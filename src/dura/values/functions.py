@@ -80,6 +80,10 @@ class Parameters:
         self._positional = tuple(codecs.items()) if kinds <= {Parameter.POSITIONAL_OR_KEYWORD} else None
         """All parameters, if they can be stored without `Signature.bind`, which takes ten times as long."""
 
+    def codec_of(self, name: str) -> Codec:
+        """Return the codec of a parameter."""
+        return self._codecs[name]
+
     def dump(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """Convert the arguments of a call to JSON values. Defaults are not stored.
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from typing import Final
 
+from dura.address import is_server
 from dura.checks import check_integer, check_iterable, check_name, check_seconds
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
@@ -16,6 +17,7 @@ from dura.store.core.interrupts import start_clean_up
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
+from dura.workers.registration import Registration
 from dura.workers.signals import SignalCounter
 from dura.workers.threads import run_threads, supervise
 from dura.workers.worker import Worker, WorkerOptions, workers_of_pool
@@ -70,10 +72,7 @@ def run_worker(
     worker = Worker(options, worker_id=check_name(worker_id, "worker_id"), max_priority=max_priority)
     work_signals, ended = engine.database.work_signals, threading.Event()
     supervisor = threading.Thread(
-        target=supervise,
-        args=(options, lambda: ended.is_set() or stop_event.is_set()),
-        name="dura-pool",
-        daemon=True,
+        target=_supervise_one, args=(options, worker_id, ended), name="dura-pool", daemon=True
     )
 
     def end() -> None:
@@ -98,6 +97,30 @@ def run_worker(
     engine.close()
     if options.moved:
         raise options.moved[0]
+
+
+def _supervise_one(options: WorkerOptions, worker_id: str, ended: threading.Event) -> None:
+    """Register a single worker as a pool, and supervise it until it has ended."""
+    engine = options.engine
+    # On a server, a lock takes a connection, and a program may call `run_worker` on many threads.
+    lock = None if is_server(engine.db_path) else engine.database.pool_lock()
+    registration = Registration(options, [worker_id], "" if lock is None else lock.suffix)
+
+    def report() -> None:
+        write_journals(engine)
+        registration.renew()
+
+    try:
+        registration.start()
+        supervise(options, lambda: ended.is_set() or options.stop_event.is_set(), report)
+        with engine.database.reconnecting_until(ended.is_set):
+            while not ended.wait(_END_SECONDS / 2):
+                report()
+    finally:
+        registration.stop()
+        if lock is not None:
+            lock.release()
+        engine.close()
 
 
 def run_workers(

@@ -89,6 +89,7 @@ class Share:
     """Each worker's highest priority."""
     grace: float
     concurrency: int | None
+    schedules: Sequence[str]
 
 
 def run_processes(
@@ -126,6 +127,7 @@ def partition(
                 priorities=priorities[number::processes],
                 grace=grace,
                 concurrency=options.concurrency and -(-options.concurrency // processes),
+                schedules=options.schedules,
             )
         )
         for number in range(processes)
@@ -413,6 +415,7 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
         queues=own.queues,
         backoff=GilBackoff(),
         concurrency=own.concurrency,
+        schedules=own.schedules,
     )
     lock, signals = engine.database.pool_lock(), SignalCounter()
     workers = workers_of_pool(options, lock, own.priorities)

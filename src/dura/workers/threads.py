@@ -28,6 +28,7 @@ from dura.store.core.backend import PoolLock
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
+from dura.workers.registration import STOP_SECONDS, Registration
 from dura.workers.signals import SignalCounter
 from dura.workers.takeover import end_leases_of_dead_pools
 from dura.workers.worker import Worker, WorkerOptions
@@ -63,6 +64,11 @@ def run_threads(
     engine, look, async_runs, run_log = options.engine, None, None, RunLog()
     threads = [_thread(worker) for worker in workers]
     earlier = set(threading.enumerate())
+    registration = Registration(options, [worker.worker_id for worker in workers], lock.suffix)
+
+    def report() -> None:
+        write_journals(engine)
+        registration.renew()
 
     def replace(worker: Worker) -> None:
         place = workers.index(worker)
@@ -84,10 +90,11 @@ def run_threads(
         worker.replace, worker.async_runs = replace, async_runs
     engine.database.work_signals.append(options.signal)
     try:
+        registration.start()
         for thread in threads:
             thread.start()
         logger.info("%d workers on %s", len(workers), engine.db_path)
-        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, look)
+        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, report, look)
         _stop(options)
         deadline = time.monotonic() + grace
         with engine.database.reconnecting_until(options.stop_event.is_set), engine.database.keeping_leases():
@@ -109,6 +116,7 @@ def run_threads(
         logging.getLogger().removeHandler(run_log)
         with engine.database.reconnecting_until(options.stop_event.is_set):
             write_journals(engine)
+        registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
         if not any(thread.is_alive() for thread in threads) and not (async_runs and async_runs.tasks()):
             lock.release()
         engine.close()
@@ -120,11 +128,14 @@ def _thread(worker: Worker) -> threading.Thread:
 
 
 def supervise(
-    options: WorkerOptions, stopped: Callable[[], bool], look: Callable[[], None] | None = None
+    options: WorkerOptions,
+    stopped: Callable[[], bool],
+    report: Callable[[], None],
+    look: Callable[[], None] | None = None,
 ) -> None:
     """Until `stopped`, wake an idle worker when another process commits, and end the leases of dead pools.
 
-    `look` is called each time as well.
+    `report` is called once a second, and `look` each time.
     """
     engine, trouble, after, next_look = options.engine, "", "", 0.0
     database = engine.database
@@ -138,7 +149,7 @@ def supervise(
                 if time.monotonic() >= next_look:
                     next_look = time.monotonic() + _TAKEOVER_SECONDS
                     options.stop_if_moved()
-                    write_journals(engine)
+                    report()
                     after = end_leases_of_dead_pools(engine, after)
                 trouble = ""
             except StoreBusy:

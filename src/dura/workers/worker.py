@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, cast
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
@@ -70,6 +70,8 @@ class WorkerOptions:
     """Only in a pool of several processes."""
     concurrency: int | None = None
     """How many async handlers run at the same time. None: the pool has none, and handlers renew their leases themselves."""
+    schedules: Sequence[str] = ()
+    """The names of the schedules that its program serves."""
 
     moved: list[StoreMoved] = field(default_factory=list)
     """Why the pool has stopped, if its store has moved."""
@@ -87,6 +89,16 @@ class WorkerOptions:
         object.__setattr__(self, "queues", check_one_or_more_names(self.queues, "queues"))
         if self.concurrency is not None:
             check_integer(self.concurrency, "concurrency", least=1)
+
+    @cached_property
+    def runnable_names(self) -> list[str]:
+        """The names of the tasks that the pool can run, in order."""
+        return sorted(name for name, each in self.handlers.items() if self.concurrency or not _is_async(each))
+
+    @cached_property
+    def async_names(self) -> frozenset[str]:
+        """Those of them that are async."""
+        return frozenset(name for name in self.runnable_names if _is_async(self.handlers[name]))
 
     def stop_if_moved(self) -> None:
         """Stop the pool if `dura copy` has moved its store. It could never work again."""
@@ -284,7 +296,7 @@ class Worker:
             self.task = None
             return
         handler, async_runs = self._options.handlers.get(task.name), self.async_runs
-        is_async = getattr(handler, "is_async", False)
+        is_async = _is_async(handler)
         if handler is None:
             self._defer(task, f"no handler for task {task.task_id} of queue {task.queue} here")
         elif is_async and async_runs is None:
@@ -332,3 +344,7 @@ def workers_of_pool(options: WorkerOptions, lock: PoolLock, priorities: Sequence
 def default_worker_id(thread_name: str) -> str:
     """Return an id of host, process and thread, which no two workers share."""
     return f"{socket.gethostname()}:{os.getpid()}:{thread_name}"
+
+
+def _is_async(handler: object) -> bool:
+    return getattr(handler, "is_async", False) is True

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any, Final, Protocol, TypeVar
 
 from dura.address import without_password
-from dura.clock import Clock, present
+from dura.clock import Clock, microseconds, present, system_clock
 from dura.errors import StoreError, StoreMoved
 from dura.records import Finding
 from dura.store.core.connection import Connection
@@ -66,6 +66,10 @@ class Backend(ABC):
         """The store's name in messages."""
         self.now: Callable[[], str] = partial(present, clock)
         """Returns the clock's time, in the store's format."""
+        self.stopwatch: Callable[[], float] = (
+            monotonic if clock is system_clock else lambda: microseconds(present(clock)) / 1e6
+        )
+        """Returns seconds by the same clock, for differences. It is quick, and never asks a server."""
         self.work_signals: list[WorkSignal] = []
         """Of the pools in this process. They are notified when a commit has made runs due."""
         self.due_timer = DueCheckTimer()

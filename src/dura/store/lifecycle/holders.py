@@ -48,6 +48,11 @@ def new_pool_number() -> str:
     return new_id()[-_DIGITS:]
 
 
+def is_pool_number(text: str) -> bool:
+    """Whether a stored text is the number of a pool."""
+    return len(text) == _DIGITS and not text.strip("0123456789abcdef")
+
+
 def pool_number(worker_id: str) -> str | None:
     """The number of the worker's pool; None if its id has none."""
     found = _NUMBER.search(worker_id)

@@ -51,14 +51,20 @@ def peek(connection: Connection, task_id: str, step: str) -> Stored | None:
 
 
 def write(
-    tx: Transaction, task_id: str, step: str, outcome: Stored, run_id: str | None, was: str | None = None
+    tx: Transaction,
+    task_id: str,
+    step: str,
+    outcome: Stored,
+    run_id: str | None,
+    was: str | None = None,
+    microseconds: int | None = None,
 ) -> None:
     """Insert the checkpoint; one that exists stays as it is."""
     child_id = child_in(step, outcome) if outcome.kind in SPAWNS else None
     tx.execute(
-        "INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at, kind, was, child_id) "
-        "VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (task_id, checkpoint_name) DO NOTHING",
-        (task_id, step, outcome.value, run_id, tx.now, outcome.kind, was, child_id),
+        "INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at, kind, was, child_id, microseconds) "
+        "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (task_id, checkpoint_name) DO NOTHING",
+        (task_id, step, outcome.value, run_id, tx.now, outcome.kind, was, child_id, microseconds),
     )
 
 

@@ -85,17 +85,19 @@ class Result(NamedTuple):
     """The length of the claim's lease. None: it is unknown, and the lease is not renewed."""
     renew_at: str = ""
     """When the lease has to be renewed."""
+    microseconds: int | None = None
+    """How long the step took, if that was measured."""
 
 
 _RESULTS: Final = Insert(
     """
-    INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at)
-    SELECT task_id, done.column1, done.column2, run_id, done.column3 FROM (VALUES %s) done CROSS JOIN runs
+    INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at, microseconds)
+    SELECT task_id, done.column1, done.column2, run_id, done.column3, done.column7 FROM (VALUES %s) done CROSS JOIN runs
     WHERE run_id = done.column4 AND task_id = done.column5 AND +state = 'running' AND claim_token = done.column6
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = runs.task_id AND step_name = done.column1)
     ON CONFLICT (task_id, checkpoint_name) DO NOTHING
     """,
-    "(?, ?, ?, ?, ?, ?)",
+    "(?, ?, ?, ?, ?, ?, ?)",
 )
 
 _run_id: Final = attrgetter("run_id")
@@ -117,10 +119,10 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
     stored: list[Stored | LeaseLost] = []
     values: list[object] = []
     characters = 0
-    for step, value, run_id, task_id, token, cached, lease_seconds, renew_at in results:
+    for step, value, run_id, task_id, token, cached, lease_seconds, renew_at, took in results:
         if lease_seconds is not None and renew_at < tx.now:
             renew_at = renew_lease(tx, run_id, token, lease_seconds)
-        values += (step, value, tx.now, run_id, task_id, token)
+        values += (step, value, tx.now, run_id, task_id, token, took)
         characters += len(step) + len(value)
         stored.append(Stored(value, renew_at))
         tx.invalidates_claims |= not cached
@@ -131,11 +133,17 @@ def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseL
     tx.invalidates_claims = True
     [result] = results
     holder = Holder(result.run_id, result.token)
-    return [keep(tx, result.task_id, result.step, result.value, holder, None)]
+    return [keep(tx, result.task_id, result.step, result.value, holder, None, result.microseconds)]
 
 
 def keep(
-    tx: Transaction, task_id: str, step: str, value: str, holder: Holder | None, owner_run_id: str | None
+    tx: Transaction,
+    task_id: str,
+    step: str,
+    value: str,
+    holder: Holder | None,
+    owner_run_id: str | None,
+    microseconds: int | None = None,
 ) -> Stored | LeaseLost:
     """Store the result of one step unless it has one. Returns and raises as `keep_all`."""
     tx.lock_tasks([task_id])
@@ -145,7 +153,9 @@ def keep(
     else:
         lost = check_holder(tx, task_id, step, holder)
     _check_use(tx.connection, task_id, step)
-    write(tx, task_id, step, Stored(value), holder.run_id if holder else owner_run_id)
+    write(
+        tx, task_id, step, Stored(value), holder.run_id if holder else owner_run_id, microseconds=microseconds
+    )
     # Of a step that has asked again and again.
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
     stored = peek(tx.connection, task_id, step)

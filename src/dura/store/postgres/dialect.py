@@ -20,6 +20,7 @@ SPELLINGS: Final = [
         (r"\bIS\s+(?!\s|NULL\b|NOT\b)", "IS NOT DISTINCT FROM "),
         (r"\bLIKE\b", "ILIKE"),
         (r"\bGLOB\s+(:\w+|\?)", r"LIKE glob_as_like(\1)"),
+        (r"\bAS\s+BLOB\)\s+REGEXP\b", "AS text) ~*"),
         (r"\bgroup_concat\(", "string_agg("),
         (r"\bchar\(", "chr("),
         (r"\binstr\(", "strpos("),

@@ -1,21 +1,151 @@
-"""The pools that have registered, and what they say about the steps that they execute."""
+"""The pools that have registered, and what they say about the steps that they execute.
+
+`dura check` does not read these values, so each is taken as far as it can be read.
+"""
 
 from __future__ import annotations
 
-from dura.records import PoolRow, RegisteredTask, StepInProgress
-from dura.store.queries.read_transaction import ReadTransaction
+import json
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from dura.clock import add_seconds
+from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
+from dura.store.core.connection import Row
+from dura.store.lifecycle.holders import is_pool_number
+from dura.store.operations.pools import SILENT_SECONDS, file_name
+from dura.store.queries.local_processes import process_presence
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, record
+
+_read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
+"""Locks are no part of a transaction, and the parts of a snapshot must agree on who is alive."""
 
 
 def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
     """Return the registered pools, the newest first."""
-    return ()
+    if not tx.records_pools:
+        return ()
+    if (found := _read.get(tx)) is not None:
+        return found
+    rows = tx.rows(
+        """
+        SELECT pool_id, host, pid, version, lock_number, file, workers, concurrency, queues, tasks, schedules, started_at,
+               seen_at, stopped_at, blocked
+        FROM dura_pools ORDER BY rowid DESC
+        """
+    )
+    locks = tx.living(
+        set(filter(is_pool_number, (str(row["lock_number"]) for row in rows if not row["stopped_at"])))
+    )
+    found = tuple(_pool(row, _presence(tx, row, locks.get(row["lock_number"]))) for row in rows)
+    if not tx.truncated:
+        _read[tx] = found
+    return found
 
 
 def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
     """Return the tasks that pools know, by name."""
-    return ()
+    found: dict[str, RegisteredTask] = {}
+    known: set[str] = set()
+    # After a rollback, the newest pool is not the one whose code runs.
+    for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
+        if names := set(pool.task_names) - known:
+            known |= names
+            row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
+            for name, stored in _object(json_of(row[0]) if row else None).items():
+                if name in names:
+                    found[name] = _registered(name, _object(stored), served=pool.presence == "alive")
+    return tuple(found[name] for name in sorted(found))
 
 
 def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInProgress, ...]:
     """Read `runs.activity`, the step that began first at the top. It is empty if an earlier claim wrote it."""
-    return ()
+    stored = _object(json_of(activity))
+    if stored.get("claim") != claim_token:
+        return ()
+    return tuple(
+        StepInProgress(
+            step_name=str(step.get("name", "")),
+            since=moment_of(step.get("since")),
+            attempt=_integer(step.get("attempt")),
+            attempts=_integer(step.get("attempts")),
+            stack=_stack(step.get("stack")),
+            stack_at=moment_of(step.get("stack_at")),
+        )
+        for step in map(_object, _list(stored.get("steps")))
+    )
+
+
+def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
+    if row["stopped_at"] is not None:
+        return "stopped"
+    # Locks are on the folder, which a backup may share with the store that the pool serves.
+    if row["file"] is not None and row["file"] != file_name(tx.path):
+        return "gone"
+    if has_lock is not None:
+        return "alive" if has_lock else "gone"
+    process = process_presence(str(row["host"]), _integer(row["pid"]) or 0)
+    if row["lock_number"] is not None or process == "gone":
+        return process
+    return "alive" if str(row["seen_at"]) >= add_seconds(tx.now, -SILENT_SECONDS) else "gone"
+
+
+def _pool(row: Row, presence: str) -> PoolRow:
+    tasks, blocked = _object(json_of(row["tasks"])), _object(json_of(row["blocked"]))
+    return record(
+        PoolRow,
+        row,
+        presence=presence,
+        worker_ids=_names(row["workers"]),
+        queues=None if row["queues"] is None else _names(row["queues"]),
+        task_names=tuple(tasks),
+        async_names=tuple(name for name, is_async in tasks.items() if is_async),
+        schedules=_names(row["schedules"]),
+        blocked=_blocked(blocked) if blocked and presence in ("alive", "unknown") else None,
+    )
+
+
+def _blocked(stored: dict[str, Any]) -> BlockedLoop:
+    task_id = stored.get("task")
+    return BlockedLoop(
+        since=moment_of(stored.get("since")),
+        task_id=task_id if isinstance(task_id, str) else None,
+        stack=_stack(stored.get("stack")),
+    )
+
+
+def _registered(name: str, stored: dict[str, Any], *, served: bool) -> RegisteredTask:
+    form = stored.get("form")
+    return RegisteredTask(
+        name=name,
+        queue=str(stored.get("queue") or "default"),
+        priority=_integer(stored.get("priority")) or 0,
+        form=json.dumps(form) if isinstance(form, dict) else None,
+        about=str(stored.get("about") or ""),
+        served=served,
+    )
+
+
+def _stack(stored: Any) -> tuple[StackFrame, ...]:
+    frames = []
+    for frame in _list(stored):
+        match frame:
+            case [str(path), int(line), str(function), str(code), bool(own)]:
+                frames.append(StackFrame(path=path, line=line, function=function, code=code, own=own))
+    return tuple(frames)
+
+
+def _names(text: str | None) -> tuple[str, ...]:
+    return tuple(map(str, _list(json_of(text))))
+
+
+def _object(value: Any) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else []
+
+
+def _integer(value: Any) -> int | None:
+    return value if type(value) is int else None

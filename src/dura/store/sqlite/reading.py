@@ -23,6 +23,7 @@ from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from dura.errors import StoreBusy, StoreError, raised_by_dura
+from dura.letters import search
 from dura.locks import RLock
 from dura.store.queries.read_transaction import ReadStatus
 from dura.store.sqlite import forks
@@ -174,6 +175,7 @@ class Reader:
         try:
             connection.text_factory = _text
             connection.row_factory = sqlite3.Row
+            connection.create_function("regexp", 2, search, deterministic=True)
             connection.execute("PRAGMA temp_store=MEMORY")
             # This makes SQLite open the file and its log now, while another way can still be chosen.
             connection.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchone()

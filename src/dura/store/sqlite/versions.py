@@ -81,6 +81,7 @@ _ADDED: Final = {
     5: ("failure_counts", "period"),
     6: ("tasks", "parent_id"),
     7: ("checkpoints", "kind"),
+    8: ("runs", "activity"),
 }
 """By version: a table and a column of it that the next version has added."""
 

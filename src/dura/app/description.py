@@ -1,0 +1,58 @@
+"""What a pool registers of a task's definition, so that an operator can spawn it without the code."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from inspect import Parameter
+from typing import Any, Final
+
+from dura.app.definition import Definition
+from dura.redaction import Redaction
+from dura.values import Codec, parameters
+from dura.workers.registration import first_line
+
+_LONGEST_DEFAULT: Final = 200
+"""Characters of JSON. A default is only a hint, since a parameter that is left out gets the function's own."""
+
+
+def describe_task(task: Definition) -> dict[str, Any]:
+    """Its queue, its priority, the first line of its docstring, and the form of its parameters."""
+    return {"queue": task.queue, "priority": task.priority, "about": first_line(task.fn), "form": _form(task)}
+
+
+def _form(task: Definition) -> dict[str, Any] | None:
+    """The form of `tasks.params`; None if the parameters cannot be stored."""
+    try:
+        # Not the definition's own, which are kept: annotations may name what the module defines after the pool's start.
+        found = parameters(task.fn, skip_first=task.takes_context)
+    except Exception:  # noqa: BLE001 - annotations are code of the application, and the first spawn reports it
+        return None
+    declared = found.signature.parameters
+    return {
+        "type": "object",
+        "properties": {name: _field(each, found.codec_of(name)) for name, each in declared.items()},
+        "required": [
+            name
+            for name, each in declared.items()
+            if each.default is Parameter.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
+        ],
+        "additionalProperties": False,
+    }
+
+
+def _field(parameter: Parameter, codec: Codec) -> dict[str, Any]:
+    """The form of one parameter. That of a type without a form permits every JSON value."""
+    form: dict[str, Any] = {}
+    with suppress(Exception):
+        form = json.loads(json.dumps(codec.schema(), allow_nan=False))
+    if parameter.default is not Parameter.empty:
+        with suppress(Exception):
+            text = json.dumps(codec.dump(parameter.default), allow_nan=False)
+            # Tasks do not store their defaults, so a secret among them must not get into the store this way.
+            if (
+                len(text) <= _LONGEST_DEFAULT
+                and Redaction.from_environment().json(text, (parameter.name,)) == text
+            ):
+                form["default"] = json.loads(text)
+    return form

@@ -1,0 +1,126 @@
+"""The table `dura_pools`: what each pool says about itself, and when the rows of ended pools go.
+
+Nothing but the monitor depends on these rows. A pool that lives writes its row again if it is missing, so a copy leaves them out, and
+a check does not read them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from dura.clock import add_seconds
+from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
+from dura.store.core.transaction import Transaction
+
+HEARTBEAT_SECONDS: Final = 30.0
+"""How often a pool without a lock renews `seen_at`."""
+
+SILENT_SECONDS: Final = 3 * HEARTBEAT_SECONDS
+"""After so long without a heartbeat, such a pool is dead."""
+
+_KEPT_SECONDS: Final = 7 * 86_400.0
+
+_KEPT_ALIKE: Final = 20
+"""The newest rows of ended pools. An older one stays only if no newer pool has its queues, tasks and schedules."""
+
+_MOST_ENDED: Final = 100
+
+
+class PoolFacts(NamedTuple):
+    """The columns that a pool writes; the schema describes them."""
+
+    pool_id: str
+    host: str
+    pid: int
+    version: str
+    lock_number: str | None
+    file: str | None
+    workers: str
+    concurrency: int | None
+    queues: str | None
+    tasks: str
+    schedules: str
+    definitions: str
+    started_at: str = ""
+    blocked: str | None = None
+
+
+class Trace(NamedTuple):
+    """What decides whether the row of a pool stays."""
+
+    pool_id: str
+    lock_number: str | None
+    seen_at: str
+    ended_at: str | None
+    """When it has stopped, or was found dead."""
+    work: tuple[object, ...]
+
+
+_REGISTER: Final = f"""
+    INSERT INTO dura_pools ({", ".join(PoolFacts._fields)}, seen_at, stopped_at) VALUES ({"?, " * len(PoolFacts._fields)}?, ?)
+    ON CONFLICT (pool_id) DO NOTHING
+"""  # noqa: S608 - constants
+
+
+def file_name(path: str) -> str:
+    """A store's file as the column `file` names it, whatever the link or the letter case by which it was opened."""
+    return ascii(os.path.basename(os.path.realpath(path)).casefold())
+
+
+def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None:
+    """Note that a pool lives, or has stopped. Inserts its row if that is missing."""
+    stopped_at = tx.now if stopped else None
+    if not tx.changes(
+        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ? WHERE pool_id = ?",
+        (tx.now, stopped_at, pool.blocked, pool.pool_id),
+    ):
+        tx.execute(_REGISTER, (*pool, tx.now, stopped_at))
+
+
+def is_registered(connection: Connection, pool_id: str) -> bool:
+    """Whether a pool has a row, and nobody has found it dead."""
+    found = connection.execute("SELECT 1 FROM dura_pools WHERE pool_id = ? AND missed_at IS NULL", (pool_id,))
+    return bool(found.fetchall())
+
+
+def traces(connection: Connection) -> list[Trace]:
+    """All pools, the newest first."""
+    rows = fetch(
+        connection,
+        "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at), queues, tasks, schedules "
+        "FROM dura_pools ORDER BY rowid DESC",
+    )
+    return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:])) for row in rows]
+
+
+def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tuple[list[str], list[str]]:
+    """The ids of the pools that are found dead now, and of those whose rows can go. `locks`: see `Backend.living`."""
+    silent_since, too_old = add_seconds(now, -SILENT_SECONDS), add_seconds(now, -_KEPT_SECONDS)
+    missed, removed, newer, kept = [], [], set(), 0
+    for pool in pools:
+        lives = (
+            pool.seen_at >= silent_since if pool.lock_number is None else locks.get(pool.lock_number, True)
+        )
+        if pool.ended_at is not None or not lives:
+            if (pool.ended_at or now) < too_old or kept >= (
+                _KEPT_ALIKE if pool.work in newer else _MOST_ENDED
+            ):
+                removed.append(pool.pool_id)
+                continue
+            kept += 1
+            if pool.ended_at is None:
+                missed.append(pool.pool_id)
+        newer.add(pool.work)
+    return missed, removed
+
+
+def prune(tx: Transaction, missed: Sequence[str], removed: Sequence[str]) -> None:
+    """Store what `outdated` has found."""
+    tx.lock_name("dura_pools")
+    tx.executemany(
+        "UPDATE dura_pools SET missed_at = ? WHERE pool_id = ?", [(tx.now, each) for each in missed]
+    )
+    tx.executemany("DELETE FROM dura_pools WHERE pool_id = ?", [(each,) for each in removed])

@@ -1,0 +1,32 @@
+"""Whether a process of this machine is there."""
+
+from __future__ import annotations
+
+import os
+import socket
+from pathlib import Path
+
+
+def process_presence(host: str, pid: int) -> str:
+    """Return `alive` or `gone`; `unknown` for a process of another machine."""
+    if host != socket.gethostname() or pid <= 0:
+        return "unknown"
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return "gone"
+    except PermissionError:
+        return "alive"
+    except OverflowError:
+        return "unknown"
+    return "gone" if _is_zombie(pid) else "alive"
+
+
+def _is_zombie(pid: int) -> bool:
+    """Return whether the process has ended but its parent has not read its exit code; always False except on Linux."""
+    try:
+        status = Path(f"/proc/{pid}/stat").read_text("utf-8", "replace")
+    except OSError:
+        return False
+    # The state follows the command's name, which is in parentheses and may hold anything.
+    return status.rpartition(")")[2].split()[:1] == ["Z"]
