@@ -5,22 +5,52 @@ r"""The filter language: reads a line as conditions on tasks, and writes conditi
 Terms are separated by spaces and must all match. A term is a field, a relation and a value. Of several values, separated by
 commas, one has to match. A `-` before the field negates the term. All other words are free text, joined by one space. Double
 quotes keep a value or word as it is; inside them, `\"` and `\\` stand for `"` and `\`.
+
+Keys and addresses look like terms too: `order:17`, `amount>100`. So a word is refused only if it can hardly be meant as text, like
+`took>5s`. If a search for one of the others finds nothing, `why_nothing` says that it was not read as a term.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from difflib import get_close_matches
-from enum import Enum
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from datetime import datetime
 from typing import Final, NamedTuple, NoReturn, TypeVar
 
 from dura.durations import exact_duration, parse_duration
 from dura.errors import InvalidFilter
-from dura.numbers import parse_integer
+from dura.filter_fields import (
+    DATE,
+    FIELDS,
+    NUMBER_READERS,
+    TASK_FIELDS,
+    WORD_READERS,
+    Field,
+    Kind,
+    fits,
+    is_age,
+    other_name_for,
+    similar,
+    usage,
+)
+from dura.ids import SHORT_ID_LENGTH
 from dura.records import Condition
-from dura.states import State
+from dura.shown_time import in_zone
+
+__all__ = [
+    "FIELDS",
+    "TASK_FIELDS",
+    "Field",
+    "Kind",
+    "from_earlier_release",
+    "marked",
+    "parse",
+    "quoted",
+    "texts",
+    "to_line",
+    "why_nothing",
+]
 
 Result = TypeVar("Result")
 
@@ -31,59 +61,6 @@ _LONGEST_NUMBER: Final = 60
 
 _MOST_TERMS: Final = 100
 """Maximum number of terms, and of values of one."""
-
-_LARGEST_COUNT: Final = 1_000_000_000
-
-
-class Kind(Enum):
-    """How a field is compared."""
-
-    WHOLE = "whole"
-    """The whole value must match, or a pattern with `*`."""
-    PART = "part"
-    """A part of the value must match, or the whole value a pattern with `*`."""
-    STATE = "state"
-    """One of the states, which may be abbreviated."""
-    AGE = "age"
-    COUNT = "count"
-
-
-@dataclass(frozen=True, slots=True)
-class Field:
-    """A field of the language."""
-
-    kind: Kind
-    about: str
-    """What it means, in a few words."""
-
-    @property
-    def is_number(self) -> bool:
-        """Whether it can be compared with `<` and `>`."""
-        return self.kind in (Kind.AGE, Kind.COUNT)
-
-
-FIELDS: Final[Mapping[str, Field]] = {
-    "name": Field(Kind.WHOLE, "the task's name; * matches anything"),
-    "queue": Field(Kind.WHOLE, "its queue; * matches anything"),
-    "state": Field(Kind.STATE, "its state, or how that begins"),
-    "id": Field(Kind.PART, "part of its id, or the whole id of its latest run"),
-    "key": Field(Kind.PART, "part of its idempotency key"),
-    "error": Field(Kind.PART, "part of the type or message of its latest failure"),
-    "step": Field(Kind.WHOLE, "its current step"),
-    "age": Field(Kind.AGE, "time since it was spawned: age>5m, age<1h30m"),
-    "attempts": Field(Kind.COUNT, "number of attempts: attempts>2, attempts:1"),
-    "worker": Field(Kind.WHOLE, "the worker that runs it, or ran it last; * matches anything"),
-    "event": Field(Kind.PART, "part of the name of the event that it waits for"),
-    "parent": Field(Kind.PART, "part of the id of the task that has spawned it"),
-    "audit": Field(Kind.WHOLE, "key of an audit entry: the tasks that this action on many changed"),
-    "actor": Field(Kind.PART, "part of who acted"),
-    "action": Field(Kind.PART, "part of the action"),
-    "target": Field(Kind.PART, "part of the task's or run's id, or of the event's name"),
-}
-"""All fields; each list supports some of them."""
-
-TASK_FIELDS: Final = tuple(name for name in FIELDS if name not in ("actor", "action", "target"))
-"""The fields of tasks; the others are those of the audit."""
 
 
 def parse(line: str, fields: Sequence[str] = TASK_FIELDS) -> tuple[Condition, ...]:
@@ -113,6 +90,28 @@ def to_line(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS
             same = False
         terms.append(text if same else _in_quotes(text))
     return " ".join(terms)
+
+
+def from_earlier_release(line: str, fields: Sequence[str] = TASK_FIELDS) -> str:
+    """Return a saved line as it has to be written now: with quotes around free text that is refused as a mistaken term."""
+    try:
+        parse(line, fields)
+    except InvalidFilter:
+        earlier = [name for name in fields if name not in _LATER_FIELDS]
+        with suppress(InvalidFilter):
+            return to_line(_Parser(line, earlier, lenient=True).conditions(), fields)
+    return line
+
+
+def why_nothing(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS) -> str:
+    """For a filter that has found nothing: a sentence about free text that looks like a term; empty if there is none."""
+    word = next(filter(None, map(_LIKE_A_TERM.search, texts(conditions))), None)
+    if word is None or not fields:
+        return ""
+    name = word["field"].lower()
+    meant = name if name in fields else other_name_for(name, fields) or similar(name, fields)
+    advice = f"{meant} takes {usage(meant)}" if meant else f"the fields are {', '.join(fields)}"
+    return f"{word[0]} is no term, so it was searched for as text: {advice}"
 
 
 def marked(line: str, error: InvalidFilter) -> str:
@@ -147,6 +146,18 @@ _PLAIN_VALUE: Final = re.compile(r"[^\s,]*")
 _THOUSANDS: Final = re.compile(r"\d{1,3}(?:,\d{3})+(?!\S)")
 _MORE_OF_AGE: Final = re.compile(r"(?:,\d+ ?| +(?:\d+ ?)?)[^\W\d]+(?!\S)")
 _WORD: Final = re.compile(r"\S+")
+_LIKE_A_TERM: Final = re.compile(
+    r"(?<!\S)-?(?P<field>[A-Za-z_]+)(?P<relation>[:<>=!~≤≥]+|\s[<>=!≤≥]+\s?)(?!//)(?P<value>[^\s:<>=!~≤≥]\S*)"
+)
+_MOMENT: Final = re.compile(
+    rf"""(?x) {DATE} (?: [T_]\S+ | ,?\ +(?:at\ +)? \d\d? (?: [:.h]\d\S* | (?=\ ?[aApP]\.?[mM]\b) ) (?:\ ?[aApP]\.?[mM]\b\.?)? )?
+    (?: \ + (?: (?i:utc|gmt)\S* | [A-Z]{{2,3}}T | [-+]\d\d:?\d\d | [A-Z][a-z]+/[A-Z]\S+ ) )? (?!\S)"""
+)
+"""How far a date with its time and zone goes. `parse_moment` reads it."""
+_AGO: Final = re.compile(r" +ago(?!\S)")
+
+_LATER_FIELDS: Final = ("ended", "acknowledged")
+"""Earlier releases searched for `acknowledged:17` as text. So these names begin a term only if what follows may be one."""
 
 
 class _Value(NamedTuple):
@@ -158,8 +169,9 @@ class _Value(NamedTuple):
 
 
 class _Parser:
-    def __init__(self, line: str, fields: Sequence[str]) -> None:
+    def __init__(self, line: str, fields: Sequence[str], *, lenient: bool = False) -> None:
         self.line = line
+        self.lenient = lenient
         self.fields = fields
         self.position = 0
 
@@ -197,20 +209,48 @@ class _Parser:
 
     def _term(self) -> re.Match[str] | None:
         """Return field and relation if a term begins here, and move behind them; None if a word of free text does."""
+        word = _LIKE_A_TERM.match(self.line, self.position)
+        if word is not None and self.fields and not self.lenient:
+            self._refuse_mistake(word)
         term = _TERM.match(self.line, self.position)
         if term is None:
             return None
         name = term["field"].lower()
+        if name in _LATER_FIELDS and (self.lenient or _is_text(name, word)):
+            return None
         if name in self.fields:
             self.position = term.end()
             return term
         if name in FIELDS:
             others = f"it has {', '.join(self.fields)}" if self.fields else "it has only free text"
             self._refuse(f"this list has no field {name}: {others}", *term.span("field"))
-        if meant := get_close_matches(name, self.fields, n=1, cutoff=0.7):
-            message = f"no field {name}: did you mean {meant[0]}? Use double quotes for free text"
+        if meant := similar(name, [field for field in self.fields if field not in _LATER_FIELDS]):
+            message = f"no field {name}: did you mean {meant}? Use double quotes for free text"
             self._refuse(message, *term.span("field"))
         return None
+
+    def _refuse_mistake(self, word: re.Match[str]) -> None:
+        """Refuse a word that is meant as a term, and has a wrong field or relation."""
+        name, relation, value = word["field"].lower(), word["relation"], word["value"]
+        as_text = f"To search for this text, write {_in_quotes(word[0])}"
+        compares = relation.strip() in (">", ">=", "<", "<=")
+        if name in self.fields:
+            is_term = relation in (":", ">", ">=", "<", "<=") and (name != "ended" or compares)
+            if not is_term and fits(name, value):
+                if compares and FIELDS[name].is_number:
+                    start = word.start("relation") + 1
+                    message = f"there must be no spaces around {relation.strip()}, for example age>5m"
+                    self._refuse(message, start, start + len(relation.strip()))
+                self._refuse(f"{name} takes {usage(name)}. {as_text}", *word.span("relation"))
+        elif name not in FIELDS:
+            meant = other_name_for(name, self.fields)
+            # Keys such as `done:2026-01-31` and `retry:3` are common.
+            if meant and (fits(meant, value) if compares else meant != "attempts" and is_age(value)):
+                self._refuse(f"no field {name}: {meant} takes {usage(meant)}. {as_text}", *word.span("field"))
+            if compares and fits("ended", value):
+                numbers = ", ".join(field for field in self.fields if FIELDS[field].is_number) or "none"
+                message = f"no field {name}: fields with < and > are {numbers}. {as_text}"
+                self._refuse(message, *word.span("field"))
 
     def _condition(self, term: re.Match[str]) -> Condition:
         name, relation, negated = term["field"].lower(), term["relation"], bool(term["minus"])
@@ -219,6 +259,10 @@ class _Parser:
             self._refuse(f"{name} cannot be compared with {relation}: use {name}:", *term.span("relation"))
         if kind is Kind.AGE and relation == ":":
             self._refuse("an age is compared with > or <, for example age>5m", *term.span("relation"))
+        if kind is Kind.TIME and relation == ":":
+            self._refuse(f"{name} takes {usage(name)}", *term.span("relation"))
+        if name in ("id", "parent"):
+            self._skip_spaces_before_id()
         values = [self._number(name) if is_number else self._value(name)]
         while self.line.startswith(",", self.position):
             self.position += 1
@@ -233,10 +277,18 @@ class _Parser:
         if is_number:
             if len(values) > 1:
                 self._refuse(f"{name} is compared with only one value", term.end(), self.position)
-            amount = self._convert(_seconds if kind is Kind.AGE else _count, values[0])
+            amount = self._convert(NUMBER_READERS[kind], values[0])
+            if isinstance(amount, datetime):
+                return Condition(field=name, relation=relation, moment=amount, negated=negated)
             return Condition(field=name, relation=relation, amount=amount, negated=negated)
-        read = [self._convert(_state, value) if kind is Kind.STATE else value.text for value in values]
+        convert = WORD_READERS.get(kind)
+        read = [self._convert(convert, value) if convert else value.text for value in values]
         return Condition(field=name, values=tuple(read), negated=negated)
+
+    def _skip_spaces_before_id(self) -> None:
+        """Move to an id that was pasted with spaces before it."""
+        following = re.match(rf"\s+(?=\W?[-0-9a-fA-F]{{{SHORT_ID_LENGTH}}})", self.line[self.position :])
+        self.position += following.end() if following else 0
 
     def _convert(self, convert: Callable[[str], Result], value: _Value) -> Result:
         if len(value.text) > _LONGEST_NUMBER:
@@ -261,12 +313,16 @@ class _Parser:
         if FIELDS[name].kind is Kind.COUNT:
             text = self._take(_THOUSANDS)
             return self._value(name) if text is None else _Value(text, start, self.position)
+        if FIELDS[name].kind is Kind.TIME and (text := self._take(_MOMENT)):
+            return _Value(text, start, self.position)
         value = self._value(name)
         while self.line[start] != '"' and (more := _MORE_OF_AGE.match(self.line, self.position)):
             if not _continues(value.text, more[0]):
                 break
             self.position = more.end()
             value = _Value(self.line[start : self.position], start, self.position)
+        if FIELDS[name].kind is Kind.TIME:
+            self._take(_AGO)
         return value
 
     def _word(self) -> _Value:
@@ -290,14 +346,9 @@ class _Parser:
         return re.sub(r"""\\(["\\])""", r"\1", text[1:-1])
 
 
-def _state(text: str) -> str:
-    text = "cancelled" if text.lower() == "canceled" else text
-    matching = [state.value for state in State if state.value.startswith(text.lower())]
-    if len(matching) == 1:
-        return matching[0]
-    if matching:
-        raise ValueError(f"{text!r} can be short for {' or '.join(matching)}")
-    raise ValueError(f"no state {text!r}: use one of {', '.join(State)}")
+def _is_text(name: str, word: re.Match[str] | None) -> bool:
+    """Whether a word that begins with one of the later fields is free text, like the key `ended:order_17`."""
+    return word is not None and word["relation"] == ":" and not fits(name, word["value"].partition(",")[0])
 
 
 def _continues(age: str, more: str) -> bool:
@@ -311,24 +362,19 @@ def _continues(age: str, more: str) -> bool:
         return False
 
 
-def _seconds(text: str) -> float:
-    # The precision of the store's times.
-    return round(parse_duration(text), 6)
-
-
-def _count(text: str) -> float:
-    if not 0 <= (count := parse_integer(text)) <= _LARGEST_COUNT:
-        raise ValueError(f"{text!r} is not a whole number up to {_LARGEST_COUNT:,}")
-    return float(count)
-
-
 # --- writing ----------------------------------------------------------------------------------------------------------
 
 
 def _to_term(condition: Condition) -> str:
     start = f"{'-' if condition.negated else ''}{condition.field}{condition.relation}"
     match FIELDS[condition.field].kind:
-        case Kind.AGE:
+        case Kind.TIME if condition.moment is not None:
+            moment = in_zone(condition.moment)
+            whole_minute = not (moment.second or moment.microsecond)
+            return start + moment.isoformat(timespec="minutes" if whole_minute else "auto").replace(
+                "+00:00", "Z"
+            )
+        case Kind.AGE | Kind.TIME:
             return start + exact_duration(condition.amount)
         case Kind.COUNT:
             return f"{start}{int(condition.amount)}"

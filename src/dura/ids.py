@@ -15,9 +15,16 @@ from typing import Final
 
 from dura.locks import Lock
 
+ID_LENGTH: Final = 32
+SHORT_ID_LENGTH: Final = 8
+
 _VERSION_7: Final = 0x7 << 76 | 0x2 << 62
 
 _OF_VERSION_7: Final = re.compile(r"[0-9a-f]{12}7[0-9a-f]{19}")
+_AROUND: Final = r"""[\s"'`\u2018-\u201f«»<>(){}\[\].,;:…\u200b-\u200f\ufeff-]*"""
+_PASTED: Final = re.compile(
+    rf"{_AROUND}(?:urn:uuid:)?([0-9a-f](?:[0-9a-f\s\u2010-\u2015-]{{0,200}}[0-9a-f])?){_AROUND}"
+)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 _lock = Lock()
@@ -52,6 +59,15 @@ def made_at(made: str) -> datetime | None:
         return _EPOCH + timedelta(milliseconds=int(made[:12], 16))
     except OverflowError:
         return None
+
+
+def pasted_id(text: str) -> str:
+    """An id or a part of one as it is stored: in small letters, without the dashes of a UUID, spaces, and the signs around it.
+
+    Other text is returned as it is.
+    """
+    found = _PASTED.fullmatch(text.lower())
+    return text if found is None else re.sub(r"[^0-9a-f]", "", found[1])
 
 
 def _begin_anew() -> None:

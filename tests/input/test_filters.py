@@ -19,6 +19,8 @@ READ: tuple[tuple[str, tuple[Condition, ...]], ...] = (
     (r'key:"a \"b\" \\ c,d"', (Condition(field="key", values=('a "b" \\ c,d',)),)),
     ("state:fa", (Condition(field="state", values=("failed",)),)),
     ("-state:p,r", (Condition(field="state", values=("pending", "running"), negated=True),)),
+    ("ended<1h", (Condition(field="ended", relation="<", amount=3600.0),)),
+    ("acknowledged:True", (Condition(field="acknowledged", values=("yes",)),)),
     ("age>5m", (Condition(field="age", relation=">", amount=300.0),)),
     ("age<=1h30m", (Condition(field="age", relation="<=", amount=5400.0),)),
     ("attempts>=2", (Condition(field="attempts", relation=">=", amount=2.0),)),
@@ -141,7 +143,13 @@ VALUES = st.text(st.characters(codec="utf-8"), min_size=1, max_size=20)
 CONDITIONS = st.one_of(
     st.builds(
         lambda field, values, negated: Condition(field=field, values=tuple(values), negated=negated),
-        st.sampled_from([name for name in TASK_FIELDS if name not in ("state", "age", "attempts")]),
+        st.sampled_from(
+            [
+                name
+                for name in TASK_FIELDS
+                if name not in ("state", "age", "ended", "acknowledged", "attempts")
+            ]
+        ),
         st.lists(VALUES, min_size=1, max_size=3),
         st.booleans(),
     ),

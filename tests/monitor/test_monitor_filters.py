@@ -221,8 +221,8 @@ def test_every_field_of_the_language_is_answered_by_the_store(shop: DurableEngin
     for name in TASK_FIELDS:
         condition = (
             Condition(field=name, relation=">", amount=0)
-            if name in ("age", "attempts")
-            else Condition(field=name, values=("failed",))
+            if FIELDS[name].is_number
+            else Condition(field=name, values=("no" if name == "acknowledged" else "failed",))
         )
         snapshot = monitor.snapshot(
             Want(tasks=TaskQuery(where=(condition,)), where=(condition,), leases=1, sleepers=1, approvals=1)

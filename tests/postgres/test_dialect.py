@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Final
 
 from dura import DurableEngine
+from dura.letters import search
 from dura.store.core.damage import TABLES, columns_of
 from dura.store.postgres.dialect import SPELLINGS, translate
 from dura.store.sqlite.versions import newest_schema
@@ -20,6 +21,7 @@ QUERIES: Final = [
     "SELECT a IS b, a IS  NULL, a IS NOT NULL, 1 IS a FROM (SELECT 0 + NULL AS a, 0 + NULL AS b) t",
     r"SELECT 'Ab' LIKE 'a_', 'Ab' LIKE 'a\_' ESCAPE '\'",
     "SELECT 'a_[b' GLOB ?, 'ab[b' GLOB ?, 'A_[b' GLOB ?",
+    "SELECT CAST('Ab' AS BLOB) REGEXP 'aB', CAST('Ab' AS BLOB) REGEXP 'ba'",
     "SELECT group_concat(a, '-') FROM (SELECT 'x' AS a UNION ALL SELECT 'x') t",
     "SELECT char(10)",
     "SELECT instr('abc', 'c')",
@@ -33,6 +35,7 @@ def test_each_rule_has_a_query_with_the_same_result_in_both_databases(
     engine: DurableEngine, path: str
 ) -> None:
     with closing(newest_schema()) as file:
+        file.create_function("regexp", 2, search)
         for (rule, _), query in zip(SPELLINGS, QUERIES, strict=True):
             values = ["a_[[]*"] * query.count("?")
             assert rule.search(query)

@@ -74,9 +74,7 @@ def listed(query: TaskQuery) -> Callable[[ReadTransaction], object]:
         page = snapshot(look, source, Want(tasks=query), StepTotals()).tasks
         assert page is not None
         if page.next_page is not None:
-            following = TaskQuery(
-                state=query.state, sort=query.sort, queue=query.queue, limit=1, after=page.next_page
-            )
+            following = replace(query, limit=1, after=page.next_page)
             snapshot(look, source, Want(tasks=following), StepTotals())
 
     return view

@@ -45,6 +45,9 @@ COMMON_LISTS = (
     TaskQuery(state="sleeping", sort="due", limit=1),
     TaskQuery(state="pending", sort="priority", limit=1),
     TaskQuery(state="pending", sort="priority", queue="mail", limit=1),
+    TaskQuery(where=parse("ended<1h"), limit=1),
+    TaskQuery(where=parse("ended>0s ended<1h"), sort="oldest", limit=1),
+    TaskQuery(where=parse("acknowledged:no"), limit=1),
 )
 
 EVERY_FIELD = parse(

@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from dura.cli.exits import CommandFailed, Exit
+from dura.ids import pasted_id
 from dura.monitor import Monitor
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.records import TaskRow
 
-_CLAIM: Final = re.compile(r"(?P<run>.+)@(?P<token>\d{1,18})")
+_CLAIM: Final = re.compile(r"(?s)(?P<run>.+)@(?P<token>\d{1,18})[^\w@]*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,15 +32,17 @@ def find_task(monitor: Monitor, part: str) -> Found:
     Raises:
         CommandFailed: No task matches, or several do; the message lists them.
     """
+    part = pasted_id(part)
     if len(part) < MIN_ID_PART:
         raise CommandFailed(
             f"{part!r} is too short for an id: give at least {MIN_ID_PART} characters of it", Exit.USAGE
         )
     if claim := _CLAIM.fullmatch(part):
-        found = monitor.find_tasks(claim["run"], 2)
-        if len(found) == 1 and claim["run"] not in found[0].task_id:
-            return Found(found[0], claim["run"], int(claim["token"]))
-        raise CommandFailed(f"{monitor.path} has no run {claim['run']!r}, so no claim {part!r}")
+        run_id = pasted_id(claim["run"])
+        found = monitor.find_tasks(run_id, 2)
+        if len(found) == 1 and run_id not in found[0].task_id:
+            return Found(found[0], run_id, int(claim["token"]))
+        raise CommandFailed(f"{monitor.path} has no run {run_id!r}, so no claim {part!r}")
     found = monitor.find_tasks(part, MAX_CANDIDATES + 1)
     if not found:
         raise CommandFailed(f"{monitor.path} has no task with {part!r} in its id; `dura tasks` lists them")

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from dura.display import number, printable, short_id
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.text import at_least, bar, children, json_line, what_remains
+from dura.presentation.parameters import Differences
+from dura.presentation.text import at_least, bar, children, what_remains
 from dura.records import Descendant, Family, TaskDetail
 from dura.states import TERMINAL, State
 
@@ -54,11 +55,14 @@ def branches(tree: Sequence[Descendant]) -> Iterator[str]:
         trunk += "│ " if following == member.depth else "  "
 
 
-def about(member: Descendant) -> Cell:
-    """What tells a child from the others: its parameters, then why it has failed, or its own children."""
-    task, params = member.task, (f"{json_line(member.params, 60)}  ", "")
+def about(member: Descendant, tree: Sequence[Descendant] = ()) -> Cell:
+    """What tells a child from the others of its name in the tree: parameters, then why it has failed, or its own children."""
+    task = member.task
+    differences = Differences(each.task for each in tree if each.task.name == task.name)
+    params = differences.cell(task, labelled=True)
+    params += cell("  ") if params else EMPTY
     if task.state == State.FAILED:
-        return (params, (printable(task.error or ""), "red"))
+        return (*params, (printable(task.error or ""), "red"))
     if task.remaining is not None:
-        return (params, (f"waits for {what_remains(task.remaining)}", "magenta"))
-    return (params, (children(member.children) if member.children else "", FAINT))
+        return (*params, (f"waits for {what_remains(task.remaining)}", "magenta"))
+    return (*params, (children(member.children) if member.children else "", FAINT))

@@ -25,16 +25,24 @@ class Condition:
 
     field: str
     """`name`, `queue`, `state`, `step` and `worker` are compared as a whole, or with a pattern in which `*` matches anything;
-    `id`, `key`, `parent`, `error` and `event` match by a part. `text` is a part of the id, the idempotency key or the parameters. `age`
-    and `attempts` are numbers."""
+    `id`, `key`, `parent`, `error` and `event` match by a part. `text` is a part of the name, the id, the idempotency key or the
+    parameters. Parts match in any letter case. `age`, `ended` and `attempts` are numbers. `acknowledged` is `yes` or `no`, and
+    matches only failed tasks."""
     values: tuple[str, ...] = ()
     """One of them has to match; empty for numbers."""
     relation: str = ":"
     """`:` for equal; for numbers also `>`, `>=`, `<` and `<=`."""
     amount: float = 0.0
-    """The number to compare with: seconds of age, or a number of attempts."""
+    """The number to compare with: seconds of age or since the end, or a number of attempts."""
     negated: bool = False
     """Whether the condition must not hold."""
+    moment: datetime | None = None
+    """For `ended`, instead of `amount`: the time to compare with, so that `>` means after it."""
+
+    @property
+    def names_states(self) -> bool:
+        """Whether it is about the state of tasks, or holds only for tasks that have ended."""
+        return self.field == "state" or (self.field in ("ended", "acknowledged") and not self.negated)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -46,7 +54,7 @@ class TaskQuery:
     """The whole name, or a pattern with `*`."""
     queue: str | None = None
     text: str | None = None
-    """A part of the id, the idempotency key or the parameters; up to 1,000 characters."""
+    """A part of the name, the id, the idempotency key or the parameters; up to 1,000 characters."""
     where: tuple[Condition, ...] = ()
     """More conditions; `dura.filters.parse` reads them from a line."""
     sort: str = "newest"
@@ -161,15 +169,15 @@ class Want:
     state_keys: int = 500
     """Maximum number of them."""
     state_like: str | None = None
-    """Only keys that contain this, in any case of ASCII letters."""
+    """Only keys that contain this, in any letter case."""
     state_key: str | None = None
     """Only this key, with its full value."""
     audit: int = 0
     """Audit entries as they are stored. `audit_query` returns them decoded, filtered and by page."""
     audit_query: AuditQuery | None = None
     find: str | None = None
-    """The task with this id, or with a run of this id; else tasks whose idempotency keys or ids contain it. The snapshot has them in
-    `found`."""
+    """The task with this id, or with a run of this id; else tasks whose idempotency keys, ids or names contain it. The snapshot
+    has them in `found`."""
     found: int = 20
     """Maximum number of tasks that `find` returns."""
     known: bool = False

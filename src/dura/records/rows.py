@@ -111,6 +111,9 @@ class TaskRow:
     """None unless it has begun to undo its steps, and has ended."""
     acknowledged: bool = False
     """Whether it has failed, and an operator has acknowledged that."""
+    params: str | None = None
+    """JSON text. Of more than 2,000 characters, the beginning, with long values moved to the end. None if the parameters of the
+    list are so large that there was no time; a later snapshot has them."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

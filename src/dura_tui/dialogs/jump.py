@@ -1,4 +1,4 @@
-"""From any part of a task's id or key to the task, while it is typed or pasted."""
+"""From any part of a task's id, key or name to the task, while it is typed or pasted."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.presentation import cells
+from dura.presentation.lists.tasks import state_cell, task_cell
+from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
 from dura.records import Snapshot, TaskRow, Want
 from dura_tui import format as fmt
@@ -36,14 +37,15 @@ class JumpDialog(Dialog[str]):
     def __init__(self) -> None:
         super().__init__()
         self._entry = Entry(
-            placeholder="any part of its key or id, or the whole id of its run", id="jump", compact=True
+            placeholder="any part of its key, id or name, or the whole id of its run", id="jump", compact=True
         )
         self._list = OptionList(id="found", compact=True, markup=False)
         self._foot = Paragraph(classes="foot")
         self._part = ""
         """What was typed."""
         self._found: tuple[TaskRow, ...] | None = None
-        """The tasks that have it in their key or id; None while they are searched."""
+        """The tasks that have it in their key, id or name; None while they are searched."""
+        self._differences = Differences()
         self._opens = False
         """Whether Enter was pressed before they were found."""
 
@@ -68,7 +70,10 @@ class JumpDialog(Dialog[str]):
         self._found = snapshot.found
         chosen, ids = self._chosen(), [task.task_id for task in self._found[:_MOST]]
         self._list.clear_options()
-        self._list.add_options([Option(_line(task, now), id=task.task_id) for task in self._found[:_MOST]])
+        self._differences.compare(self._found)
+        self._list.add_options(
+            [Option(_line(task, self._differences, now), id=task.task_id) for task in self._found[:_MOST]]
+        )
         self._list.display = bool(ids)
         if ids:
             self._list.highlighted = ids.index(chosen) if chosen in ids else 0
@@ -86,7 +91,11 @@ class JumpDialog(Dialog[str]):
         if self._part and self._found is None:
             text = "looking …"
         elif self._found is not None and not self._found:
-            text = "the search took too long: type more of it" if cut else "no task has this in its key or id"
+            text = (
+                "the search took too long: type more of it"
+                if cut
+                else "no task has this in its key, id or name"
+            )
         elif self._found is not None and len(self._found) > _MOST:
             text = f"more than {_MOST}, the latest ids first: type more · {text}"
         elif cut:
@@ -99,6 +108,7 @@ class JumpDialog(Dialog[str]):
         part = event.value.strip()[:_LONGEST]
         if part != self._part:
             self._part, self._found, self._opens = part, None, False
+            self._differences = Differences()
             self._list.display = self._list.display and bool(part)
             self._draw_foot()
             self.post_message(self.WantChanged())
@@ -123,13 +133,13 @@ class JumpDialog(Dialog[str]):
             self._list.highlighted = ((self._list.highlighted or 0) + step) % count
 
 
-def _line(task: TaskRow, now: datetime) -> Text:
-    key = f" {fmt.printable(task.idempotency_key)}" if task.idempotency_key else ""
+def _line(task: TaskRow, differences: Differences, now: datetime) -> Text:
+    (name, _), *rest = task_cell(task, differences)
     line = to_text(
         (
-            *cells.state(task.state),
-            (f"  {fmt.printable(task.name)}", "bold"),
-            (key, ""),
+            *state_cell(task),
+            (f"  {name}", "bold"),
+            *rest,
             (fmt.printable(f"  {task.task_id}  {fmt.ago(task.enqueued_at, now)}"), "bright_black"),
         )
     )

@@ -12,10 +12,12 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from dura.filters import from_earlier_release
 from dura.typed_json import decode_json_file, read_json
 from dura_tui.settings import config
 from dura_tui.settings.bookmark import Bookmark
 from dura_tui.settings.files import read_at_most, replace_file
+from dura_tui.settings.view_specs import VIEW_FILTERS
 
 _VERSION: Final = 1
 _LARGEST: Final = 1_000_000
@@ -100,6 +102,8 @@ def _filters(path: Path, document: Any) -> list[Bookmark]:
             )
         if entry["name"] in found:
             raise _damaged(path, f"filter {number} has the name of another one: {entry['name']!r}")
+        if filtered := VIEW_FILTERS.get(entry["view"]):
+            entry["filter"] = from_earlier_release(entry["filter"], filtered.fields)
         found[entry["name"]] = Bookmark(**entry)
     return list(found.values())
 

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from dura.filters import FIELDS, quoted
+from dura.filters import FIELDS, Kind, quoted
+from dura.letters import contains
 from dura.records import Condition, CountRow, Snapshot
 from dura.states import State
 from dura_tui.actions.registry import ACTIONS
@@ -17,12 +18,14 @@ Words = Mapping[str, Sequence[str]]
 """Known values by field."""
 
 _MOST_CANDIDATES: Final = 50
+_RELATIONS: Final = {Kind.AGE: ">", Kind.COUNT: ">", Kind.TIME: "<"}
 _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
 
 
 def known_words(snapshot: Snapshot | None) -> Words:
     """Known values from a snapshot, by field."""
     words: dict[str, Sequence[str]] = {"state": [state.value for state in State], "action": tuple(ACTIONS)}
+    words |= {"ended": ("1h", "15m", "1d", "7d"), "acknowledged": ("no", "yes")}
     if snapshot is not None:
         words["name"] = sorted({row.name for row in snapshot.counts})
         words["queue"] = sorted({row.queue for row in snapshot.counts})
@@ -73,18 +76,18 @@ def complete(line: str, cursor: int, fields: Sequence[str], words: Words) -> Com
     if head is None or head[2].lower() not in fields:
         return Completion(start, _fields(word, fields))
     values = head.end() + _last_part(word[head.end() :], ",".__eq__)
-    stem = word[values:].removeprefix('"').removesuffix('"').lower()
+    stem = word[values:].removeprefix('"').removesuffix('"')
     known = words.get(head[2].lower(), ())
-    begin = [value for value in known if value.lower().startswith(stem)]
-    inside = [value for value in known if stem in value.lower() and value not in begin]
-    return Completion(start + values, tuple(quoted(value) for value in (begin + inside)[:_MOST_CANDIDATES]))
+    found = [value for value in known if contains(value, stem)]
+    found.sort(key=lambda value: not contains(value[: len(stem)], stem))
+    return Completion(start + values, tuple(quoted(value) for value in found[:_MOST_CANDIDATES]))
 
 
 def _fields(word: str, fields: Sequence[str]) -> tuple[str, ...]:
     minus = "-" if word.startswith("-") else ""
     stem = word.removeprefix("-").lower()
     return tuple(
-        f"{minus}{name}{'>' if FIELDS[name].is_number else ':'}" for name in fields if name.startswith(stem)
+        f"{minus}{name}{_RELATIONS.get(FIELDS[name].kind, ':')}" for name in fields if name.startswith(stem)
     )
 
 

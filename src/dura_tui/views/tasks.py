@@ -6,17 +6,25 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import printable
+from dura.filters import why_nothing
 from dura.presentation.cells import FAINT, plain
-from dura.presentation.lists.tasks import AGE_ORDERS, TASKS
+from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
+from dura.presentation.parameters import Differences
 from dura.presentation.steps import retry_wait
+from dura.presentation.table import CellContext
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
 from dura_tui.actions.requests import Selection
 from dura_tui.settings.view_filters import total
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.selections import all_tasks
+from dura_tui.views.view import show_records
 
 PAGE: Final = 200
+
+_NARROW: Final = 120
+_NARROW_NAME: Final = 16
+"""In a table of fewer cells, names are cut to this many characters to make room for parameters."""
 
 
 class TasksView(PagedView[TaskRow, TaskQuery]):
@@ -29,9 +37,19 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     NOUN = "task"
     ABOUT = (
         "All tasks, page by page. NEXT is what happens next and when, or how long ago the task ended.",
+        "After a name come its key and the parameters that differ. ✓ marks an acknowledged failure.",
+        "ended<1h finds what ended in the last hour, and ended>2026-01-31 9:30 what ended after that.",
         "A search that takes too long stops and says so. The next page continues it.",
         "Sorted by NEXT, the list has only running and sleeping tasks, unless the filter names a state.",
     )
+
+    def __init__(self, *, id: str) -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._differences = Differences()
+
+    def ask(self) -> None:
+        self._differences = Differences()
+        super().ask()
 
     def first_query(self) -> TaskQuery:
         sort = AGE_ORDERS.get(self.sort_now, self.sort_now or "newest")
@@ -43,7 +61,12 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     def draw(self, now: datetime) -> None:
         page = self.page
         if isinstance(page, TaskPage):
-            self.show_records(page.tasks, now)
+            assert self.snapshot is not None
+            if not page.tasks and (why := why_nothing(self.where)):
+                self.table.empty = f"Nothing found: {printable(why)}."
+            self._differences.compare(page.tasks)
+            table = tasks_with(self._differences, _NARROW_NAME if self.size.width < _NARROW else None)
+            show_records(self.table, table, page.tasks, CellContext(self.snapshot, now))
             self._draw_caption(page)
 
     def _draw_caption(self, page: TaskPage) -> None:
@@ -72,7 +95,7 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
 
     @property
     def states(self) -> tuple[str, ...]:
-        named = any(found.field == "state" for found in self.where)
+        named = any(found.names_states for found in self.where)
         return (State.RUNNING, State.SLEEPING) if self.query_now.sort.endswith("due") and not named else ()
 
     @property
@@ -96,7 +119,9 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         if task.next_retry is not None:
             return f"waits for {plain(retry_wait(task.next_retry))}  task {printable(task.task_id)}"
         key = f"  key {task.idempotency_key}" if task.idempotency_key else ""
-        return printable(f"task {task.task_id}{key}{f'  {task.error}' if task.error else ''}")
+        acknowledged = "  acknowledged" if task.acknowledged else ""
+        more = task.error or plain(self._differences.cell(task, labelled=True))
+        return printable(f"task {task.task_id}{key}{acknowledged}  {more}".rstrip())
 
     def list_tasks(self, query: TaskQuery) -> None:
         """Show what a query asks for, in the present order."""

@@ -14,6 +14,7 @@ from dura.cli.opening import open_monitor
 from dura.cli.output import JSON_WIDTH, note, say_json, value_lines
 from dura.cli.showing import note_missing, print_list, show_list
 from dura.display import number, plural, printable
+from dura.filters import why_nothing
 from dura.monitor import Monitor
 from dura.presentation import detail
 from dura.presentation.cells import FAINT
@@ -36,7 +37,12 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--state", choices=[state.value for state in State], help="only tasks in this state")
     arguments.add(parser, "--name", "NAME", "only tasks of this name; * matches anything")
     arguments.add(parser, "--queue", "QUEUE", "only tasks of this queue")
-    arguments.add(parser, "--text", "TEXT", "only tasks with this in their id, idempotency key or parameters")
+    arguments.add(
+        parser,
+        "--text",
+        "TEXT",
+        "only tasks with this in their name, id, idempotency key or parameters, in any case",
+    )
     matching = "only tasks that match, for example 'name:import_*,export_* error:timeout age>5m'"
     arguments.add(parser, "--filter", "LINE", matching, values.conditions, default=())
     orders = f"{', '.join(TASK_SORTS)}; --sort=-ORDER reverses it (default newest)"
@@ -59,6 +65,7 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
         "dura tasks orders.db --state failed --name 'charge_*'",
         "dura tasks orders.db --text ord_17",
         "dura tasks orders.db --filter 'name:import_* -queue:mail error:timeout age>5m'",
+        "dura tasks orders.db --filter 'ended<1h acknowledged:no'",
         "dura tasks orders.db --state failed --limit 1000 --json | jq -r '.tasks[].task_id'",
     ),
 )
@@ -81,6 +88,8 @@ def tasks(args: Namespace) -> Exit:
         print_list(args, snapshot, TASKS)
     else:
         note(f"no task of {args.path} matches" if filtered else f"there are no tasks in {args.path}")
+    if not page.tasks and (why := why_nothing(args.filter)):
+        note(f"note: {printable(why)}")
     note_missing(replace(snapshot, truncated=()))
     if page.truncated:
         note("note: the search ended early; there may be more, or only the newest that match are in order")

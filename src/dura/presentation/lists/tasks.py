@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from dura.display import plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.journal import in_list
+from dura.presentation.parameters import Differences, differences_in
 from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
 from dura.presentation.text import NOTHING, ago, compact, is_limit, is_poll
-from dura.records import TaskQuery, TaskRow, Want
+from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura.states import TERMINAL, SleepCause, State
 
 AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
@@ -23,6 +25,9 @@ MIN_ID_PART: Final = 4
 
 MAX_CANDIDATES: Final = 10
 """How many tasks are listed if a part of an id names several."""
+
+_SHORT_KEY: Final = 16
+"""A key of up to this many characters comes before the parameters."""
 
 
 def ambiguous_id(part: str, found: Sequence[TaskRow]) -> str:
@@ -77,10 +82,43 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
     return cell("queue's limit") if task.queue in context.full_queues else cell("a worker", FAINT)
 
 
-def _task(task: TaskRow, _: CellContext) -> Cell:
-    """The name, and the key under which the application knows the task."""
-    key = ((f" {printable(task.idempotency_key)}", FAINT),) if task.idempotency_key else ()
-    return ((printable(task.name), ""), *key)
+def state_cell(task: TaskRow) -> Cell:
+    """The state; a failure that was acknowledged is faint, and has a tick."""
+    state = cells.state(task.state)
+    return cell(f"{cells.plain(state)} ✓", FAINT) if task.acknowledged else state
+
+
+def task_cell(task: TaskRow, differences: Differences, *, longest_name: int | None = None) -> Cell:
+    """The name, the key under which the application knows the task, and the parameters that tell it from others.
+
+    Args:
+        task: The task.
+        differences: Those of the list.
+        longest_name: To how many characters the name is cut if its tasks differ in their parameters.
+    """
+    name, key, differ = (
+        printable(task.name),
+        printable(task.idempotency_key or ""),
+        differences.tell_apart(task),
+    )
+    if differ and longest_name and len(name) > longest_name:
+        name = f"{name[: longest_name // 3]}…{name[longest_name // 3 + 1 - longest_name :]}"
+    shown_key = cell(f" {key}", FAINT) if key else ()
+    params = differences.cell(task) if differ or not key else ()
+    if not params:
+        return ((name, ""), *shown_key)
+    if len(key) > _SHORT_KEY:
+        return ((f"{name} ", ""), *params, *shown_key)
+    # The last piece is cut in its middle, which would join parts of two values.
+    return ((name, ""), *shown_key, (" ", ""), *params, ("", ""))
+
+
+def _listed(snapshot: Snapshot) -> Sequence[TaskRow]:
+    return snapshot.tasks.tasks if snapshot.tasks else ()
+
+
+def _task(task: TaskRow, context: CellContext) -> Cell:
+    return task_cell(task, differences_in(context, _listed))
 
 
 def _attempts(task: TaskRow, _: CellContext) -> Cell:
@@ -90,6 +128,8 @@ def _attempts(task: TaskRow, _: CellContext) -> Cell:
 def _latest_failure(task: TaskRow, _: CellContext) -> Cell:
     if task.error is None and task.next_retry is not None:
         return (("none; waits for ", FAINT), *retry_wait(task.next_retry))
+    if task.acknowledged:
+        return cell(printable(f"acknowledged: {task.error or ''}"), FAINT)
     return cell(printable(task.error or ""), "red" if task.state == State.FAILED else FAINT)
 
 
@@ -97,11 +137,11 @@ TASKS: Final[Table[TaskRow]] = Table(
     title="Tasks",
     want=lambda limit, where: Want(tasks=TaskQuery(where=where, limit=limit)),
     parts=("tasks",),
-    records=lambda snapshot: snapshot.tasks.tasks if snapshot.tasks else (),
+    records=_listed,
     key=lambda row: row.task_id,
     empty="No task matches.",
     columns=(
-        Column("STATE", 11, lambda row, _: cells.state(row.state), sort="state"),
+        Column("STATE", 11, lambda row, _: state_cell(row), sort="state"),
         Column("TASK", 0, _task, middle=True, sort="name"),
         task_id(96),
         text("QUEUE", "queue", 14, min_width=130, sort="queue"),
@@ -119,3 +159,13 @@ TASKS: Final[Table[TaskRow]] = Table(
         Column("LATEST FAILURE", 0, _latest_failure, min_width=150, always_printed=True, sort="error"),
     ),
 )
+
+
+def tasks_with(differences: Differences, longest_name: int | None) -> Table[TaskRow]:
+    """`TASKS` for a screen, which keeps the differences while it refreshes. See `task_cell` for the arguments."""
+
+    def task(row: TaskRow, _: CellContext) -> Cell:
+        return task_cell(row, differences, longest_name=longest_name)
+
+    columns = (replace(column, cell=task) if column.cell is _task else column for column in TASKS.columns)
+    return replace(TASKS, columns=tuple(columns))

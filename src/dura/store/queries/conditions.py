@@ -7,20 +7,22 @@ before a column has the same purpose: SQLite uses no index for `+w.event_name = 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from string import hexdigits
 from typing import Any, Final
 
-from dura.clock import add_seconds
-from dura.codec import encode, encode_ascii
+from dura.clock import add_seconds, to_text
 from dura.errors import InvalidValue
+from dura.ids import ID_LENGTH, SHORT_ID_LENGTH, pasted_id
 from dura.records import Condition, KnownWords
 from dura.records.steps import NOT_STEPS
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
 from dura.store.lifecycle.outcomes import FAILURES, has_kind
 from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
-from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps, like
+from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
 from dura.store.queries.recent import failed_attempts
+from dura.store.queries.text_search import Binder, contains
 
 _LONGEST_VALUE: Final = 1_000
 """Maximum length of a value, in characters."""
@@ -36,6 +38,9 @@ PARKED: Final = (
     f"(+r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS}))"
 )
 """Whether the run `r` sleeps on the event of the wait `w`."""
+
+ACKNOWLEDGED: Final = "(t.state = 'failed' AND COALESCE(t.acknowledged_run = t.last_attempt_run, FALSE))"
+"""Whether an operator has acknowledged the failure of the task `t`."""
 
 IS_STEP: Final = f"NOT {has_kind(NOT_STEPS)}"
 """Whether a row of `checkpoints` is a finished step."""
@@ -119,9 +124,6 @@ _COMPARED_WHOLE: Final = {
 }
 _SEARCHED: Final = {"id": "t.task_id", "key": "t.idempotency_key", "event": _EVENT, "parent": "t.parent_id"}
 
-Bind = Callable[[Any], str]
-"""Adds a value to the statement and returns its placeholder."""
-
 
 def matches(
     tx: ReadTransaction, conditions: Sequence[Condition], attempt: str | None = None
@@ -137,17 +139,11 @@ def matches(
         raise InvalidValue(
             f"a filter has at most {_MOST_CONDITIONS} conditions, each with at most {_MOST_CONDITIONS} values"
         )
-    values: dict[str, Any] = {}
-
-    def bind(value: Any) -> str:
-        name = f"w{len(values)}"
-        values[name] = value
-        return f":{name}"
-
+    bind = Binder("w")
     error = _MESSAGE.format(reason=f"{attempt}.failure_reason") if attempt else ERROR
     terms = []
     for condition in conditions:
-        if condition.field in ("age", "attempts"):
+        if condition.field in ("age", "ended", "attempts"):
             alternatives = [_compared(condition, tx.now, bind)]
         else:
             alternatives = [_alike(condition.field, value, error, bind) for value in condition.values]
@@ -155,11 +151,24 @@ def matches(
             raise InvalidValue(f"a condition on {condition.field} needs a value")
         # COALESCE: a missing value never matches, so the negated condition holds.
         terms.append(f"{'NOT ' if condition.negated else ''}COALESCE({' OR '.join(alternatives)}, FALSE)")
-    return f"CASE WHEN {' AND '.join(terms)} THEN TRUE ELSE FALSE END" if terms else "TRUE", values
+    return f"CASE WHEN {' AND '.join(terms)} THEN TRUE ELSE FALSE END" if terms else "TRUE", bind.values
 
 
-def _compared(condition: Condition, now: str, bind: Bind) -> str:
+def end_bound(condition: Condition, now: str) -> tuple[str, str]:
+    """Return a condition on `ended` as a relation between the time of the end and a time in the store's format."""
+    if condition.moment is not None:
+        return condition.relation, to_text(condition.moment)
+    return _REVERSED[condition.relation], add_seconds(now, -condition.amount)
+
+
+def _compared(condition: Condition, now: str, bind: Binder) -> str:
     relation = condition.relation
+    if condition.field == "ended" and relation in _REVERSED:
+        relation, moment = end_bound(condition, now)
+        # In a file of dura 1.3.0, a task that is alive again can still have the time of its end.
+        return (
+            f"(t.terminal_at {relation} {bind(moment)} AND t.state IN ('completed', 'failed', 'cancelled'))"
+        )
     if condition.field == "age" and relation in _REVERSED:
         # Older tasks were spawned earlier.
         return f"t.enqueue_at {_REVERSED[relation]} {bind(add_seconds(now, -condition.amount))}"
@@ -168,7 +177,7 @@ def _compared(condition: Condition, now: str, bind: Bind) -> str:
     raise InvalidValue(f"{condition.field} cannot be compared with {relation!r}")
 
 
-def _alike(name: str, value: str, error: str, bind: Bind) -> str:
+def _alike(name: str, value: str, error: str, bind: Binder) -> str:
     if len(value) > _LONGEST_VALUE:
         raise InvalidValue(f"a search text has at most {_LONGEST_VALUE} characters, not {len(value)}")
     if name == "state":
@@ -176,29 +185,37 @@ def _alike(name: str, value: str, error: str, bind: Bind) -> str:
             raise InvalidValue(f"state must be one of {', '.join(State)}, not {value!r}")
         return f"t.state = {bind(value)}"
     if name == "text":
-        # Parameters are stored as JSON, which escapes quotes and, in older rows, everything but ASCII.
-        as_json = {encode(value, "the search text")[1:-1], encode_ascii(value)[1:-1], value}
-        found = [_contains("t.task_id", value, bind), _contains("t.idempotency_key", value, bind)]
-        found += [_contains("t.params", text, bind) for text in sorted(as_json)]
-        return f"({' OR '.join(found)})"
+        return _free_text(value, bind)
+    if name == "acknowledged":
+        if value not in ("yes", "no"):
+            raise InvalidValue(f"acknowledged must be yes or no, not {value!r}")
+        return ACKNOWLEDGED if value == "yes" else f"(t.state = 'failed' AND NOT {ACKNOWLEDGED})"
     if name == "audit":
-        return _CHANGED_BY.format(entry=bind(value))
+        return _CHANGED_BY.format(entry=bind(pasted_id(value)))
     if name in _COMPARED_WHOLE:
         if "*" in value:
             return f"{_COMPARED_WHOLE[name]} GLOB {bind(glob(value))}"
         return f"{_COMPARED_WHOLE[name]} = {bind(value)}"
     if name != "error" and name not in _SEARCHED:
         raise InvalidValue(f"tasks have no field {name!r} to filter by")
-    column = error if name == "error" else _SEARCHED[name]
-    if "*" in value:
-        found_by = rf"{column} LIKE {bind(like(value)[1:-1].replace('*', '%'))} ESCAPE '\'"
-    else:
-        found_by = _contains(column, value, bind)
+    if name in ("id", "parent"):
+        value = "*".join(map(pasted_id, value.split("*")))
+    found_by = contains(error if name == "error" else _SEARCHED[name], value, bind, wildcard=True)
     return f"({found_by} OR t.last_attempt_run = {bind(value)})" if name == "id" else found_by
 
 
-def _contains(column: str, text: str, bind: Bind) -> str:
-    return rf"{column} LIKE {bind(like(text))} ESCAPE '\'"
+def _free_text(text: str, bind: Binder) -> str:
+    found = [contains(column, text, bind) for column in ("t.task_name", "t.idempotency_key")]
+    found.append(contains("t.params", text, bind, is_json=True))
+    part = pasted_id(text)
+    if len(part) == ID_LENGTH:
+        found.append(f"t.last_attempt_run = {bind(part)}")
+    elif len(part) < SHORT_ID_LENGTH or part not in text.lower():
+        # Without its dashes, a date would be a part of some ids.
+        part = text
+    if all(character in hexdigits for character in part):
+        found.append(contains("t.task_id", part, bind))
+    return f"({' OR '.join(found)})"
 
 
 def glob(pattern: str) -> str:

@@ -22,10 +22,10 @@ from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,
     ReadTransaction,
     declared_steps,
-    like,
     record,
     shortened,
 )
+from dura.store.queries.text_search import containing
 
 TEMPLATES: Final = "templates"
 """State namespace of payload templates. The key is an event's name, or what events of its kind have in common."""
@@ -42,12 +42,13 @@ _PARAMS_LIMIT: Final = 2_000
 
 def events(tx: ReadTransaction, limit: int, part: str | None) -> tuple[EventRow, ...]:
     """Return emitted events whose names contain `part`, the latest first."""
+    has_part, values = containing("event_name", part)
     rows = tx.rows(
-        r"""
+        f"""
         SELECT event_name, substr(payload, 1, :length) AS payload, emitted_at, emitted_by FROM events
-        WHERE rowid < :last AND (:part IS NULL OR event_name LIKE :part ESCAPE '\') ORDER BY rowid DESC LIMIT :limit
-        """,
-        {"length": LIST_VALUE_LIMIT + 1, "last": LAST_ROWID, "part": like(part), "limit": limit},
+        WHERE rowid < :last AND {has_part} ORDER BY rowid DESC LIMIT :limit
+        """,  # noqa: S608 - the search binds its values
+        values | {"length": LIST_VALUE_LIMIT + 1, "last": LAST_ROWID, "limit": limit},
     )
     return tuple(record(EventRow, row, payload=shortened(row["payload"])) for row in rows)
 
@@ -172,15 +173,16 @@ def _waiting_runs(
 
     If there may be, the runs with the soonest timeouts are added, unless `soonest` is false.
     """
-    values = {"part": like(part), "own": RESERVED, "own_end": RESERVED_END, "limit": _MOST_READ}
+    has_part, values = containing("event_name", part)
+    values |= {"own": RESERVED, "own_end": RESERVED_END, "limit": _MOST_READ}
     found: dict[Wait, str] = {}
     capped = False
     for side in ("< :own", ">= :own_end"):
         rows = tx.rows(
-            rf"""
+            f"""
             SELECT w.run_id, w.event_name, w.timeout_at, {PARKED} AS waiting
             FROM (SELECT run_id, event_name, timeout_at FROM waits
-                  WHERE event_name {side} AND (:part IS NULL OR event_name LIKE :part ESCAPE '\')
+                  WHERE event_name {side} AND {has_part}
                   ORDER BY event_name LIMIT :limit) w
             CROSS JOIN runs r ON r.run_id = w.run_id
             """,  # noqa: S608 - constants
@@ -195,13 +197,13 @@ def _waiting_runs(
     if capped and soonest:
         tx.truncated = True
         rows = tx.rows(
-            r"""
+            f"""
             SELECT run_id, wake_event, available_at
             FROM (SELECT run_id, wake_event, available_at FROM runs
-                  WHERE state = 'sleeping' AND (:part IS NULL OR wake_event LIKE :part ESCAPE '\')
+                  WHERE state = 'sleeping' AND {containing("wake_event", part)[0]}
                   ORDER BY available_at, rowid LIMIT :limit) r
             WHERE wake_event < :own OR wake_event >= :own_end
-            """,
+            """,  # noqa: S608 - the search binds the same values
             values,
         )
         found |= {(row["run_id"], row["wake_event"]): row["available_at"] for row in rows}

@@ -12,7 +12,8 @@ from dura.clock import FOREVER
 from dura.records import Question
 from dura.reserved import ANSWER
 from dura.store.core.connection import Row
-from dura.store.queries.read_transaction import ReadTransaction, json_of, like, moment_of, shortened
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, shortened
+from dura.store.queries.text_search import containing
 
 _MOST_READ: Final = 1_000
 """Maximum number of questions that are read."""
@@ -23,21 +24,16 @@ Wait = tuple[str, str]
 
 def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
     """Return when each question expires whose text contains `part`."""
+    has_part, values = containing("question", part, is_json=True)
     rows = tx.rows(
-        r"""
+        f"""
         SELECT w.run_id, w.event_name, w.timeout_at
         FROM (SELECT * FROM waits WHERE event_name >= :answer AND event_name < :end
-              AND (:part IS NULL OR question LIKE :part ESCAPE '\') ORDER BY event_name LIMIT :limit) w
+              AND {has_part} ORDER BY event_name LIMIT :limit) w
         WHERE w.question IS NOT NULL AND (w.timeout_at IS NULL OR w.timeout_at >= :now)
         AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name)
-        """,
-        {
-            "answer": ANSWER,
-            "end": ANSWER + chr(0x10FFFF),
-            "part": like(part),
-            "now": tx.now,
-            "limit": _MOST_READ,
-        },
+        """,  # noqa: S608 - the search binds its values
+        values | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF), "now": tx.now, "limit": _MOST_READ},
     )
     tx.truncated = tx.truncated or len(rows) == _MOST_READ
     return {(row["run_id"], row["event_name"]): str(row["timeout_at"] or FOREVER) for row in rows}

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 from contextlib import closing
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from dura.errors import InvalidValue
+from dura.ids import SHORT_ID_LENGTH, pasted_id
+from dura.letters import contains
 from dura.records import ON_TASKS, AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.store.core.connection import Row
-from dura.store.queries.conditions import glob
 from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,
     OutOfTimeError,
     ReadTransaction,
     distinct,
     json_of,
-    like,
     record,
     shortened,
 )
+from dura.store.queries.text_search import containing
 
 _MOST_NAMESPACES: Final = 1_000
 _MOST_COUNTED: Final = 10_000
@@ -44,10 +44,11 @@ def namespaces(tx: ReadTransaction) -> tuple[NamespaceRow, ...]:
 
 def keys(tx: ReadTransaction, namespace: str, limit: int, part: str | None = None) -> tuple[StateRow, ...]:
     """Return the keys of a namespace that contain `part`, in order, with their values."""
+    has_part, values = containing("key", part)
     return _state_rows(
         tx,
-        r"namespace = :namespace AND (:part IS NULL OR key LIKE :part ESCAPE '\') ORDER BY key",
-        {"namespace": namespace, "part": like(part), "limit": limit},
+        f"namespace = :namespace AND {has_part} ORDER BY key",
+        values | {"namespace": namespace, "limit": limit},
     )
 
 
@@ -167,7 +168,10 @@ def _matches(tx: ReadTransaction, entry: AuditRow, condition: Condition) -> bool
     }[condition.field]
     if condition.field == "target" and entry.total is not None:
         texts += _changed_targets(tx, entry.key)
-    return any(_contains(text.lower(), value.lower()) for text in texts for value in condition.values)
+    parts = set(condition.values)
+    if condition.field == "target":
+        parts |= {part for part in map(pasted_id, parts) if len(part) >= SHORT_ID_LENGTH}
+    return any(contains(text, part, wildcard=True) for text in texts for part in parts)
 
 
 def _changed_targets(tx: ReadTransaction, entry: str) -> list[str]:
@@ -177,7 +181,3 @@ def _changed_targets(tx: ReadTransaction, entry: str) -> list[str]:
         (StateNamespace.AUDIT_TARGETS, f"{entry}:", f"{entry};"),
     )
     return [str(target) for row in rows for target in json_of(row["value"]) or ()]
-
-
-def _contains(text: str, value: str) -> bool:
-    return fnmatchcase(text, glob(value)) if "*" in value else value in text

@@ -11,6 +11,8 @@ most 10,000, are sorted in Python:
     sleeping    in Python, or as spawned      as they are due          in Python    in Python
     final       as ended                      as ended                 in Python    in Python
 
+With a condition on `ended` and no state, the three final states are read side by side, and only within that time.
+
 "As spawned" is used for a live state with more than 10,000 tasks. Reversed orders (`-due`) are sorted in Python, except that
 `-newest` is `oldest`. A file of dura 1.3.0 has only an index on states: there, `newest` and `oldest` are as spawned, and everything
 else is sorted in Python. The same holds for the children of one task.
@@ -28,9 +30,10 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from dura.errors import InvalidValue
+from dura.ids import ID_LENGTH, pasted_id
 from dura.records import TASK_SORTS, Condition, TaskPage, TaskQuery
 from dura.states import TERMINAL, State
-from dura.store.queries.conditions import ERROR, STEPS_DONE, matches, single_value
+from dura.store.queries.conditions import ERROR, STEPS_DONE, end_bound, matches, single_value
 from dura.store.queries.read_transaction import LAST_ROWID, OutOfTimeError, ReadTransaction, distinct
 from dura.store.queries.tasks import StepTotals, task_rows
 
@@ -45,14 +48,12 @@ _MOST_SORTED: Final = 10_000
 _MOST_COUNTED: Final = 1_000
 """Maximum number of matching tasks that `count_tasks` counts."""
 
-_ID_LENGTH: Final = 32
-
 _MOST_QUEUES: Final = 500
 """Maximum number of queues whose pending tasks are merged."""
 
 
 def task_page(tx: ReadTransaction, query: TaskQuery, totals: StepTotals) -> TaskPage:
-    """Return a page of tasks. With `due` and no state, only sleeping and running tasks are listed.
+    """Return a page of tasks. With `due` and no condition on the state, only sleeping and running tasks are listed.
 
     Raises:
         InvalidValue: The query has an unknown state, field or sort, or a page of another list.
@@ -65,7 +66,7 @@ def task_page(tx: ReadTransaction, query: TaskQuery, totals: StepTotals) -> Task
         raise InvalidValue(f"limit must be 1 or more, not {query.limit!r}")
     sort = {"-newest": "oldest", "-oldest": "newest"}.get(query.sort, query.sort)
     conditions = query.conditions
-    if sort.endswith("due") and not any(condition.field == "state" for condition in conditions):
+    if sort.endswith("due") and not any(condition.names_states for condition in conditions):
         conditions += (Condition(field="state", values=(State.SLEEPING.value, State.RUNNING.value)),)
     search = _search(tx, conditions)
     limit = min(query.limit, _LARGEST_PAGE)
@@ -113,6 +114,8 @@ class _Search(NamedTuple):
     values: dict[str, Any]
     parent: str | None
     """The task whose children alone can match, if its whole id is given."""
+    ended: tuple[str, str] | None
+    """The earliest and the latest end that the conditions allow; None if they allow live tasks too."""
 
 
 class _Passed(NamedTuple):
@@ -150,8 +153,8 @@ _END: Final = ("t.terminal_at", "t.rowid")
 _SCANS: Final = {
     "newest": _Scan("tasks t WHERE {among}", ("t.rowid",), (LAST_ROWID,), descending=True),
     "oldest": _Scan("tasks t WHERE {among}", ("t.rowid",), (-LAST_ROWID,)),
-    "last_ended": _Scan(_ENDED, _END, ("~", LAST_ROWID), descending=True),
-    "first_ended": _Scan(_ENDED, _END, ("", -LAST_ROWID)),
+    "last_ended": _Scan(f"{_ENDED} AND t.terminal_at >= :since", _END, ("~", LAST_ROWID), descending=True),
+    "first_ended": _Scan(f"{_ENDED} AND t.terminal_at <= :until", _END, ("", -LAST_ROWID)),
     "sleeping": _live(State.SLEEPING, "r.available_at"),
     "running": _live(State.RUNNING, "r.claim_expires_at"),
 }
@@ -160,8 +163,10 @@ _SCANS: Final = {
 def _search(tx: ReadTransaction, conditions: Sequence[Condition]) -> _Search:
     matching, values = matches(tx, conditions)
     state = single_value(conditions, "state")
-    parent = (single_value(conditions, "parent") or "").lower()
-    is_indexed = len(parent) == _ID_LENGTH and "tasks_children" in tx.indexes
+    if state is None and single_value(conditions, "acknowledged"):
+        state = State.FAILED
+    parent = pasted_id(single_value(conditions, "parent") or "")
+    is_indexed = len(parent) == ID_LENGTH and "tasks_children" in tx.indexes
     return _Search(
         tx,
         State(state) if state else None,
@@ -169,7 +174,16 @@ def _search(tx: ReadTransaction, conditions: Sequence[Condition]) -> _Search:
         matching,
         values,
         parent if is_indexed else None,
+        _end_range(conditions, tx.now),
     )
+
+
+def _end_range(conditions: Sequence[Condition], now: str) -> tuple[str, str] | None:
+    bounds = [end_bound(each, now) for each in conditions if each.field == "ended" and not each.negated]
+    if not bounds:
+        return None
+    since = max((moment for relation, moment in bounds if ">" in relation), default="")
+    return since, min((moment for relation, moment in bounds if "<" in relation), default="~")
 
 
 def _choose_scan(search: _Search, sort: str = "") -> tuple[str, bool]:
@@ -178,13 +192,14 @@ def _choose_scan(search: _Search, sort: str = "") -> tuple[str, bool]:
     The scan is `pending`, `due`, or one of `_SCANS`.
     """
     tx, state = search.tx, search.state
-    if state is None and search.parent is None:
+    has_ended = state in TERMINAL or (state is None and search.ended is not None)
+    if state is None and search.parent is None and not has_ended:
         if sort in ("newest", "oldest", "due"):
             return sort, True
         return "due" if sort == "-due" else "newest", False
-    if state is None or search.parent is not None or "tasks_terminal" not in tx.indexes:
+    if search.parent is not None or "tasks_terminal" not in tx.indexes:
         return (sort, True) if sort in ("newest", "oldest") else ("newest", False)
-    if state in TERMINAL:
+    if state is None or has_ended:
         return "first_ended" if sort == "oldest" else "last_ended", sort in ("newest", "oldest", "due")
     if sort in ("newest", "oldest"):
         sql = f"SELECT COUNT(*) FROM (SELECT 1 FROM runs WHERE state = '{state}' LIMIT ?) r"  # noqa: S608 - a state
@@ -201,6 +216,11 @@ def _scan(search: _Search, name: str, after: Key | None) -> Generator[_Passed]:
     if name == "due":
         return _merged(_scan(search, each, after) for each in ("sleeping", "running"))
     scan = _SCANS[name]
+    if scan.key == _END and search.state is None:
+        scans = (_scan(search._replace(state=state), name, after) for state in TERMINAL)
+        return _merged(scans, descending=scan.descending)
+    if scan.key == _END and search.ended is not None:
+        after = after or (search.ended[1] if scan.descending else search.ended[0], scan.start[1])
     # Only a file of dura 1.3.0 has an index on states that gives this order.
     among = "t.state = :state" if search.state and "tasks_terminal" not in search.tx.indexes else "TRUE"
     if search.parent is not None:
@@ -244,16 +264,17 @@ def _passed(search: _Search, key: Sequence[str], rows: str, order: str, bounds: 
         FROM {rows} AND ({search.matching} OR t.rowid % 256 = 0) ORDER BY {order}
     """  # noqa: S608 - the conditions bind their values
     values = {"state": search.state, "queue": search.queue, "parent": search.parent}
+    values["since"], values["until"] = search.ended or ("", "~")
     values |= {f"k{n}": part for n, part in enumerate(bounds)}
     with closing(search.tx.stream(sql, search.values | values)) as found:
         for row in found:
             yield _Passed(row[2:], row["seq"], bool(row["matches"]))
 
 
-def _merged(scans: Iterable[Generator[_Passed]]) -> Generator[_Passed]:
+def _merged(scans: Iterable[Generator[_Passed]], *, descending: bool = False) -> Generator[_Passed]:
     with ExitStack() as closed:
         found = [closed.enter_context(closing(scan)) for scan in scans]
-        yield from heapq.merge(*found, key=lambda passed: passed.key)
+        yield from heapq.merge(*found, key=lambda passed: passed.key, reverse=descending)
 
 
 def _first_matches(scan: Generator[_Passed], after: Key | None, limit: int) -> tuple[list[int], Key | None]:

@@ -9,7 +9,9 @@ from statistics import median_high
 from typing import Final
 
 from dura.clock import to_text
+from dura.ids import pasted_id
 from dura.jsontext import failure
+from dura.letters import contains
 from dura.records import (
     Removable,
     StepCount,
@@ -21,8 +23,11 @@ from dura.states import TERMINAL, State
 from dura.store.core.connection import Row
 from dura.store.lifecycle.lookup import OLDEST_LIVE
 from dura.store.queries import families
-from dura.store.queries.conditions import IS_STEP, LATEST_FAILURE, STEPS_DONE
+from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
+from dura.store.queries.list_params import ParamsCache
+from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import (
+    LAST_ROWID,
     ReadTransaction,
     declared_steps,
     json_of,
@@ -33,6 +38,7 @@ from dura.store.queries.read_transaction import (
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import awaited_event
 from dura.store.queries.steps import RESUMES_AT, next_retries
+from dura.store.queries.text_search import containing
 from dura.store.upkeep.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
 
 _LONGEST_ID: Final = 1_000
@@ -50,7 +56,8 @@ _ROWS: Final = f"""
                SELECT COUNT(*) FROM json_each(t.steps) s
                CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value WHERE {IS_STEP})
            ELSE {STEPS_DONE} END AS steps_done,
-           t.parent_id, t.ending, t.undoes, r.progress, {RESUMES_AT}, CAST({LATEST_FAILURE} AS TEXT) AS reason
+           t.parent_id, t.ending, t.undoes, r.progress, {RESUMES_AT}, CAST({LATEST_FAILURE} AS TEXT) AS reason,
+           {ACKNOWLEDGED} AS acknowledged
     FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
@@ -68,6 +75,8 @@ class StepTotals:
     def __init__(self) -> None:
         self._totals: dict[str, int | None] = {}
         self._read_at: datetime | None = None
+        self.params = ParamsCache()
+        """The other thing that `task_rows` keeps between snapshots."""
 
     def of(self, tx: ReadTransaction, names: set[str]) -> dict[str, int | None]:
         """Return the number of steps by name; None if no task of that name was completed lately."""
@@ -81,11 +90,11 @@ class StepTotals:
                 if found is not None and len(found) < self._COUNTED:
                     found.append((row["task_id"],))
             tasks = [task for found in latest.values() for task in found]
-            counts = iter(
+            steps = iter(
                 tx.counts(f"SELECT {STEPS_DONE} FROM tasks t WHERE t.task_id = ?", tasks)  # noqa: S608 - constants
             )
             for name, found in latest.items():
-                self._totals[name] = median_high([next(counts) or 0 for _ in found] or [0]) or None
+                self._totals[name] = median_high([next(steps) or 0 for _ in found] or [0]) or None
         return self._totals
 
 
@@ -95,11 +104,18 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], totals: StepTotals) ->
     found = [rows[rowid] for rowid in rowids if rowid in rows]
     expected = totals.of(tx, {row["name"] for row in found if row["steps"] is None})
     retries = next_retries(tx, found)
-    return tuple(_task_row(tx, row, expected, retries.get(row["task_id"])) for row in found)
+    return tuple(
+        _task_row(tx, row, expected, retries.get(row["task_id"]), params)
+        for row, params in zip(found, totals.params.of(tx, found), strict=True)
+    )
 
 
 def _task_row(
-    tx: ReadTransaction, row: Row, expected: dict[str, int | None], retry: StepRetry | None
+    tx: ReadTransaction,
+    row: Row,
+    expected: dict[str, int | None],
+    retry: StepRetry | None,
+    params: str | None,
 ) -> TaskRow:
     steps = declared_steps(row["steps"])
     sleeps = row["state"] == row["run_state"] == State.SLEEPING
@@ -120,6 +136,7 @@ def _task_row(
         ending=_ending(row),
         next_retry=retry,
         undo=_undo(row),
+        params=params,
         progress=progress_of(row["progress"]) if runs else None,
     )
 
@@ -165,26 +182,44 @@ def find_tasks(
 ) -> tuple[TaskRow, ...]:
     """Return the task with this id or with a run of this id; else tasks whose ids contain it, the latest ids first.
 
-    With `by_key`, tasks whose idempotency keys contain it come before these.
+    The id may have been pasted (see `pasted_id`). With `by_key`, tasks whose idempotency keys contain it come before these, and
+    tasks whose names do after them.
     """
     if not part or len(part) > _LONGEST_ID:
         return ()
-    exact = tx.rows(
+    in_id = pasted_id(part)
+    rows = tx.rows(
         """
         SELECT rowid FROM tasks WHERE task_id = ?
         UNION ALL SELECT t.rowid FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?
         """,
-        (part, part),
+        (in_id, in_id),
     )
-    in_key = "SELECT rowid FROM tasks WHERE idempotency_key > '' AND instr(idempotency_key, ?) > 0 LIMIT ?"
-    in_id = (
-        "SELECT rowid FROM tasks WHERE task_id >= '' AND instr(task_id, ?) > 0 ORDER BY task_id DESC LIMIT ?"
-    )
-    rows = exact or [
-        row for sql in ((in_key, in_id) if by_key else (in_id,)) for row in tx.rows(sql, (part, limit))
-    ]
+    if not rows:
+        rows = _with_key(tx, part, limit) if by_key else []
+        # A key such as 17-3 is not meant as an id.
+        if not rows or in_id in part.lower():
+            sql = "SELECT rowid FROM tasks WHERE task_id >= '' AND instr(task_id, ?) > 0 ORDER BY task_id DESC LIMIT ?"
+            rows += tx.rows(sql, (in_id, limit))
+        if by_key and len(rows) < limit:
+            rows += _with_name(tx, part, limit)
     tx.restart_clock()
     return task_rows(tx, list(dict.fromkeys(row[0] for row in rows))[:limit], totals)
+
+
+def _with_key(tx: ReadTransaction, part: str, limit: int) -> list[Row]:
+    has_part, values = containing("idempotency_key", part)
+    sql = f"SELECT rowid FROM tasks WHERE idempotency_key > '' AND {has_part} LIMIT :limit"  # noqa: S608 - binds its values
+    return tx.rows(sql, values | {"limit": limit})
+
+
+def _with_name(tx: ReadTransaction, part: str, limit: int) -> list[Row]:
+    # No index has the names, but the counters tell whether it is worth reading the table.
+    if tx.has_counters and not any(contains(name, part) for name in {row.name for row in counts(tx)}):
+        return []
+    has_part, values = containing("task_name", part)
+    sql = f"SELECT rowid FROM tasks WHERE rowid < :last AND {has_part} ORDER BY rowid DESC LIMIT :limit"  # noqa: S608 - binds its values
+    return tx.rows(sql, values | {"last": LAST_ROWID, "limit": limit})
 
 
 # --- before an action on several --------------------------------------------------------------------------------------

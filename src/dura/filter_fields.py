@@ -1,0 +1,181 @@
+"""The fields of the filter language: what each takes, how its values are read, and what people try instead."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from difflib import get_close_matches
+from enum import Enum
+from typing import Final
+
+from dura.durations import parse_duration
+from dura.moments import parse_moment
+from dura.numbers import parse_integer
+from dura.shown_time import as_typed
+from dura.states import State
+
+
+class Kind(Enum):
+    """How a field is compared."""
+
+    WHOLE = "whole"
+    """The whole value must match, or a pattern with `*`."""
+    PART = "part"
+    """A part of the value must match, or the whole value a pattern with `*`."""
+    STATE = "state"
+    """One of the states, which may be abbreviated."""
+    AGE = "age"
+    COUNT = "count"
+    TIME = "time"
+    """Compared with an age, or with a date and time."""
+    FLAG = "flag"
+    """`yes` or `no`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A field of the language."""
+
+    kind: Kind
+    about: str
+    """What it means, in a few words."""
+
+    @property
+    def is_number(self) -> bool:
+        """Whether it can be compared with `<` and `>`."""
+        return self.kind in (Kind.AGE, Kind.COUNT, Kind.TIME)
+
+
+FIELDS: Final[Mapping[str, Field]] = {
+    "name": Field(Kind.WHOLE, "the task's name; * matches anything"),
+    "queue": Field(Kind.WHOLE, "its queue; * matches anything"),
+    "state": Field(Kind.STATE, "its state, or how that begins"),
+    "id": Field(Kind.PART, "part of its id, or the whole id of its latest run"),
+    "key": Field(Kind.PART, "part of its idempotency key"),
+    "error": Field(Kind.PART, "part of the type or message of its latest failure"),
+    "step": Field(Kind.WHOLE, "its current step"),
+    "age": Field(Kind.AGE, "time since it was spawned: age>5m, age<1h30m"),
+    "ended": Field(Kind.TIME, "when it ended: ended<1h, ended>2d, ended>2026-01-31 9:30"),
+    "acknowledged": Field(Kind.FLAG, "yes or no: whether an operator has acknowledged that it failed"),
+    "attempts": Field(Kind.COUNT, "number of attempts: attempts>2, attempts:1"),
+    "worker": Field(Kind.WHOLE, "the worker that runs it, or ran it last; * matches anything"),
+    "event": Field(Kind.PART, "part of the name of the event that it waits for"),
+    "parent": Field(Kind.PART, "part of the id of the task that has spawned it"),
+    "audit": Field(Kind.WHOLE, "key of an audit entry: the tasks that this action on many changed"),
+    "actor": Field(Kind.PART, "part of who acted"),
+    "action": Field(Kind.PART, "part of the action"),
+    "target": Field(Kind.PART, "part of the task's or run's id, or of the event's name"),
+}
+"""All fields; each list supports some of them."""
+
+TASK_FIELDS: Final = tuple(name for name in FIELDS if name not in ("actor", "action", "target"))
+"""The fields of tasks; the others are those of the audit."""
+
+
+DATE: Final = r"\d{1,4}[-/.]\d\d?[-/.]\d{1,4}"
+_LARGEST_COUNT: Final = 1_000_000_000
+_FLAGS: Final = {"yes": "yes", "true": "yes", "no": "no", "false": "no"}
+
+_OTHER_NAMES: Final = {
+    "ended": "end finished completed done failed cancelled closed stopped ended_at end_time finished_at completed_at",
+    "age": "created spawned enqueued queued started created_at enqueued_at started_at since older newer",
+    "attempts": "retries retry tries",
+    "acknowledged": "ack acked",
+}
+"""What people try for these fields."""
+
+
+def fits(name: str, value: str) -> bool:
+    """Whether this is a value that tells its field from text: a time, a count, a state, yes or no."""
+    match FIELDS[name].kind:
+        case Kind.AGE | Kind.TIME:
+            return is_age(value) or re.match(DATE, value) is not None
+        case Kind.COUNT:
+            return value.isdecimal()
+        case Kind.STATE:
+            return value.lower() in list(State)
+        case kind:
+            return kind is Kind.FLAG and value.lower() in _FLAGS
+
+
+def is_age(value: str) -> bool:
+    """Whether this is a duration with its unit."""
+    try:
+        return value[-1:].isalpha() and parse_duration(value, short=True) >= 0
+    except ValueError:
+        return False
+
+
+def other_name_for(name: str, fields: Sequence[str]) -> str | None:
+    """Which of the fields people mean by a word such as `finished`."""
+    return next((field for field in fields if name in _OTHER_NAMES.get(field, "").split()), None)
+
+
+def similar(name: str, fields: Sequence[str]) -> str | None:
+    """Which of the fields may have been misspelled. It must begin alike, or the key `order:17` would be taken for `worker:17`."""
+    candidates = [field for field in fields if field[0] == name[0]]
+    return next(iter(get_close_matches(name, candidates, n=1, cutoff=0.7)), None)
+
+
+def usage(name: str) -> str:
+    """What follows a field, with an example."""
+    return {
+        Kind.AGE: f"> or <, as in {name}>5m",
+        Kind.TIME: f"< or >, as in {name}<1h",
+        Kind.COUNT: f">, < or :, as in {name}>2",
+        Kind.STATE: f"a colon, as in {name}:failed",
+        Kind.FLAG: f"yes or no, as in {name}:no",
+    }.get(FIELDS[name].kind, f"a colon, as in {name}:VALUE")
+
+
+def _flag(text: str) -> str:
+    if text.lower() not in _FLAGS:
+        raise ValueError(f"{text!r} is neither yes nor no")
+    return _FLAGS[text.lower()]
+
+
+def _state(text: str) -> str:
+    text = "cancelled" if text.lower() == "canceled" else text
+    matching = [state.value for state in State if state.value.startswith(text.lower())]
+    if len(matching) == 1:
+        return matching[0]
+    if matching:
+        raise ValueError(f"{text!r} can be short for {' or '.join(matching)}")
+    raise ValueError(f"no state {text!r}: use one of {', '.join(State)}")
+
+
+def _seconds(text: str) -> float:
+    # The precision of the store's times.
+    return round(parse_duration(text), 6)
+
+
+def _count(text: str) -> float:
+    if not 0 <= (count := parse_integer(text)) <= _LARGEST_COUNT:
+        raise ValueError(f"{text!r} is not a whole number up to {_LARGEST_COUNT:,}")
+    return float(count)
+
+
+def _age_or_moment(text: str) -> float | datetime:
+    if re.search(rf"{DATE}|\d{{8}}T|(?i:\b[a-z]{{3}}.*\d{{4}})", text):
+        return _moment(text)
+    if re.match(r"\d\d?:\d\d(?!:)|[a-z]{3}", text.lower()):
+        raise ValueError(f"{text!r} is neither an age nor a date: write for example 1h, or 2026-01-31 9:30")
+    return _seconds(text)
+
+
+def _moment(text: str) -> datetime:
+    try:
+        return as_typed(parse_moment(text)).astimezone(UTC)
+    except OverflowError:
+        raise ValueError(f"{text!r} is outside the calendar") from None
+
+
+WORD_READERS: Final[Mapping[Kind, Callable[[str], str]]] = {Kind.STATE: _state, Kind.FLAG: _flag}
+NUMBER_READERS: Final[Mapping[Kind, Callable[[str], float | datetime]]] = {
+    Kind.AGE: _seconds,
+    Kind.COUNT: _count,
+    Kind.TIME: _age_or_moment,
+}
+"""How values are read, by the kind of their field. Each raises ValueError for text that it cannot read."""

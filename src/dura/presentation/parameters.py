@@ -1,0 +1,187 @@
+"""The parameters that tell tasks of one name apart, in a few characters: `row=17, Özdemir`."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import islice
+from os.path import commonprefix
+from typing import Final, NamedTuple, Protocol
+
+from dura.display import printable
+from dura.notes import may_have_notes, without_notes
+from dura.presentation.cells import FAINT, Cell
+from dura.presentation.table import CellContext
+from dura.records import Snapshot
+from dura.redaction import MARK
+
+_Path = tuple[str | int, ...]
+"""The keys that lead to a value; a number for a place in a list."""
+
+_MOST_READ: Final = 40
+_MOST_SHOWN: Final = 3
+_DEEPEST: Final = 4
+"""Maximum number of values that are compared and shown of one task, and of the objects around them."""
+
+_LONGEST_VALUE: Final = 32
+_LONGEST_LABEL: Final = 8
+_SHORT: Final = 12
+"""Lengths in characters. A short value is shown whole, and before others that tell as many tasks apart."""
+
+_decoder: Final = json.JSONDecoder(parse_int=str, parse_float=str, strict=False)
+_BETWEEN: Final = re.compile(r"[\s,:]*")
+
+
+class Listed(Protocol):
+    """A row about a task."""
+
+    @property
+    def name(self) -> str:
+        """The task's name."""
+
+    @property
+    def params(self) -> str | None:
+        """JSON text without secrets, which may have been cut."""
+
+
+class _Value(NamedTuple):
+    text: str
+    is_word: bool
+    """Whether it is text with letters, which says what it is without a label."""
+
+
+@dataclass(slots=True)
+class _Parameter:
+    """What is known of one parameter of one name."""
+
+    prefix: str
+    """What all its values begin with."""
+    is_long: bool
+    spread: int = 0
+    """The logarithm of the most different values that one list had; 0 if they never differed."""
+
+
+class Differences:
+    """Which parameters differ among the tasks of a name.
+
+    It never forgets that one differed, so the texts of a list that keeps it stay as they are while tasks come and go.
+    """
+
+    def __init__(self, tasks: Iterable[Listed] = ()) -> None:
+        self._known: dict[str, dict[_Path, _Parameter]] = defaultdict(dict)
+        self.compare(tasks)
+
+    def compare(self, tasks: Iterable[Listed]) -> None:
+        """Take note of the rows of a list."""
+        by_name: dict[str, list[Mapping[_Path, _Value]]] = defaultdict(list)
+        for task in tasks:
+            if task.params is not None:
+                by_name[task.name].append(_values(task.params))
+        for name, rows in by_name.items():
+            known = self._known[name]
+            for path in islice(dict.fromkeys(path for row in rows for path in row), _MOST_READ):
+                values = {row.get(path) for row in rows}
+                texts = [value.text for value in values if value is not None]
+                parameter = known.get(path)
+                if parameter is None and len(known) >= 10 * _MOST_READ:
+                    continue
+                if parameter is None:
+                    parameter = known[path] = _Parameter(texts[0], max(map(len, texts)) > _SHORT)
+                parameter.prefix = commonprefix([parameter.prefix, *texts])  # noqa: RUF071 - not paths
+                parameter.spread = max(parameter.spread, (len(values) - 1).bit_length())
+
+    def tell_apart(self, task: Listed) -> bool:
+        """Whether tasks of this name differ in any parameter."""
+        return any(parameter.spread for parameter in self._known[task.name].values())
+
+    def cell(self, task: Listed, *, labelled: bool = False) -> Cell:
+        """The parameters that differ, those that tell most tasks apart first; if none does, the first ones.
+
+        Unless `labelled`, texts have no label, and long labels are cut.
+        """
+        values, known = _values(task.params or "null"), self._known[task.name]
+        differing = [path for path, parameter in known.items() if parameter.spread]
+        differing.sort(key=lambda path: (-known[path].spread, known[path].is_long))
+        pieces: list[tuple[str, str]] = []
+        for path in [path for path in differing or values if path in values][:_MOST_SHOWN]:
+            text, is_word = values[path]
+            if differing:
+                text = _without_prefix(text, known[path].prefix)
+            label = "" if is_word and not labelled else _label(path, whole=labelled)
+            text = text if len(text) <= _LONGEST_VALUE else text[: _LONGEST_VALUE - 1] + "…"
+            pieces += [(printable(f"{', ' if pieces else ''}{label}"), FAINT), (printable(text), "cyan")]
+        return tuple(pieces)
+
+
+@lru_cache(2)
+def differences_in(context: CellContext, records: Callable[[Snapshot], Sequence[Listed]]) -> Differences:
+    """The differences among the rows that are being drawn. A cell may call it: they are compared only once."""
+    return Differences(records(context.snapshot))
+
+
+def _without_prefix(text: str, prefix: str) -> str:
+    """Leave out the words that all values begin with, as in paths and addresses."""
+    words = re.match(r"(?s).*[\W_]", prefix)
+    cut = words.end() - 1 if words else 0
+    if len(prefix) - cut > _SHORT:
+        cut = len(prefix) - 3
+    return f"…{text[cut:]}" if cut > 3 and len(text) > _SHORT else text
+
+
+def _label(path: _Path, *, whole: bool) -> str:
+    keys = [key for key in path if isinstance(key, str)]
+    if not keys:
+        return ""
+    label, longest = (".".join(keys), _LONGEST_VALUE) if whole else (keys[-1], _LONGEST_LABEL)
+    return f"{label}=" if len(label) <= longest else f"{label[: longest - 1]}…="
+
+
+@lru_cache(2048)
+def _values(params: str) -> Mapping[_Path, _Value]:
+    if may_have_notes(params):
+        with suppress(ValueError, RecursionError):
+            params = json.dumps(without_notes(json.loads(params)), ensure_ascii=False)
+    return {} if params == "null" else dict(islice(_flattened(params.strip(), ()), _MOST_READ))
+
+
+def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, _Value]]:
+    """Yield the values inside objects. Only the outermost list is taken apart: it stands for the arguments."""
+    if depth < _DEEPEST and text.startswith("{" if depth else ("{", "[")):
+        for key, value in _members(text):
+            yield from _flattened(value, (*path, key), depth + 1)
+    elif text.startswith('"'):
+        word = _string(text)
+        yield path, _Value(word or '""', word != MARK and any(map(str.isalpha, word)))
+    else:
+        yield path, _Value(text, is_word=False)
+
+
+def _members(text: str) -> Iterator[tuple[str | int, str]]:
+    """Yield the keys and values of an object or a list. If it was cut, the last value is what is left of it."""
+    texts, position = [], 1
+    while len(texts) < 2 * _MOST_READ:
+        between = _BETWEEN.match(text, position)
+        start = between.end() if between else position
+        if text[start:] in ("", "}", "]", "…"):
+            break
+        try:
+            position = _decoder.raw_decode(text, start)[1]
+        except (ValueError, RecursionError):
+            position = len(text)
+        texts.append(text[start:position])
+    yield from (
+        enumerate(texts) if text[0] == "[" else zip(map(_string, texts[::2]), texts[1::2], strict=False)
+    )
+
+
+def _string(text: str) -> str:
+    """Decode a string, which may have been cut, also inside an escape."""
+    for whole in (text, f'{text}"', text.rpartition("\\")[0] + '…"'):
+        with suppress(ValueError, RecursionError):
+            return str(_decoder.decode(whole))
+    return text

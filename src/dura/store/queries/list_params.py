@@ -1,0 +1,71 @@
+"""The beginnings of tasks' parameters, for lists."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Final
+
+from dura.jsontext import parts
+from dura.store.core.connection import Row
+from dura.store.queries.families import LONGEST_PARAMS
+from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction
+
+_LONGEST_READ: Final = 2_000_000
+"""Parameters of up to this many characters are read whole, to find the short values behind long ones."""
+
+_SECONDS_FOR_LONG: Final = 0.15
+"""How long one list reads long parameters. The next one continues."""
+
+_KEPT: Final = 2_000
+"""Number of tasks above which the cache is emptied."""
+
+
+class ParamsCache:
+    """Keeps parameters between snapshots, since SQLite loads a whole value to return its beginning.
+
+    They change only when a task restarts, which gives it another run.
+    """
+
+    def __init__(self) -> None:
+        self._by_run: dict[tuple[str, str], str] = {}
+
+    def of(self, tx: ReadTransaction, tasks: Sequence[Row]) -> list[str | None]:
+        """Return the parameters for rows with `seq`, `task_id` and `run_id`; None where there was no time."""
+        runs = {row["seq"]: (row["task_id"], row["run_id"]) for row in tasks}
+        if len(self._by_run) > _KEPT:
+            self._by_run = {run: self._by_run[run] for run in runs.values() if run in self._by_run}
+        if missing := {rowid: run for rowid, run in runs.items() if run not in self._by_run}:
+            self._read(tx, missing)
+        return [self._by_run.get(runs[row["seq"]]) for row in tasks]
+
+    def _read(self, tx: ReadTransaction, runs: dict[int, tuple[str, str]]) -> None:
+        deadline = time.monotonic() + _SECONDS_FOR_LONG
+        rows = tx.stream(
+            """
+            SELECT t.rowid AS seq, substr(t.params, 1, ?) AS params
+            FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
+            """,
+            (LONGEST_PARAMS + 1, json.dumps(list(runs))),
+        )
+        with closing(rows), suppress(OutOfTimeError):
+            for row in rows:
+                text = str(row["params"])
+                is_long = len(text) > LONGEST_PARAMS
+                if is_long and text.startswith("{"):
+                    text = _short_values_first(tx, row["seq"]) or text
+                self._by_run[runs[row["seq"]]] = text[:LONGEST_PARAMS] + "…" if is_long else text
+                if is_long and time.monotonic() > deadline:
+                    return
+
+
+def _short_values_first(tx: ReadTransaction, rowid: int) -> str | None:
+    """Return the parameters with the long values at the end, where they are cut; None if they cannot be taken apart."""
+    row = tx.first("SELECT substr(params, 1, ?) FROM tasks WHERE rowid = ?", (_LONGEST_READ, rowid))
+    text = str(row[0]) if row else ""
+    found = parts(text) if text.endswith("}") else []
+    found.sort(key=lambda part: max(len(part.text), 100))
+    members = (f"{json.dumps(part.name)}: {part.text[:LONGEST_PARAMS]}" for part in found[:LONGEST_PARAMS])
+    return f"{{{', '.join(members)}}}" if found else None

@@ -1,0 +1,98 @@
+"""SQL that finds text in any letter case (see `dura.letters`).
+
+A file runs the regular expression in Python, which is ten times as slow as LIKE. So LIKE and `instr` first rule out the rows that
+cannot match, and LIKE alone finds plain ASCII.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from dura.codec import encode
+from dura.letters import Letter, expression, readings
+from dura.store.queries.read_transaction import like
+
+_MOST_REQUIRED: Final = 4
+"""How many letters that are not ASCII are looked for before the regular expression runs."""
+
+
+class Binder:
+    """Collects the values of a statement."""
+
+    def __init__(self, prefix: str) -> None:
+        """The names of its placeholders begin with `prefix`."""
+        self._prefix = prefix
+        self._names: dict[tuple[type, Any], str] = {}
+        self.values: dict[str, Any] = {}
+
+    def __call__(self, value: Any) -> str:
+        """Add a value and return its placeholder."""
+        name = self._names.setdefault((type(value), value), f"{self._prefix}{len(self._names)}")
+        self.values[name] = value
+        return f":{name}"
+
+
+def contains(column: str, part: str, bind: Binder, *, wildcard: bool = False, is_json: bool = False) -> str:
+    """Return an expression that is true if the column has this part.
+
+    Args:
+        column: A column of text, or a subquery.
+        part: What is searched for.
+        bind: Takes the values.
+        wildcard: Whether a part with `*` is a pattern for the whole text.
+        is_json: Whether the column has JSON text, in which quotes and line breaks are escaped.
+    """
+    texts = dict.fromkeys((part, encode(part, "the search text")[1:-1] if is_json else part))
+    found = [_matches(column, pieces, bind) for text in texts for pieces in readings(text, wildcard)]
+    return f"({' OR '.join(found)})"
+
+
+def containing(column: str, part: str | None, *, is_json: bool = False) -> tuple[str, dict[str, Any]]:
+    """Return `contains` with its values, for a statement with one search. None matches all rows."""
+    bind = Binder("part")
+    return "TRUE" if part is None else contains(column, part, bind, is_json=is_json), bind.values
+
+
+def _matches(column: str, pieces: tuple[tuple[Letter, ...], ...], bind: Binder) -> str:
+    letters = dict.fromkeys(letter for piece in pieces for letter in piece)
+    special = [letter for letter in letters if not "".join(letter).isascii()]
+    loose = _like(column, pieces, bind, unknown=special)
+    if not special:
+        return loose
+    exact = f"CAST({column} AS BLOB) REGEXP {bind(expression(pieces))}"
+    if "SELECT" in column:  # Each mention would run it again.
+        return f"({loose} AND {exact})"
+    if required := [letter for letter in special if not any(map(str.isascii, letter))]:
+        signs = " AND ".join(_has_any(column, letter, bind) for letter in required[-_MOST_REQUIRED:])
+        plain = ""
+    else:
+        signs = _has_any(column, [each for letter in special for each in letter], bind)
+        plain = f"{_like(column, pieces, bind)} OR "
+    escaped = "instr({}, {}) > 0".format(column, bind("\\u"))
+    return f"({loose} AND ({plain}(({signs} OR {escaped}) AND {exact})))"
+
+
+def _like(
+    column: str, pieces: Sequence[Sequence[Letter]], bind: Binder, unknown: Sequence[Letter] = ()
+) -> str:
+    """Return a LIKE for the letters in ASCII, in which anything may stand for the `unknown` ones."""
+    pattern = "%".join(
+        "".join(
+            "%" if letter in unknown else like(next(filter(str.isascii, letter)))[1:-1] for letter in piece
+        )
+        for piece in pieces
+    )
+    pattern = re.sub(r"(\\.)|(%)%+", r"\1\2", f"%{pattern}%" if len(pieces) == 1 else pattern)
+    return rf"{column} LIKE {bind(pattern)} ESCAPE '\'"
+
+
+def _has_any(column: str, spellings: Sequence[str], bind: Binder) -> str:
+    """Return whether the column has the last character of a spelling that is not ASCII: the letter, or its combining mark."""
+    signs = {
+        [each for each in spelling if not each.isascii()][-1]
+        for spelling in spellings
+        if not spelling.isascii()
+    }
+    return f"({' OR '.join(f'instr({column}, {bind(sign)}) > 0' for sign in sorted(signs))})"
