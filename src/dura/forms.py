@@ -112,7 +112,7 @@ def read_answer(form: Form, text: str) -> Any:
     Raises:
         InvalidValue: It does not fit the form. The message says what is wanted.
     """
-    form = json.loads(json.dumps(form), object_hook=_closed)
+    form = closed(form)
     wrong = _wrong(form, text, "", {})
     # Exact spellings come first, so that `2.0` stays text where an integer or text is wanted.
     for read, simple in product((_read, _read_spelling), sorted(_alternatives(form, {}), key=_rank)):
@@ -138,6 +138,11 @@ def fit_answer(form: Form, value: Any) -> Any:
         return _fitted(form, value, "", {})
     except _ProblemError as problem:
         raise InvalidValue(str(problem)) from None
+
+
+def closed(form: Form) -> Form:
+    """Return a form that refuses the fields that it does not name, unless it allows them expressly."""
+    return json.loads(json.dumps(form), object_hook=_closed)  # type: ignore[no-any-return]
 
 
 def shown_choices(form: Form) -> dict[str, Any]:

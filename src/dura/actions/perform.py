@@ -90,6 +90,7 @@ def perform_all(
     """
     bulk = BulkAction(actor=actor, reason=reason, about=about, total=len(requests))
     shared, counts = len(requests) > 1, Counts()
+    with_parents: set[str] = set()
 
     def end(how: str) -> None:
         if shared:
@@ -100,12 +101,18 @@ def perform_all(
             end("stopped")
             return counts
         try:
-            outcome = perform(engine, request, bulk) if shared else perform(engine, request, actor, reason)
+            if request.target.task_id in with_parents:
+                outcome = Outcome(f"requeued {request.target.title} with its parent")
+            else:
+                outcome = (
+                    perform(engine, request, bulk) if shared else perform(engine, request, actor, reason)
+                )
         except (EngineError, OSError) as error:
             # If that fails too, the entry stays as the last transaction wrote it: not finished.
             with suppress(EngineError, OSError):
                 end(printable(f"{request.name} failed: {error}"))
             raise
+        with_parents.update(outcome.family)
         counts = counts.plus(outcome.status)
         bulk = replace(bulk, changed=counts.changed, skipped=counts.skipped, refused=counts.refused)
         report(outcome, counts)

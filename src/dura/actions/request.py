@@ -75,6 +75,10 @@ class Outcome:
     """Continues `text`, where there is room for it."""
     task: TaskRef | None = None
     """The task and its latest run after the action, if the engine returns them."""
+    family: tuple[str, ...] = ()
+    """The ids of the descendants that were requeued with it."""
+    spawned: tuple[TaskRef, ...] = ()
+    """The tasks of a spawn, including those that had their keys already."""
     emitted: Emitted | None = None
     lease_ends_at: datetime | None = None
     asked_at: datetime | None = None

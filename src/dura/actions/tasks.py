@@ -5,16 +5,21 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from dura.actions.request import By, Outcome, Request, Status
+from dura.display import plural
 from dura.errors import ActionRefused, TaskNotFound
 from dura.presentation.steps import after_requeue
 from dura.presentation.text import at_with_zone, countdown
+from dura.records import BulkAction
 from dura.states import TERMINAL, State
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
+
+Children = Literal["causes", "all", "none"]
+"""Which failed children are requeued before a task: those that made it fail, all whose results it still needs, or none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,10 +75,21 @@ class Requeue(TaskRequest):
 
     keep_checkpoints: bool = True
     from_step: str | None = None
+    children: Children = "causes"
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """A task that has begun to undo its steps undoes the rest, or is replaced if it has undone them all."""
         target = self.target
+        family: tuple[str, ...] = ()
+        if self.children != "none" and self.keep_checkpoints:
+            family = engine.requeue_children(
+                self.task_id,
+                from_step=self.from_step,
+                any_error=self.children == "all",
+                actor=actor.actor if isinstance(actor, BulkAction) else actor,
+                reason=actor.reason if isinstance(actor, BulkAction) else reason,
+                seen_run_id=target.run_id,
+            )
         ref = engine.requeue_task(
             self.task_id,
             keep_checkpoints=self.keep_checkpoints,
@@ -85,13 +101,14 @@ class Requeue(TaskRequest):
         if ref.created:
             text = f"the steps of {target.title} were undone, so it starts from scratch as task {ref.task_id}"
             return Outcome(text, task=ref)
-        requeued = f"requeued {target.title}: attempt {ref.attempt}"
+        others = f" and {plural(len(family), 'descendant')}" if family else ""
+        requeued = f"requeued {target.title}{others}: attempt {ref.attempt}"
         if target.undo is not None:
             return Outcome(f"{requeued} {after_requeue(target.undo)}", task=ref)
         kept = "every finished step is kept" if self.keep_checkpoints else "every step runs again"
         if self.from_step is not None:
             kept = f"step {self.from_step!r} and those after it run again"
-        return Outcome(f"{requeued} is pending", detail=f", {kept}", task=ref)
+        return Outcome(f"{requeued} is pending", detail=f", {kept}", task=ref, family=family)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

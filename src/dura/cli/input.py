@@ -21,11 +21,11 @@ PATIENCE: Final = 300.0
 _PIECE: Final = 2**20
 
 
-def read_value(what: str, text: str | None, file: str | None) -> Any:
+def read_value(what: str, text: str | None, file: str | None, *, may_hide: bool = False) -> Any:
     """The JSON value of `--WHAT`, or of the file of `--WHAT-file`; None if neither was given.
 
     Raises:
-        CommandFailed: The value is not JSON, it holds `[hidden]`, or the file cannot be read or is too large.
+        CommandFailed: The value is not JSON, it holds `[hidden]` without `may_hide`, or the file cannot be read or is too large.
     """
     where = f"--{what}"
     hint = f"""\nText needs quotes inside quotes: --{what} '"yes"'.""" if file is None else ""
@@ -39,7 +39,7 @@ def read_value(what: str, text: str | None, file: str | None) -> Any:
     except InvalidJson as error:
         why = f"is not JSON: {error}{hint}" if error.malformed else f"cannot be stored: {error}"
         raise CommandFailed(f"the {what} in {where} {why}", Exit.USAGE) from error
-    if holds_mark(value):
+    if not may_hide and holds_mark(value):
         raise CommandFailed(
             f"the {what} in {where} holds {MARK}, which stands for a value that was not shown: nothing was done.\n"
             "Use --reveal to see the value, and give the value itself.",
@@ -48,8 +48,8 @@ def read_value(what: str, text: str | None, file: str | None) -> Any:
     return value
 
 
-def read_text(file: str, what: str) -> str:
-    """All of a file as text; `-` is standard input.
+def read_text(file: str, what: str, if_large: str = "Keep it elsewhere, and store its address here") -> str:
+    """All of a file as text; `-` is standard input. `if_large` is the advice for one that is too large.
 
     Raises:
         CommandFailed: It cannot be read, is too large, is in an unknown encoding, or nothing came for too long.
@@ -58,6 +58,8 @@ def read_text(file: str, what: str) -> str:
         return decode_json_file(_standard_input() if file == "-" else _file(file))
     except TimeoutError:
         why = f"nothing has come through the pipe for {PATIENCE:g} s"
+    except OverflowError:
+        why = f"it holds more than {LARGEST // 2**20} MiB. {if_large}"
     except OSError as error:
         why = error.strerror or str(error)
     except UnicodeError:
@@ -107,7 +109,5 @@ def _all(descriptor: int) -> bytes:
 
 def _checked(found: bytes) -> bytes:
     if len(found) > LARGEST:
-        raise ValueError(
-            f"it holds more than {LARGEST // 2**20} MiB. Keep it elsewhere, and store its address here"
-        )
+        raise OverflowError
     return found

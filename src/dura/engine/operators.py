@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-from typing import Any
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, Final
 
 from dura.checks import (
     check_integer,
@@ -15,13 +18,20 @@ from dura.checks import (
 )
 from dura.clock import from_text
 from dura.codec import encode
+from dura.current import once
+from dura.display import plural
 from dura.engine.base import OpenedStore, actor_of
+from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
+from dura.ids import new_ids
 from dura.records import BulkAction, Emitted, OpenQuestion, TaskRef
 from dura.store.core import audit
 from dura.store.core.transaction import Transaction
-from dura.store.operations import cancelling, events, operators
+from dura.store.operations import cancelling, events, families, operators, spawning
 from dura.store.operations.cancelling import Seen
+
+_FAMILY_BATCH: Final = 100
+"""Tasks of a family that one transaction requeues."""
 
 
 class OperatorCalls(OpenedStore):
@@ -188,7 +198,7 @@ class OperatorCalls(OpenedStore):
         At least that one attempt is granted, whatever `max_attempts` was. Waits get fresh deadlines.
 
         A task whose steps were undone is replaced by a new one with the same parameters and key: the result has `created=True`. If undoing
-        has failed, it goes on.
+        has failed, it goes on. A task whose children have failed needs `requeue_children` first.
 
         Args:
             task_id: The task.
@@ -210,6 +220,100 @@ class OperatorCalls(OpenedStore):
                 tx, task_id, seen, by, keep_checkpoints=keep_checkpoints, from_step=from_step
             )
         )
+
+    def requeue_children(
+        self,
+        task_id: str,
+        *,
+        from_step: str | None = None,
+        any_error: bool = False,
+        actor: str | None = None,
+        reason: str | None = None,
+        seen_run_id: str | None = None,
+    ) -> tuple[str, ...]:
+        """Requeue the failed and cancelled descendants that would make a task fail again. Call `requeue_task` next.
+
+        These are the children whose results it still needs, and their children in turn. Children come before their parents, in short
+        transactions, so after a crash the same call does the rest. There are none if `requeue_task` would refuse or replace the task.
+
+        Args:
+            task_id: The task.
+            from_step: As it will be given to `requeue_task`.
+            any_error: Also if a parent has failed with an error of its own. By default, only if it was cancelled, has missed its
+                deadline, or has failed with `TaskFailed`.
+            actor: Who requeues, for the audit, where they share one entry.
+            reason: Why, for the audit.
+            seen_run_id: The latest run that was seen.
+
+        Returns:
+            The ids of the tasks that were requeued or replaced.
+
+        Raises:
+            ActionRefused: One of them has steps left to undo. Nothing was changed.
+        """
+        check_text(task_id, "task_id")
+        check_optional_name(from_step, "from_step")
+        by, seen = actor_of(check_optional_name(actor, "actor"), reason), _seen(seen_run_id)
+        members = families.failed_descendants(
+            self.database.read, task_id, seen.run_id, from_step, any_error=any_error
+        )
+        bulk = None
+        if actor is not None and len(members) > 1:
+            about = f"{plural(len(members), 'descendant')} of task {task_id}"
+            bulk = BulkAction(actor=actor, reason=reason, about=about, total=len(members))
+        done: list[str] = []
+        for start in range(0, len(members), _FAMILY_BATCH):
+            batch = members[start : start + _FAMILY_BATCH]
+            done += self.database.write(
+                partial(operators.requeue_members, members=batch, by=replace(by, bulk=bulk))
+            )
+            if bulk is not None:
+                bulk = replace(bulk, changed=len(done), skipped=start + len(batch) - len(done))
+        if bulk is not None:
+            self.end_bulk(bulk, "requeue")
+        return tuple(done)
+
+    def rerun_task(
+        self,
+        task_id: str,
+        *,
+        edit: Callable[[Any], Any] | None = None,
+        idempotency_key: str | None = None,
+        available_after: timedelta | None = None,
+        priority: int | None = None,
+        queue: str | None = None,
+        actor: str | None = None,
+        reason: str | None = None,
+    ) -> TaskRef:
+        """Spawn a copy of a task in any state, without its steps, key and parent. If it has failed, that is acknowledged.
+
+        Args:
+            task_id: The original.
+            edit: Returns the parameters of the copy, given those of the original. By default they are the same.
+            idempotency_key: Of the copy. If a task has it already, that one is returned, with `created=False`.
+            available_after: How long before the copy may start.
+            priority: By default that of the original.
+            queue: By default that of the original.
+            actor: Who runs it again, for the audit.
+            reason: Why, for the audit.
+
+        Raises:
+            TaskNotFound: The task does not exist.
+            InvalidValue, KeyConflict: As from `spawn_task`.
+        """
+        check_text(task_id, "task_id")
+        if edit is not None and not callable(edit):
+            raise InvalidValue(f"edit must be a function, not {shown(edit)}")
+        by = actor_of(check_optional_name(actor, "actor"), reason)
+        old = self.database.read(partial(spawning.original, task_id=task_id))
+        params = self._decoded(old.params, f"the params of task {task_id}")
+        new = new_task(
+            new_ids(2), name=old.name, params=params if edit is None else edit(params), idempotency_key=idempotency_key,
+            available_after=available_after, priority=old.priority if priority is None else priority,
+            queue=old.queue if queue is None else queue,
+        )  # fmt: skip
+        [new], edited = once([new]), new.params != old.params
+        return self.database.write(lambda tx: spawning.rerun(tx, task_id, old, new, by, edited=edited))
 
     def cancel_task(
         self,

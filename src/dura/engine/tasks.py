@@ -21,7 +21,7 @@ from dura.checks import (
 )
 from dura.codec import decode, encode
 from dura.current import once
-from dura.engine.base import OpenedStore
+from dura.engine.base import OpenedStore, actor_of
 from dura.errors import (
     UNREADABLE,
     CommitUnknown,
@@ -42,6 +42,7 @@ from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, transitions
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, Claim, require_held
+from dura.store.operations import spawning
 from dura.store.operations.claim import (
     DEFAULT_LEASE_SECONDS,
     ClaimRequest,
@@ -100,7 +101,9 @@ class TaskCalls(OpenedStore):
         )  # fmt: skip
         return self.database.write_together(spawn, once([task]))[0]
 
-    def spawn_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[TaskRef]:
+    def spawn_many(
+        self, tasks: Iterable[Mapping[str, Any]], *, actor: str | None = None, reason: str | None = None
+    ) -> list[TaskRef]:
         """Create many tasks in one transaction: all of them, or none if one is refused.
 
         This is many times faster than spawning one by one. The transaction holds the write lock for about 10 ms per thousand tasks, so
@@ -108,6 +111,8 @@ class TaskCalls(OpenedStore):
 
         Args:
             tasks: The arguments of `spawn_task`, a mapping for each task.
+            actor: The operator who spawns them, for the audit.
+            reason: Why, for the audit.
 
         Returns:
             The tasks, in the order given.
@@ -118,6 +123,7 @@ class TaskCalls(OpenedStore):
         """
         if isinstance(tasks, Mapping) or not isinstance(tasks, Iterable):
             raise InvalidValue(f"tasks must be a list of mappings, not {type(tasks).__name__}")
+        by = actor_of(check_optional_name(actor, "actor"), reason)
         several_tasks = as_list(tasks, "tasks")
         ids = new_ids(2 * len(several_tasks))
         new = []
@@ -126,6 +132,8 @@ class TaskCalls(OpenedStore):
                 new.append(new_task(ids[2 * number : 2 * number + 2], **arguments))
             except raised_by_dura(TypeError, InvalidValue) as error:
                 raise InvalidValue(f"task {number} of the list cannot be spawned: {error}") from error
+        if actor is not None:
+            return self.database.write(partial(spawning.spawn_audited, tasks=once(new), by=by))
         return self.database.write_together(spawn, once(new))
 
     def claim_task(

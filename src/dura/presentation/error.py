@@ -143,6 +143,10 @@ def _step(detail: TaskDetail, reason: str) -> tuple[Cell, int]:
         failed = next((failure_of_step(step) for step in detail.checkpoints if step.name == name), None)
         tries = next((part.text for part in jsontext.parts(failed or "") if part.name == "attempts"), "")
         return _in_step(name), int(tries) if tries.isdecimal() else 0
+    if detail.task.undo is not None or detail.task.ending is not None:
+        # Its latest steps are undo steps, which ran after the error.
+        is_done = detail.task.undo is not None and detail.task.undo.done
+        return cell("its steps were undone" if is_done else "it has steps left to undo"), 0
     return step_under_way(detail) or cell("before its first step"), 0
 
 

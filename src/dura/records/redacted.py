@@ -34,6 +34,7 @@ from dura.records.rows import (
 from dura.records.state import ON_TASKS, AuditRow, StateRow
 from dura.records.steps import CheckpointRow, StepRetry
 from dura.redaction import MARK, Redaction
+from dura.redaction.forms import hide_in_form
 from dura.reserved import RESERVED, StateNamespace
 from dura.states import OutcomeKind
 
@@ -131,7 +132,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     OpenFailures: {"latest_error": _text},
     PausedQueue: {"reason": _text},
     Reason: {"note": _text},
-    RegisteredTask: {"form": _json, "about": _text},
+    RegisteredTask: {"form": lambda rules, _, form: hide_in_form(rules, form), "about": _text},
     StackFrame: {"code": _text},
     PayloadTemplate: {
         "payload": lambda rules, row, value: rules.json(value, (row.event_name, row.taken_from))
@@ -146,7 +147,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
         "params": _json,
         "result": lambda rules, detail, value: rules.json(value, (detail.task.name,), bare=True),
     },
-    TaskRow: {"error": _text},
+    TaskRow: {"params": _json, "error": _text},
 }
 """The fields that can hold a secret."""
 

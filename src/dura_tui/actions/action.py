@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from datetime import datetime
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from dura.actions.request import Outcome, Request
+from dura.bounds import with_deep_stack
+from dura.presentation.documents import escaped
 from dura.states import State
 from dura_tui.actions.requests import ActionRequest, Target
 
@@ -33,6 +36,8 @@ class Action:
     """Whether it can be done to many targets at once."""
     whole_store: ClassVar[bool] = False
     """Whether it is about the store rather than a target, so that marks do not matter."""
+    counts: ClassVar[bool] = False
+    """Whether it finds its many targets by itself, and their number must be typed."""
 
     states: ClassVar[frozenset[State]] = frozenset()
     """The states of the tasks that it applies to; empty if it is not about tasks."""
@@ -90,3 +95,8 @@ class Action:
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         """What its `dura` command takes: positional arguments after the path, and options."""
         raise NotImplementedError
+
+
+def as_json(value: Any) -> str:
+    """A value as printable JSON, for a command line."""
+    return escaped(with_deep_stack(lambda: json.dumps(value, ensure_ascii=False)))

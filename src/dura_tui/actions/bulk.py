@@ -98,10 +98,10 @@ def carry_out_all(
     """
     action = ACTIONS[order.action]
     tally = Tally(order.action, order.total)
-    reason = operator.why_not(action) or (None if action.whole_store else action.why_not_many())
+    reason = operator.why_not(action) or (None if action.counts else action.why_not_many())
     if reason:
         tally = replace(tally, trouble=reason)
-    elif action.whole_store:
+    elif action.counts:
         tally = _clean_up(operator, order, tally, progress, stopped)
     else:
         tally = _one_by_one(operator, order, tally, progress, stopped)

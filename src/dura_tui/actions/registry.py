@@ -15,17 +15,16 @@ from typing import Any, ClassVar, Final
 from dura.actions import events, tasks
 from dura.actions.request import Outcome, Request
 from dura.actions.state import DeleteState, SetState
-from dura.bounds import with_deep_stack
 from dura.clock import to_text
 from dura.errors import InvalidValue
-from dura.presentation.documents import escaped
 from dura.reserved import RESERVED
 from dura.states import LIVE, WAKEABLE, SleepCause, State
 from dura_tui import format as fmt
-from dura_tui.actions.action import Action
+from dura_tui.actions.action import Action, as_json
 from dura_tui.actions.merging import merged
 from dura_tui.actions.requests import TITLE_CELLS, ActionRequest, Target
 from dura_tui.actions.scheduling import Pause, Resume, RunNow
+from dura_tui.actions.spawning import Rerun, Spawn
 
 
 class _Emit(Action):
@@ -56,7 +55,7 @@ class _Emit(Action):
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         seen = _seen_waiting(request)
-        options = [f"--payload={_json(request.payload)}", *([f"--run={seen}"] if seen else [])]
+        options = [f"--payload={as_json(request.payload)}", *([f"--run={seen}"] if seen else [])]
         return [request.event_name], options
 
 
@@ -90,7 +89,7 @@ class _Answer(Action):
         )
 
     def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
-        return f"{outcome.text}: {fmt.clip(_json(request.value), TITLE_CELLS)}"
+        return f"{outcome.text}: {fmt.clip(as_json(request.value), TITLE_CELLS)}"
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         question = request.target.question
@@ -133,13 +132,17 @@ class _Requeue(Action):
 
     def prepare(self, request: ActionRequest) -> Request:
         return tasks.Requeue(
-            target=request.target, keep_checkpoints=request.keep_checkpoints, from_step=request.from_step
+            target=request.target,
+            keep_checkpoints=request.keep_checkpoints,
+            from_step=request.from_step,
+            children=request.failed_children,
         )
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         options = [] if request.keep_checkpoints else ["--from-scratch"]
         if request.from_step is not None:
             options = [f"--from-step={request.from_step}"]
+        options += {"all": ["--with-children"], "none": ["--alone"]}.get(request.failed_children, [])
         return [_run(request.target)], options
 
 
@@ -263,6 +266,31 @@ class _Release(Action):
         return [_claim(request.target)], []
 
 
+class _Stack(Action):
+    name = "stack"
+    hotkey = "W"
+    label = "where"
+    help = "Ask in which line of code a running task is"
+    title = "Ask where this task is?"
+    button = "Ask"
+    confirms = False
+    allows_many = False
+    states = frozenset({State.RUNNING})
+    needs = "only a running task has a stack"
+
+    def effect(self, target: Target) -> str:  # noqa: ARG002
+        return "The task goes on. Its page shows the answer within seconds."
+
+    def is_likely(self, target: Target) -> bool:  # noqa: ARG002
+        return False
+
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.RequestStack(target=request.target)
+
+    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+        return [_run(request.target)], []
+
+
 class _StateAction(Action):
     def why_not(self, target: Target) -> str | None:
         """The engine's own keys can only be read."""
@@ -302,7 +330,7 @@ class _SetValue(_StateAction):
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         names, seen = super().arguments(request)
-        return names, [f"--value={_json(request.value)}", *seen]
+        return names, [f"--value={as_json(request.value)}", *seen]
 
 
 class _DeleteKey(_StateAction):
@@ -330,6 +358,7 @@ class _CleanUp(Action):
     title = "Clean up"
     allows_many = False
     whole_store = True
+    counts = True
 
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         return False
@@ -349,6 +378,9 @@ ACTIONS: Final[dict[str, Action]] = {
         _Cancel(),
         _Wake(),
         _Release(),
+        _Stack(),
+        Spawn(),
+        Rerun(),
         Pause(),
         Resume(),
         RunNow(),
@@ -397,12 +429,8 @@ def _typed(form: dict[str, Any], value: Any) -> str:
     ways = [value] if isinstance(value, str) else []
     if form.get("type") == "boolean":
         ways = ["yes" if value else "no"]
-    for text in (*ways, _json(value)):
+    for text in (*ways, as_json(value)):
         with suppress(InvalidValue):
-            if _json(read_answer(form, text)) == _json(value):
+            if as_json(read_answer(form, text)) == as_json(value):
                 return text
     raise ValueError("this answer cannot be typed")
-
-
-def _json(value: Any) -> str:
-    return escaped(with_deep_stack(lambda: json.dumps(value, ensure_ascii=False)))

@@ -6,12 +6,14 @@ The registry turns them into requests of `dura.actions`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final
 
 from dura.actions import request
-from dura.records import Question, Snapshot, Want
+from dura.actions.spawning import SpawnOptions
+from dura.actions.tasks import Children
+from dura.records import Question, RegisteredTask, Snapshot, Want
 from dura_tui import format as fmt
 
 TITLE_CELLS: Final = 60
@@ -104,6 +106,8 @@ class ActionRequest:
     """When the lease should expire."""
     keep_checkpoints: bool = True
     from_step: str | None = None
+    failed_children: Children = "causes"
+    """Which of them are requeued with a task."""
     undo: bool = True
     """Whether a task that is cancelled undoes its steps first, if it can."""
     children: bool = True
@@ -116,6 +120,15 @@ class ActionRequest:
     """The value that was shown."""
     before: datetime | None = None
     """Clean up tasks that ended before this time."""
+    task_name: str = ""
+    """Of the task to spawn."""
+    params: Any = None
+    """Of the new task."""
+    changes_only: bool = False
+    """Whether `params` has only those that differ from the original's."""
+    options: SpawnOptions = field(default_factory=SpawnOptions)
+    registered: RegisteredTask | None = None
+    """How pools know the new task."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,9 +60,6 @@ class ActionDialog(Dialog[bool]):
         Binding("asterisk", "all", show=False),
     ]
 
-    REASON_NEXT: ClassVar[bool] = False
-    """Whether Enter in the last field goes to the reason, and then to the buttons."""
-
     field_keys = "enter goes on · tab moves · esc leaves"
     """The keys that apply in its fields."""
 
@@ -93,7 +90,7 @@ class ActionDialog(Dialog[bool]):
         self.targets: list[Target] = [subject] if isinstance(subject, Target) else []
         self.found = self.selection is None
         """Whether all targets are known."""
-        self.counted = self.selection is not None or action.whole_store
+        self.counted = self.selection is not None or action.counts
         """Whether a number must be typed, and progress is reported."""
         self._filtered = filtered
         self._has_left_list = has_left_list
@@ -111,6 +108,7 @@ class ActionDialog(Dialog[bool]):
         """Shows `fault`; `fields` includes it."""
         self._fields = tuple(self.fields())
         self._count = Entry(placeholder="their number", id="count", compact=True, select_on_focus=False)
+        self._count_row = Horizontal(Paragraph("Type how many", classes="name"), self._count, classes="row")
         self._reason = Entry(placeholder="reason, for the audit (optional)", id="reason", compact=True)
         self._command = Paragraph(classes="command")
         self._refusal = Paragraph(classes="error")
@@ -187,7 +185,7 @@ class ActionDialog(Dialog[bool]):
         yield self._facts
         yield from self._fields
         if self.counted:
-            yield self._count
+            yield self._count_row
         yield self._reason
         yield self._command
         with Vertical(classes="below"):
@@ -276,7 +274,7 @@ class ActionDialog(Dialog[bool]):
         self._draw_command()
         self._draw_keys()
         if self.found and not self.targets:
-            for part in (*self._fields, self._count, self._reason, self._yes):
+            for part in (*self._fields, self._count_row, self._count, self._reason, self._yes):
                 part.display = False
             self._no.focus(scroll_visible=False)
 
@@ -393,8 +391,6 @@ class ActionDialog(Dialog[bool]):
             self.action_yes()  # Nobody types their number by mistake.
         elif not self.act.confirms and not self.counted:
             self.action_yes()
-        elif self.REASON_NEXT and event.input is not self._reason:
-            self._reason.focus()
         else:
             (self._no if self._yes.disabled else self._yes).focus(scroll_visible=False)
 

@@ -49,6 +49,14 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
     help_text = "repeat this step and those that finished after it (default: keep all finished steps)"
     arguments.add(steps, "--from-step", "STEP", help_text)
     steps.add_argument("--from-scratch", action="store_true", help="repeat all steps")
+    family = parser.add_mutually_exclusive_group()
+    help_text = (
+        "requeue the failed children whose results it needs, also if it has failed with an error of its own"
+    )
+    family.add_argument("--with-children", dest="children", action="store_const", const="all", help=help_text)
+    family.add_argument(
+        "--alone", dest="children", action="store_const", const="none", help="requeue no children"
+    )
     arguments.yes(parser)
     arguments.operator(parser)
 
@@ -59,7 +67,7 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
     summary="give failed or cancelled tasks a new attempt, due now",
     about=(
         "The tasks get at least one more attempt, whatever their limit. Finished steps are kept, "
-        "unless an option says otherwise."
+        "unless an option says otherwise. The children that made a task fail are requeued with it."
     ),
     takes="ID [ID ...]",
     arguments=_requeue_arguments,
@@ -72,7 +80,13 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
 )
 def requeue(args: Namespace) -> Exit:
     """Give failed or cancelled tasks a new attempt."""
-    return act_on_tasks(args, Requeue, keep_checkpoints=not args.from_scratch, from_step=args.from_step)
+    return act_on_tasks(
+        args,
+        Requeue,
+        keep_checkpoints=not args.from_scratch,
+        from_step=args.from_step,
+        children=args.children or "causes",
+    )
 
 
 def _acknowledge_arguments(parser: ArgumentParser) -> None:

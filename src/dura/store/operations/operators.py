@@ -7,14 +7,16 @@ screen showed, or to nothing.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
 from dura.clock import add_seconds, moment_or_never
-from dura.errors import ActionRefused
+from dura.errors import ActionRefused, TaskNotFound
 from dura.ids import new_id
 from dura.records import TaskRef
-from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
 from dura.reserved import LIMIT_EVENT, StateNamespace
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
@@ -23,13 +25,14 @@ from dura.store.core.state import delete, lock_key, put
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import replacement, task_info
-from dura.store.lifecycle.outcomes import has_kind, write
+from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
-from dura.store.lifecycle.waking import Run, make_pending
+from dura.store.lifecycle.waking import make_pending
 from dura.store.operations import attempts
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
+from dura.store.operations.families import Member, follow_replacements, last_failures
 from dura.store.operations.history import Entry
 
 _MOST_WOKEN: Final = 1_000
@@ -91,9 +94,13 @@ def requeue(
     elif not keep_checkpoints:
         tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (task_id,))
         after += ", from scratch"
-    elif task.undoes:
-        _drop_last_failures(tx, task.run)
+    else:
+        tx.execute(
+            f"DELETE FROM checkpoints WHERE task_id = :task AND rowid IN ({last_failures(undoes=task.undoes)})",  # noqa: S608 - constants
+            {"task": task_id, "run": task.run.run_id},
+        )
     if task.ending is None:
+        follow_replacements(tx, task_id)
         tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
     tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))
     attempts.reset(tx, task_id)
@@ -108,6 +115,22 @@ def requeue(
         count_failure(tx, task.run.run_id)
     record(tx, by, "requeue", task_id, run_id=run_id, before=task.state, after=after, on_task=True)
     return TaskRef(task_id=task_id, run_id=run_id, attempt=attempt, created=False)
+
+
+def requeue_members(tx: Transaction, members: Sequence[Member], by: Actor) -> list[str]:
+    """Requeue tasks of a family, except those that have moved on since they were read. Returns the ids of the others."""
+    tx.lock_tasks([member.task_id for member in members])
+    done: list[str] = []
+    for member in members:
+        part = (
+            by if by.bulk is None else replace(by, bulk=replace(by.bulk, changed=by.bulk.changed + len(done)))
+        )
+        with suppress(ActionRefused, TaskNotFound):  # Raised before anything is changed.
+            requeue(
+                tx, member.task_id, Seen(run_id=member.run_id), part, keep_checkpoints=True, from_step=None
+            )
+            done.append(member.task_id)
+    return done
 
 
 def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
@@ -175,27 +198,6 @@ def note_late_return(tx: Transaction, task_id: str, row: str, late: Entry) -> No
     ).fetchall()
     if not others and "unknown" in _reason(tx, task):
         requeue(tx, task_id, Seen(), Actor(), keep_checkpoints=True, from_step=None)
-
-
-def _drop_last_failures(tx: Transaction, run: Run) -> None:
-    """Delete the stored failures that ended the task: of steps, of other tasks, timeouts, and the calls that were cancelled for them.
-
-    A failure that was followed by a success stays, because the function has handled it, for example by cancelling a flight when there was
-    no hotel. The result of another task is no such success: `gather` stores results in the order in which the tasks end.
-    """
-    tx.execute(
-        f"""
-        WITH ends AS (
-            SELECT rowid, checkpoint_name AS step, {has_kind(NEUTRAL)} AS neutral, {has_kind(DROPPED_BY_REQUEUE)} AS failed
-            FROM checkpoints WHERE task_id = :task
-        )
-        DELETE FROM checkpoints WHERE task_id = :task AND rowid IN (
-            SELECT rowid FROM ends WHERE failed AND (
-                rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT neutral), 0)
-                OR step = (SELECT json_extract(failure_reason, '$.step') FROM runs WHERE run_id = :run)))
-        """,  # noqa: S608 - constants
-        {"task": run.task_id, "run": run.run_id},
-    )
 
 
 def _drop_steps_from(tx: Transaction, task_id: str, step: str) -> None:

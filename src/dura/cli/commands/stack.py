@@ -1,0 +1,114 @@
+"""The command that asks where a running task is."""
+
+from __future__ import annotations
+
+import time
+from argparse import ArgumentParser, Namespace
+from datetime import datetime
+from typing import Final
+
+from dura.actions.request import Target
+from dura.actions.tasks import RequestStack
+from dura.cli import arguments, values
+from dura.cli.acting import act
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import find_task
+from dura.cli.opening import open_monitor
+from dura.cli.output import progress, say_json
+from dura.display import printable
+from dura.monitor import Monitor
+from dura.presentation.cells import FAINT
+from dura.presentation.documents import document
+from dura.presentation.text import ago
+from dura.records import Snapshot, StepInProgress, Want
+from dura.states import State
+
+_POLL_SECONDS: Final = 0.1
+
+
+def _seconds(value: str) -> float:
+    return values.age(value, bare_seconds=True)
+
+
+def _arguments(parser: ArgumentParser) -> None:
+    arguments.add(parser, "id", "ID", "a running task: at least 4 characters of its id")
+    arguments.add(
+        parser, "--wait", "DURATION", "how long to wait for the answer (default 5s)", _seconds, default=5.0
+    )
+    arguments.reveal(parser)
+    arguments.operator(parser)
+
+
+@command(
+    name="stack",
+    group=Group.ACT,
+    summary="ask in which line of code a running task is",
+    about=(
+        "The task's pool stores its stack, without the values of variables, and the task goes on. "
+        "If no answer comes, the command says why, and the exit code is 1."
+    ),
+    takes="ID",
+    arguments=_arguments,
+    examples=("dura stack orders.db 7f3a9c12",),
+)
+def stack(args: Namespace) -> Exit:
+    """Print the stacks of a running task's steps."""
+    with open_monitor(args) as monitor:
+        found = find_task(monitor, args.id)
+        target = Target(task_id=found.task.task_id, run_id=found.run_id, name=found.task.name)
+        asked_at = act(args, RequestStack(target=target)).asked_at
+        assert asked_at is not None
+        with progress("waiting for its pool"):
+            steps, now = _answer(monitor, target, asked_at, args.wait)
+    if args.json:
+        say_json(document(task_id=target.task_id, name=target.name, in_progress=steps))
+        return Exit.DONE
+    from dura.presentation.printing import Page
+    from dura.presentation.why import stack_lines
+
+    page = Page()
+    for step in steps:
+        where = f"in step {step.step_name}" if step.step_name else "between its steps"
+        page.line((printable(f"{target.title} is {where}"), "bold"), (f"  for {ago(step.since, now)}", FAINT))
+        for line in stack_lines(step.stack):
+            page.line(*line)
+    return Exit.DONE
+
+
+def _answer(
+    monitor: Monitor, target: Target, asked_at: datetime, seconds: float
+) -> tuple[list[StepInProgress], datetime]:
+    """Wait for stacks that were taken after the request. Returns them, and the store's time."""
+    deadline = time.monotonic() + seconds
+    while True:
+        snapshot = monitor.snapshot(Want(task_id=target.task_id, pools=True))
+        detail = snapshot.task
+        if detail is None or detail.task.state != State.RUNNING or detail.task.run_id != target.run_id:
+            why = "it was removed" if detail is None else f"it has moved on, and is {detail.task.state}"
+            break
+        if steps := [
+            step for step in detail.in_progress if step.stack and step.stack_at and step.stack_at >= asked_at
+        ]:
+            return steps, snapshot.taken_at
+        if detail.worker_gone or time.monotonic() >= deadline:
+            why = _silence(snapshot, seconds)
+            break
+        time.sleep(_POLL_SECONDS)
+    raise CommandFailed(f"no stack of {target.title}: {why}")
+
+
+def _silence(snapshot: Snapshot, seconds: float) -> str:
+    """Why the pool of a running task has not answered."""
+    assert snapshot.task is not None
+    worker = snapshot.task.attempts[-1].worker_id
+    if snapshot.task.worker_gone:
+        return f"its worker {worker} has died"
+    pool = next((pool for pool in snapshot.pools if worker in pool.worker_ids), None)
+    if pool is None:
+        return f"its worker {worker} belongs to no registered pool, and only pools answer"
+    return (
+        f"process {pool.pid} on {pool.host} has not answered within {seconds:g} s.\n"
+        "It may be stopped, cut off from the store, or in a call that holds the interpreter lock. "
+        "`dura task` shows an answer that comes later."
+    )

@@ -1,0 +1,214 @@
+"""The dialog of requeue: which steps are kept, and which children are requeued too."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from rich.text import Text
+from textual.events import Key
+from textual.widget import Widget
+from textual.widgets import Input, OptionList
+from textual.widgets.option_list import Option
+
+from dura.actions.tasks import Children
+from dura.presentation.error import failed_step
+from dura.presentation.steps import after_requeue
+from dura.records import CheckpointRow, Snapshot, StepCount, TaskDetail, TaskRow, Want
+from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
+from dura_tui import format as fmt
+from dura_tui.actions.requests import ActionRequest
+from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.dialog import Paragraph, put
+
+_ASKED: Final = 2_000
+"""Tasks whose finished steps are counted."""
+
+_DIGITS: Final = frozenset("123456789")
+
+_KEEP, _SCRATCH, _STEP = "keep", "scratch", "step:"
+
+_CHILDREN: Final[dict[Children, str]] = {
+    "causes": "with the children that made it fail",
+    "all": "with all failed children whose results it needs",
+    "none": "alone",
+}
+
+
+class RequeueDialog(ActionDialog):
+    """Asks which finished steps the new run keeps. For one task, `y` keeps all, and a digit begins again from a step."""
+
+    field_keys = "y does it · 1-9 from that step · enter goes on · esc leaves"
+
+    _detail: TaskDetail | None = None
+    """The task, if it is one."""
+    _steps: tuple[StepCount, ...] | None = None
+    """How many of them have finished which step, if they are many."""
+    _partial = False
+    _tasks: tuple[TaskRow, ...] | None = None
+    """The first of them, if they are many."""
+
+    def fields(self) -> Sequence[Widget]:
+        self._ways = OptionList(id="ways", compact=True, markup=False)
+        self._forecast = Paragraph(id="forecast")
+        self._family = OptionList(*_CHILDREN.values(), id="family", compact=True, markup=False)
+        self._family.highlighted = 0
+        self._family.display = False
+        return self._ways, self._forecast, self._family
+
+    def begin_fields(self) -> None:
+        """Until the steps are read, offer the two ways that need none."""
+        self._offer()
+
+    def first_field(self) -> Widget:
+        return self._ways
+
+    def field_wants(self, want: Want) -> Want:
+        if self.selection is None:
+            return replace(want, task_id=self.targets[0].task_id)
+        ids = tuple(target.task_id for target in self.targets[:_ASKED] if target.task_id)
+        if self._tasks is None:
+            return replace(want, chosen=ids)
+        # No task can begin again from an undo step, or from a step that was undone.
+        undoing = {task.task_id for task in self._undoing()}
+        intact = tuple(task_id for task_id in ids if task_id not in undoing)
+        return replace(want, finished_steps=intact) if self._steps is None else want
+
+    def _undoing(self) -> list[TaskRow]:
+        """Those of the tasks that have undone their steps, or have begun to."""
+        tasks = (self._detail.task,) if self._detail is not None else self._tasks or ()
+        return [task for task in tasks if task.undo is not None]
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        detail = snapshot.task
+        if self.selection is not None:
+            if self._tasks is None:
+                self._tasks = snapshot.chosen
+                self._offer()
+                self.post_message(self.WantChanged())
+            elif self._steps is None:
+                self._steps = snapshot.finished_steps
+                self._partial = "finished_steps" in snapshot.truncated
+                self._offer()
+        elif detail is not None and detail.task.task_id == self.targets[0].task_id:
+            before, self._detail = self._detail, detail
+            if before is None or before.checkpoints != detail.checkpoints:
+                self._offer()
+
+    def _offer(self) -> None:
+        ways, chosen = self._ways, self._way()
+        ways.clear_options()
+        if len(undoing := self._undoing()) == len(self.targets) > 0:
+            done = {task.undo.done for task in undoing if task.undo}
+            texts = {True: "begin from scratch as a new task", False: "go on undoing"}
+            ways.add_option(Option(", or ".join(texts[each] for each in texts if each in done), id=_KEEP))
+            ways.highlighted = 0
+            self.field_keys = "y does it · enter goes on · esc leaves"
+            self._draw_keys()
+            return
+        ways.add_option(Option("keep every finished step and go on", id=_KEEP))
+        for step in self._steps or ():
+            text = Text(f"again from step {fmt.printable(step.name)}{self._without(step)}")
+            ways.add_option(Option(text, id=_STEP + step.name))
+        for number, name in enumerate(self._finished(), start=1):
+            digit = f"  ({number})" if number < 10 else ""
+            ways.add_option(Option(Text(f"again from step {fmt.printable(name)}{digit}"), id=_STEP + name))
+        ways.add_option(Option("from scratch: drop every finished step", id=_SCRATCH))
+        ids = [option.id for option in ways.options]
+        ways.highlighted = ids.index(chosen) if chosen in ids else 0
+
+    def on_key(self, event: Key) -> None:
+        """Begin again from the step with this digit."""
+        typing = isinstance(self.focused, Input)
+        if self.selection is None and not typing and event.key in _DIGITS:
+            event.stop()
+            name = dict(enumerate(self._finished(), start=1)).get(int(event.key))
+            if name is not None:
+                self._ways.highlighted = self._ways.get_option_index(_STEP + name)
+                self.action_yes()
+
+    def _without(self, step: StepCount) -> str:
+        """How many tasks cannot begin again from a step."""
+        asked = min(len(self.targets), _ASKED)
+        without = asked - step.tasks
+        if self._partial:
+            return f" (at least {fmt.number(step.tasks)} got that far)"
+        if without and asked < len(self.targets):
+            return f" ({fmt.number(step.tasks)} of the first {fmt.number(asked)} got that far)"
+        return f" ({fmt.number(without)} never got that far: refused)" if without else ""
+
+    def _finished(self) -> list[str]:
+        """The steps from which the task can begin again."""
+        if self._detail is None or self._detail.task.undo is not None:
+            return []
+        return [step.name for step in self._detail.checkpoints if step.is_step]
+
+    def _way(self) -> str:
+        place = self._ways.highlighted
+        return (self._ways.get_option_at_index(place).id if place is not None else None) or _KEEP
+
+    def draw_fields(self) -> None:
+        if self.selection is not None:
+            put(self._forecast, Text(self._about_undoing()))
+            return
+        family = self._detail.family if self._detail and not self._undoing() else None
+        self._family.display = (
+            bool(family and (family.failed or family.cancelled)) and self._way() != _SCRATCH
+        )
+        if self._detail is None:
+            self._forecast.update("Reading its steps …")
+            return
+        if self._detail.task.undo is not None:
+            self._forecast.update(Text(f"It {after_requeue(self._detail.task.undo)}."))
+            return
+        way, steps = self._way(), tuple(step for step in self._detail.checkpoints if step.is_step)
+        if way != _KEEP:
+            first = 0 if way == _SCRATCH else self._finished().index(way.removeprefix(_STEP))
+            repeated, steps = steps[first:], steps[:first]
+        else:
+            repeated = self._last_failures(steps)
+        kept = [step.name for step in steps if step not in repeated]
+        following = next((name for name in self._detail.steps if name not in kept), None)
+        if following is None and repeated:
+            following = repeated[0].name
+        text = f"kept: {', '.join(map(fmt.printable, kept))}" if kept else "no step is kept"
+        self._forecast.update(Text(f"{text}; next: {fmt.printable(following)}" if following else text))
+
+    def _about_undoing(self) -> str:
+        """What becomes of those of many tasks to which the choice of steps does not apply."""
+        done = [bool(task.undo and task.undo.done) for task in self._undoing()]
+        least = "at least " * (len(self.targets) > _ASKED)
+        kinds = {
+            "undone, to begin from scratch under a new id": sum(done),
+            "to go on undoing": done.count(False),
+        }
+        return "; ".join(
+            f"{least}{fmt.plural(count, 'task')} {what}" for what, count in kinds.items() if count
+        )
+
+    def _last_failures(self, steps: Sequence[CheckpointRow]) -> tuple[CheckpointRow, ...]:
+        """The steps that the task has failed in. A failure that was followed by a success is kept: the function has handled it."""
+        assert self._detail is not None
+        if not self._detail.task.undoes:
+            return ()
+        successes = [
+            place for place, step in enumerate(steps) if step.kind not in (*DROPPED_BY_REQUEUE, *NEUTRAL)
+        ]
+        last, named = max(successes, default=-1), failed_step(self._detail)
+        return tuple(
+            step
+            for place, step in enumerate(steps)
+            if step.kind in DROPPED_BY_REQUEUE and (place > last or step.name == named)
+        )
+
+    def complete(self, request: ActionRequest) -> ActionRequest:
+        way = self._way()
+        step = way.removeprefix(_STEP) if way.startswith(_STEP) else None
+        target = (
+            request.target if self._detail is None else replace(request.target, undo=self._detail.task.undo)
+        )
+        children = list(_CHILDREN)[self._family.highlighted or 0]
+        return replace(
+            request, target=target, keep_checkpoints=way != _SCRATCH, from_step=step, failed_children=children
+        )

@@ -1,0 +1,284 @@
+"""The dialogs that make a new task: from a form for its registered parameters, or from the parameters of another one."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import pairwise
+from typing import Any, ClassVar, Final
+
+from rich.text import Text
+from textual import on
+from textual.binding import Binding, BindingType
+from textual.containers import Horizontal, Vertical
+from textual.widget import Widget
+from textual.widgets import Input, OptionList
+from textual.widgets.option_list import Option
+
+from dura.actions.spawning import SpawnOptions, nearest_names, task_arguments
+from dura.errors import InvalidValue
+from dura.forms import describe
+from dura.jsontext import laid_out
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.printing import to_text
+from dura.records import RegisteredTask, Snapshot, TaskDetail, Want
+from dura.redaction import MARK
+from dura.typed_json import InvalidJson, read_json
+from dura_tui import format as fmt
+from dura_tui.actions.requests import ActionRequest
+from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.answer import _Json, _Rows
+from dura_tui.dialogs.dialog import Paragraph, put
+from dura_tui.widgets.editor import JsonEditor
+from dura_tui.widgets.entry import Entry
+
+_MOST_CHARACTERS: Final = 20_000
+"""Longer parameters are not shown for editing."""
+
+_OPTIONS: Final = {
+    "properties": {
+        "key": {"type": "string"},
+        "queue": {"type": "string"},
+        "priority": {"type": "integer"},
+        "delay": {"type": "number", "format": "seconds"},
+    }
+}
+
+
+class _NewTaskDialog(ActionDialog):
+    """Has the options of a new task, below its parameters."""
+
+    _known: dict[str, RegisteredTask] | None = None
+    """The registered tasks; None until they are read."""
+
+    def option_fields(self) -> Widget:
+        self._options = _Rows(_OPTIONS)
+        return Vertical(Paragraph("Options", classes="label"), self._options, classes="row")
+
+    def show_defaults(self, queue: str, priority: int) -> None:
+        for line, default in zip(self._options.query(Entry), ("", queue, str(priority), ""), strict=False):
+            line.placeholder = fmt.printable(default)
+
+    def field_wants(self, want: Want) -> Want:
+        return replace(want, registered=True) if self._known is None else want
+
+    def options(self) -> SpawnOptions:
+        return SpawnOptions(**self._options.read()[0])
+
+
+class SpawnDialog(_NewTaskDialog):
+    """Asks for a task's name, then for its parameters."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("down", "step(1)", show=False),
+        Binding("up", "step(-1)", show=False),
+    ]
+
+    field_keys = "↓ ↑ move · enter goes on · esc leaves"
+
+    _chosen_name: str | None = None
+    """None while it is being typed."""
+
+    def fields(self) -> Sequence[Widget]:
+        self._name_line = Entry(placeholder="type to search", id="name", compact=True, select_on_focus=False)
+        self._names = OptionList(id="choices", compact=True, markup=False)
+        self._names.can_focus = False
+        self._offered: list[str] = []
+        self._about = Paragraph()
+        self._forms: dict[str | None, _Rows | _Json | None] = {}
+        """By form, so that what was typed is there again after another name was tried."""
+        self._params = Vertical(classes="row")
+        self._below = self.option_fields()
+        name = Horizontal(Paragraph("Task", classes="name"), self._name_line, classes="row")
+        return name, self._names, self._about, self._params, self._below, self.error
+
+    def first_field(self) -> Widget:
+        return self._name_line
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        if self._known is None:
+            self._known = {task.name: task for task in snapshot.registered}
+            self._offer()
+
+    @on(Input.Changed, "#name")
+    def _offer(self) -> None:
+        typed, known = self._name_line.value.strip(), self._known
+        if known is None or self._name_line.value == self._chosen_name:
+            return
+        self._chosen_name, self._offered = None, nearest_names(typed, known)
+        self._names.clear_options()
+        for name in self._offered:
+            about = (f"  {fmt.printable(known[name].about)}", FAINT)
+            self._names.add_option(Option(Text.assemble(fmt.printable(name), about)))
+        # A name that no pool knows is probably a mistake, so Enter alone does not choose it.
+        is_safe = bool(self._offered) or not known
+        if typed and typed not in known:
+            self._offered.append(typed)
+            self._names.add_option(
+                Option(Text.assemble(fmt.printable(typed), ("  no pool knows it", "yellow")))
+            )
+        self._names.highlighted = 0 if self._offered and is_safe else None
+
+    @property
+    def _registered(self) -> RegisteredTask | None:
+        return (self._known or {}).get(self._chosen_name or "")
+
+    @property
+    def _form(self) -> _Rows | _Json | None:
+        """The fields for the chosen task's parameters; None if it has none."""
+        return self._forms.get(self._registered and self._registered.form)
+
+    def _choose(self, name: str) -> None:
+        self._chosen_name = self._name_line.value = name
+        task = self._registered
+        form = task and task.form
+        if form not in self._forms:
+            fields = self._forms[form] = _fields_for(form)
+            if fields is not None:
+                self._params.mount(Vertical(fields, classes="row"))
+        self.show_defaults(*((task.queue, task.priority) if task else ("default", 0)))
+        self.redraw()
+        (self._form or self._options).first().focus()
+
+    def draw_fields(self) -> None:
+        is_chosen, task = self._chosen_name is not None, self._registered
+        self._names.display = not is_chosen and bool(self._offered)
+        self._params.display = self._below.display = is_chosen
+        for fields in self._forms.values():
+            if fields is not None:
+                fields.display = fields is self._form
+        about = EMPTY
+        if is_chosen and (task is None or task.form is None):
+            about = cell(
+                "Its parameters, as JSON. They are not checked: no pool has registered them.", "yellow"
+            )
+        elif task is not None and task.about:
+            about = cell(fmt.printable(task.about), FAINT)
+        put(self._about, to_text(about))
+
+    def fault(self) -> Cell:
+        if self._chosen_name is None:
+            if self._offered and self._names.highlighted is None:
+                return cell("No pool has registered such a task. ↓ and enter choose it anyway.", "yellow")
+            return cell("Choose a task." if self._offered else "Type the name of a task.", FAINT)
+        params, fault = self._read()
+        if fault := fault or self._options.read()[1]:
+            return fault
+        try:
+            task_arguments(self._chosen_name, params, self.options(), self._registered)
+        except InvalidValue as error:
+            return cell(f"✗ {fmt.printable(str(error))}", "red")
+        return EMPTY
+
+    def _read(self) -> tuple[Any, Cell]:
+        return ({}, EMPTY) if self._form is None else self._form.read()
+
+    def go_to_fault(self) -> None:
+        if self._chosen_name is not None:
+            (self._form if self._form is not None and self._read()[1] else self._options).go_to_fault()
+        elif self._names.highlighted is not None:
+            self._choose(self._offered[self._names.highlighted])
+
+    def action_go_on(self) -> None:
+        """From a parameter, Enter leads to the next one, so that optional ones are not passed over."""
+        lines: list[Widget | None] = [] if self._form is None else list(self._form.query(Entry))
+        if (following := dict(pairwise(lines)).get(self.focused)) is not None:
+            following.focus()
+        else:
+            super().action_go_on()
+
+    def action_step(self, by: int) -> None:
+        """Move in the list of names, or to another field."""
+        if self._chosen_name is None:
+            self._names.action_cursor_down() if by > 0 else self._names.action_cursor_up()
+        else:
+            self.focus_next() if by > 0 else self.focus_previous()
+
+    def complete(self, request: ActionRequest) -> ActionRequest:
+        return replace(
+            request, task_name=self._chosen_name or "", params=self._read()[0], options=self.options(), registered=self._registered,
+        )  # fmt: skip
+
+
+def _fields_for(form: str | None) -> _Rows | _Json | None:
+    if form is None:
+        editor = _Json({})
+        editor.load_text("{}")
+        editor.select_all()
+        return editor
+    fields = json.loads(form)
+    return _Rows(fields) if fields.get("properties") else None
+
+
+class RerunDialog(_NewTaskDialog):
+    """Edits the parameters of a task as JSON. Hidden values stay in the store, which fills them in."""
+
+    field_keys = "↓ next value · enter goes on · tab moves · esc leaves"
+
+    _detail: TaskDetail | None = None
+    _is_too_long = False
+
+    def fields(self) -> Sequence[Widget]:
+        self._label = Paragraph("Reading its parameters …", classes="label", markup=False)
+        self._editor = JsonEditor(id="params")
+        self._editor.read_only = True
+        return self._label, self._editor, self.option_fields(), self.error
+
+    def first_field(self) -> Widget:
+        return self._editor
+
+    def field_wants(self, want: Want) -> Want:
+        return replace(super().field_wants(want), task_id=self.targets[0].task_id)
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        detail = snapshot.task
+        if self._detail is not None:
+            return
+        if detail is None or detail.task.task_id != self.targets[0].task_id:
+            self._label.update("The task is no longer in the store.")
+            return
+        self._detail, self._known = detail, {task.name: task for task in snapshot.registered}
+        params = detail.params or "null"
+        self._is_too_long = len(params) > _MOST_CHARACTERS
+        self._editor.read_only = False
+        self._editor.put("{}" if self._is_too_long else laid_out(params))
+        self.show_defaults(detail.task.queue, detail.task.priority)
+        label = "Parameters" + f"; {MARK} keeps the stored value" * (MARK in params)
+        if self._is_too_long:
+            label = "Its parameters are too long to show. Give only those to change"
+        if (
+            (task := self._known.get(detail.task.name))
+            and task.form
+            and (form := json.loads(task.form)).get("properties")
+        ):
+            label += f": {fmt.clip(fmt.printable(describe(form)), 130)}"
+        self._label.update(label)
+
+    @property
+    def ready(self) -> bool:
+        return self._detail is not None
+
+    def _read(self) -> tuple[Any, Cell]:
+        try:
+            params = read_json(self._editor.text)
+        except InvalidJson as error:
+            return None, cell(f"✗ {'not JSON: ' * error.malformed}{fmt.printable(str(error))}", "red")
+        if self._is_too_long and not isinstance(params, dict):
+            return None, cell("✗ give an object with the parameters to change", "red")
+        return params, EMPTY
+
+    def fault(self) -> Cell:
+        return (self._read()[1] or self._options.read()[1]) if self.ready else EMPTY
+
+    def go_to_fault(self) -> None:
+        (self._editor if self._read()[1] else self._options).go_to_fault()
+
+    def complete(self, request: ActionRequest) -> ActionRequest:
+        return replace(
+            request,
+            params=self._read()[0],
+            changes_only=self._is_too_long,
+            options=self.options(),
+            registered=(self._known or {}).get(request.target.name),
+        )
