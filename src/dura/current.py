@@ -8,11 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Final, Protocol
+from threading import get_ident
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dura.records import ClaimedTask
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.claim import claim_notes
+
+if TYPE_CHECKING:
+    import asyncio
 
 
 class Pool(Protocol):
@@ -25,10 +29,37 @@ class Pool(Protocol):
         """Whether an async run waits for a slot."""
 
 
+class ExecutingStep(Protocol):
+    """A call of a step's function, as the pool's main thread sees it."""
+
+    began: float
+    """By the engine's stopwatch."""
+    thread: int
+    async_task: asyncio.Task[Any] | None
+    has_returned: bool
+    is_abandoned: bool
+    is_poll: bool
+
+    def count(self) -> tuple[int, int]:
+        """The number of this attempt, from 1, and how many the step has."""
+
+
 class CurrentClaim:
     """The claim of a running handler, which may share it with threads."""
 
-    __slots__ = ("abandon", "ended", "engine", "notes", "once", "pool", "signalled", "task")
+    __slots__ = (
+        "abandon",
+        "async_task",
+        "ended",
+        "engine",
+        "notes",
+        "once",
+        "pool",
+        "signalled",
+        "steps",
+        "task",
+        "thread",
+    )
 
     def __init__(self, engine: object, task: ClaimedTask) -> None:
         self.engine = engine
@@ -43,6 +74,23 @@ class CurrentClaim:
         """Whether a call of the handler has ended the claim, by parking or settling the run."""
         self.signalled = False
         """Whether `WorkflowSuspended` was raised."""
+        self.steps: dict[str, ExecutingStep] = {}
+        """The latest calls of the steps that have begun and have no outcome yet."""
+        self.thread = 0
+        """The thread of the handler, or of its event loop; 0 unless a pool is executing it."""
+        self.async_task: asyncio.Task[Any] | None = None
+        """That of an async function."""
+
+    def enter(self, executing: set[CurrentClaim], began: float) -> None:
+        """Join the claims whose handlers a pool is executing, on the calling thread."""
+        self.thread, self.notes.moved_at = get_ident(), began
+        executing.add(self)
+
+    def leave(self, executing: set[CurrentClaim]) -> None:
+        """Note that the handler has ended. Its steps and its asyncio task refer to the claim, which must not wait for the garbage collector."""
+        executing.discard(self)
+        self.thread, self.async_task = 0, None
+        self.steps.clear()
 
 
 current: Final[ContextVar[CurrentClaim | None]] = ContextVar("dura_current_claim", default=None)

@@ -134,6 +134,9 @@ GROUP_KEY: Final = "dura.group"
 STATE_LOCK: Final = "dura.state:"
 """The prefix of the names by which a server locks namespaces and keys of the state."""
 
+QUEUE_LOCK: Final = "dura.queue:"
+"""The prefix of the names by which it locks queues that have a limit."""
+
 
 def schedule_key(schedule: str, run: str = "") -> str:
     """The idempotency key of a schedule's task. Without `run`, the prefix of all of them."""

@@ -114,7 +114,7 @@ def test_a_pool_renews_its_other_leases_while_one_task_is_locked(
     workers = [Worker(options, worker_id="w", max_priority=None) for _ in range(2)]
     workers[0].task, workers[1].task = locked, free = started(engine), started(engine)
     clock.advance(60)
-    with closing(AsyncRuns(engine, 1, 0.1)) as async_runs, other.database.transaction():
+    with closing(AsyncRuns(options)) as async_runs, other.database.transaction():
         other.cancel_task(locked.task_id)
         keeper = LeaseKeeper(engine, workers, async_runs, 0.1)
 

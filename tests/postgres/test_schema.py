@@ -8,6 +8,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -159,8 +160,8 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
         rows(path, statement)
     DurableEngine(path).close()
     rights = "SELECT relowner::regrole::text, unnest(relacl)::text FROM pg_class WHERE oid = '{}'::regclass ORDER BY 2"
-    for suffix in ("", "_rowid_seq"):
-        assert rows(path, rights.format(f"step_attempts{suffix}")) == rows(
+    for table, suffix in product(("step_attempts", "dura_pools"), ("", "_rowid_seq")):
+        assert rows(path, rights.format(f"{table}{suffix}")) == rows(
             path, rights.format(f"checkpoints{suffix}")
         )
     with closing(DurableEngine(path.replace("dura@", f"worker_{name}@"))) as engine:

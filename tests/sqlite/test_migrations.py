@@ -45,6 +45,10 @@ ADDED = {
         *(("tasks", "by_name"), ("tasks", "kept_for"), ("tasks", "owed"), ("waits", "unreached")),
         *(("checkpoints", "kind"), ("checkpoints", "was"), ("checkpoints", "child_id")),
     ),
+    9: (
+        *(("runs", "activity"), ("runs", "stack_wanted_at"), ("tasks", "acknowledged_run")),
+        *(("checkpoints", "microseconds"), ("step_attempts", "allowed")),
+    ),
 }
 """Columns by the version that has added them."""
 
@@ -109,9 +113,12 @@ def take_back(path: Path, version: int) -> None:
         if version < 8:
             store.execute("DROP INDEX checkpoints_child")
             store.execute("DROP INDEX checkpoints_kind")
-            store.execute("DROP TABLE step_attempts")
+        if version < 9:
+            store.execute("DROP TABLE dura_pools")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")
+        if version < 8:
+            store.execute("DROP TABLE step_attempts")
         store.execute(
             f"UPDATE state SET value = '{version}' WHERE namespace = 'dura.schema' AND key = 'version'"
         )

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 from dura import DurableEngine, EngineError, RetryStrategy
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import holders, transitions
 from dura.store.lifecycle.outcomes import Stored, of_group
 from dura.store.operations import attempts, children, definitions, events, history, operators
 from dura.store.operations.checkpoints import Holder, Result, keep_all
+from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.passing import Search
 from dura.workers import takeover
 from model.limits import spawn_limited
 from support.clocks import ManualClock
@@ -114,7 +118,14 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     engine.claim_task(worker_id="elsewhere:1:worker_0~00000f")
     takeover.end_leases_of_dead_pools(engine)
     engine.cancel_task(refs[20].task_id)
+    engine.requeue_children(refs[20].task_id, any_error=True)
     engine.requeue_task(refs[20].task_id, keep_checkpoints=False)
+    engine.rerun_task(refs[20].task_id, actor="ana")
+    engine.spawn_many([{"name": "n", "params": None}] * 2, actor="ana")
+    for ref in refs:
+        for call in (engine.acknowledge_task, engine.request_stack):
+            with suppress(EngineError):
+                call(ref.task_id, actor="ana")
     engine.get_task(refs[0].task_id)
     engine.get_checkpoint(task_id=refs[0].task_id, step_name="c")
     engine.ready_run_count()
@@ -130,10 +141,19 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     engine.run_schedule("nightly", actor="ana")
     engine.delete_schedule("nightly")
     _steps(engine)
+    _passing(engine)
     clock.advance(10**7)
     batches: list[int] = []
     engine.cleanup(progress=batches.append, stopped=lambda: len(batches) > 1)
     engine.cleanup(timedelta(days=3650))
+
+
+def _passing(engine: DurableEngine) -> None:
+    """The statements of a pool that has no room for the runs at the top of a queue."""
+    engine.spawn_many([{"name": "passed", "params": None, "queue": "passing"}] * 20)
+    engine.spawn_task(name="wanted", params=None, queue="passing", priority=-1)
+    request = ClaimRequest(worker_id="w", lease_seconds=10, queues=("passing",), max_priority=None)
+    assert engine.claim_next(replace(request, only=Search(engine.database, {"wanted"}, bool).find(request)))
 
 
 def _steps(engine: DurableEngine) -> None:
@@ -154,6 +174,8 @@ def _steps(engine: DurableEngine) -> None:
         history.read_history(tx.connection, task_id, task.run_id)
         children.first_params(tx.connection, children.Group.read(task_id, "g", of_group("g", 1)))
         attempts.make_due(tx, task_id)
+        transitions.note_activity(tx, task.run_id, task.claim_token, "")
+        holders.stack_requests(tx.connection)
 
     engine.database.write(record)
     engine.cancel_task(task_id)

@@ -78,7 +78,8 @@ class AsyncAttempt(Attempt):
             if self._interrupted and iscoroutine(result):
                 result.close()
                 raise asyncio.CancelledError
-            self._awaiting = asyncio.current_task()
+            self.thread = threading.get_ident()
+            self._awaiting = self.async_task = asyncio.current_task()
             async with limit:
                 return (outcome := self.outcome_of(await without_exit(lambda: result)))
         except TimeoutError:
@@ -86,7 +87,7 @@ class AsyncAttempt(Attempt):
                 raise self.too_slow(seconds) from None
             raise
         finally:
-            self._awaiting = None
+            self._awaiting = self.async_task = None
             self.note_return(outcome)
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Final
+from threading import get_ident
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.retrying import forgive
 from dura.app.run import Stop, TaskRun
@@ -27,6 +28,9 @@ from dura.store.operations import attempts, operators
 from dura.store.operations.events import Wait
 from dura.store.operations.history import Entry
 
+if TYPE_CHECKING:
+    import asyncio
+
 logger = logger_of("dura.app")
 
 current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("dura_attempt", default=None)
@@ -42,13 +46,23 @@ class Attempt:
         "_polled_at",
         "_spawns",
         "as_is",
+        "async_task",
+        "began",
         "error",
         "has_returned",
         "is_abandoned",
+        "is_poll",
         "is_stored",
         "run",
         "step",
+        "thread",
     )
+
+    # See `ExecutingStep`. They are set when the function is called.
+    began: float
+    thread: int
+    async_task: asyncio.Task[Any] | None
+    is_poll: bool
 
     def __init__(self, run: TaskRun, step: StepCall) -> None:
         self.run, self.step = run, step
@@ -71,6 +85,11 @@ class Attempt:
                 scope = f"{self.step.first_name} {self._polled_at}".rstrip()
                 self._spawns = Spawns(self.run.store, self.run.memory, f"in {scope}: ")
         return self._spawns
+
+    def count(self) -> tuple[int, int]:
+        """The number of this attempt, from 1, and how many the step has."""
+        before = self.run.memory.history.attempts.get(self.step.first_name)
+        return 1 if before is None else before.failures + 1, self.step.attempts
 
     def can_begin(self) -> bool:
         """Whether the function can be called without `prepare`."""
@@ -96,11 +115,16 @@ class Attempt:
 
     def call(self) -> Any:
         """Call the function. Returns the outcome to store; None for a poll without an answer; in an async task, perhaps an awaitable."""
-        step, outcome, is_over = self.step, None, True
+        run, step, outcome, is_over = self.run, self.step, None, True
+        self.began = run.engine.database.stopwatch()
+        self.thread = get_ident()
+        self.async_task = None
+        self.is_poll = step.poll is not None
+        run.claim.steps[step.name] = self
         reset = current_attempt.set(self)
         try:
             result = step.fn(*step.args, **step.kwargs)
-            if self.run.loop is not None and isinstance(result, Awaitable) and not self.is_abandoned:
+            if run.loop is not None and isinstance(result, Awaitable) and not self.is_abandoned:
                 is_over = False
                 return result
             return (outcome := self.outcome_of(result))

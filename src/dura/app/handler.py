@@ -51,6 +51,11 @@ class Handler:
         task = self.definition
         return task.takes_context and task.limit is None and task.deadline is None
 
+    @property
+    def func(self) -> Callable[..., Any]:
+        """The application's function, named as in a `partial`."""
+        return self.definition.fn
+
     def describe_task(self, name: str) -> dict[str, Any] | None:
         """What a pool registers for one of the task's names; None for its former one."""
         return describe_task(self.definition) if name == self.definition.name else None

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from dura.app.reasons import failure, in_one_line, trace
 from dura.app.run import Stop, TaskRun
-from dura.app.steps import ATTEMPTS, StepCall
+from dura.app.steps import StepCall
 from dura.display import printable
 from dura.errors import GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, TaskFailed, Unfit
 from dura.log import logger_of
@@ -48,11 +48,11 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
         raise _hand_back(run, error) from error
     task, before = run.claim.task, run.memory.history.attempts.get(step.first_name, Attempts())
     named, made = (task.name, step.name, task.task_id), before.failures + 1
-    attempts = ATTEMPTS if step.options is None else step.options.attempts
+    attempts = step.attempts
     if isinstance(error, RetryAfter) and not run.misused:
         seconds = _seconds(run, error)
         logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, seconds, error)
-        return Retry(_pause(run, step.first_name, error, seconds))
+        return Retry(_pause(run, step.first_name, error, seconds, attempts))
     if isinstance(error, GiveUp | NotStorable) or run.misused or made >= attempts:
         message = describe(error)["message"]
         logger.warning("%s: step %r of task %s failed for good: %s", *named, message, exc_info=trace(error))
@@ -62,7 +62,7 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
         "%s: step %r of task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
         *(*named, made, attempts, delay, line),
     )
-    due_at = _postpone(run, step.first_name, before._replace(failures=made), delay, line)
+    due_at = _postpone(run, step.first_name, before._replace(failures=made), delay, line, attempts)
     return Retry(due_at, failure(task, error, {"step": step.name}))
 
 
@@ -70,7 +70,7 @@ def forgive(run: TaskRun, step: StepCall) -> None:
     """Give a poll all its attempts again, after a call that did not fail."""
     before = run.memory.history.attempts.get(step.first_name)
     if before is not None and before.failures:
-        _postpone(run, step.first_name, before._replace(failures=0), 0, None)
+        _postpone(run, step.first_name, before._replace(failures=0), 0, None, step.attempts)
 
 
 def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
@@ -91,7 +91,7 @@ def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
     elif isinstance(error, RetryAfter):
         seconds = _seconds(run, error)
         logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, seconds, error)
-        run.pause(_pause(run, _BETWEEN_STEPS, error, seconds))
+        run.pause(_pause(run, _BETWEEN_STEPS, error, seconds, None))
     else:
         run.fail_attempt(error, attempts)
 
@@ -116,12 +116,18 @@ def _seconds(run: TaskRun, asked: RetryAfter) -> float:
     return max((asked.until - run.engine.now()).total_seconds(), _LEAST_PAUSE)
 
 
-def _pause(run: TaskRun, name: str, asked: RetryAfter, seconds: float) -> str:
+def _pause(run: TaskRun, name: str, asked: RetryAfter, seconds: float, allowed: int | None) -> str:
     before = run.memory.history.attempts.get(name, Attempts())
-    return _postpone(run, name, before._replace(pauses=before.pauses + 1), seconds, in_one_line(asked))
+    return _postpone(
+        run, name, before._replace(pauses=before.pauses + 1), seconds, in_one_line(asked), allowed
+    )
 
 
-def _postpone(run: TaskRun, name: str, counted: Attempts, delay: float, reason: str | None) -> str:
-    stored = run.insisting(name, run.store.postpone, name, counted, delay, reason and printable(reason))
+def _postpone(
+    run: TaskRun, name: str, counted: Attempts, delay: float, reason: str | None, allowed: int | None
+) -> str:
+    stored = run.insisting(
+        name, run.store.postpone, name, counted, delay, reason and printable(reason), allowed
+    )
     run.memory.history.attempts[name] = stored
     return stored.due_at or run.engine.database.now()

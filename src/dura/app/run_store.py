@@ -6,7 +6,7 @@ Calls raise `LeaseLost` if the claim is no longer live, and `TaskCancelledError`
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from time import monotonic
 from typing import Final, TypeVar
@@ -109,7 +109,19 @@ class RunStore:
 
     def keep_value(self, step: str, value: str) -> bool:
         """Store a plain value, in one statement with those of other runs. Returns False if the step had an outcome already."""
-        return self._steps.keep(step, value).value is value
+        call = self.claim.steps.get(step)
+        kept = self._steps.keep(step, value, None if call is None or call.is_poll else call.began)
+        self.claim.steps.pop(step, None)
+        return kept.value is value
+
+    def durations(self, steps: Iterable[str]) -> dict[str, int]:
+        """For how many microseconds the functions of these steps have been executing. A poll counts as a wait."""
+        now, calls = self.engine.database.stopwatch(), self.claim.steps
+        return {
+            step: round((now - call.began) * 1e6)
+            for step in steps
+            if (call := calls.get(step)) is not None and not call.is_poll
+        }
 
     def insisting(self, step: str, write: Callable[[], R]) -> R:
         """Store what has become of a step. It has had its effect: an outage, a lock or a full disk is no reason to repeat that.
@@ -152,18 +164,21 @@ class RunStore:
         return is_outage(self.engine.database, error, self.holder.run_id, progress)
 
     def note_stored(self, stored: Mapping[str, Stored]) -> None:
-        """Note outcomes that a failover could lose. Those of timers and cancelled calls are deleted in the usual course of a run."""
+        """Note that steps have outcomes, which a failover could lose. Those of timers and cancelled calls are deleted in the usual course of a run."""
+        self.claim.notes.moved_at = self.engine.database.stopwatch()
+        for step in stored:
+            self.claim.steps.pop(step, None)
         lasting = (step for step, each in stored.items() if each.kind not in _PASSING)
         note_stored(self.engine.database, self.claim.notes, lasting)
 
     def append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
-        notes = self.claim.notes
+        notes, took = self.claim.notes, self.durations(entry.step for entry in entries)
 
         def operation(tx: Transaction) -> dict[str, Stored] | LeaseLost:
             if notes.lease_seconds is not None:
                 transitions.renew_lease(tx, self.holder.run_id, self.holder.token, notes.lease_seconds)
-            return history.append(tx, self.task_id, self.holder, entries)
+            return history.append(tx, self.task_id, self.holder, entries, took)
 
         notes.forget_steps()
         if isinstance(stored := self.engine.database.write(operation), LeaseLost):
@@ -192,11 +207,12 @@ class RunStore:
         self.engine.database.write(operation)
 
     def postpone(
-        self, step: str, counted: attempts.Attempts, delay: float, reason: str | None
+        self, step: str, counted: attempts.Attempts, delay: float, reason: str | None, allowed: int | None
     ) -> attempts.Attempts:
         """Store a step's attempts, and when the next one is due."""
+        self.claim.notes.moved_at = self.engine.database.stopwatch()
         return self.engine.database.write(
-            lambda tx: attempts.postpone(tx, self.holder, step, counted, delay, reason)
+            lambda tx: attempts.postpone(tx, self.holder, step, counted, delay, reason, allowed)
         )
 
     def note_unreached(self, steps: Sequence[str]) -> None:

@@ -94,6 +94,11 @@ class StepCall:
     poll: dict[str, Any] | None = None
     """The fields of `Wait`, for a step that asks again and again."""
 
+    @property
+    def attempts(self) -> int:
+        """How many attempts the step has."""
+        return ATTEMPTS if self.options is None else self.options.attempts
+
 
 class Undo(NamedTuple):
     """A step that runs if the task fails or is cancelled."""

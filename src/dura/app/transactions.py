@@ -147,6 +147,7 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
                     task_id=run.task_id,
                     holder=holder,
                     entries=[Entry(name, outcome, step.was)],
+                    microseconds=run.store.durations([name]),
                 )
             )
     except StoreError as error:

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
+from datetime import datetime
 from typing import Any, Final
 
 from dura import jsontext, reserved
 from dura.display import plural, printable, short_id
-from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.text import children, failure, json_line, value_line, worker_process
-from dura.records import AbandonedStep, CheckpointRow, EventRow, RetryingTasks, StepRetry, UndoStatus
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.text import ago, children, failure, json_line, value_line, worker_process
+from dura.records import (
+    AbandonedStep,
+    CheckpointRow,
+    EventRow,
+    RetryingTasks,
+    StepInProgress,
+    StepRetry,
+    UndoStatus,
+)
 from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind
 
@@ -69,17 +79,44 @@ def answer_in(event: EventRow) -> dict[str, Any] | None:
     return found if isinstance(found, dict) and found.keys() >= {"answer", "question"} else None
 
 
+def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
+    """The step that began first, and its age: `charge 14m, attempt 3 of 12 +2`. A first attempt is not named."""
+    if not steps:
+        return EMPTY
+    step = steps[0]
+    if not step.step_name:
+        # A handler of the engine does not name its steps, and a plain job has none.
+        own = [frame for frame in step.stack if frame.own] or step.stack
+        return ((f"{printable(own[-1].function)}() {ago(step.since, now)}", FAINT),) if own else EMPTY
+    again = f", attempt {step.attempt} of {step.attempts}" if (step.attempt or 1) > 1 else ""
+    others = f" +{len(steps) - 1}" if len(steps) > 1 else ""
+    return (
+        (printable(step.step_name), "cyan"),
+        (f" {ago(step.since, now)}", ""),
+        (again, "yellow"),
+        (others, FAINT),
+    )
+
+
+def next_attempt(retry: StepRetry) -> str:
+    """`attempt 3 of 12`; empty if the step has not failed, or an older dura has recorded it."""
+    return f"attempt {retry.failures + 1} of {retry.attempts}" if retry.failures and retry.attempts else ""
+
+
 def retry_wait(retry: StepRetry) -> Cell:
-    """What a run waits for: `step fetch, RetryAfter: rate limited`."""
+    """What a run waits for: `step fetch, attempt 3 of 12, OSError: no route`."""
     what = f"step {retry.step_name}" if retry.step_name else "its function"
-    return ((printable(what), "cyan"), (f", {printable(retry.reason)}", ""))
+    why = ", ".join(filter(None, (next_attempt(retry), printable(retry.reason))))
+    return ((printable(what), "cyan"), (f", {why}", ""))
 
 
 def retry_history(retry: StepRetry) -> Cell:
-    """How often a step was put off, and why the last time: `2 failures  OSError: no route`."""
+    """How often a step was put off, and why the last time: `2 failures, attempt 3 of 12 is next  OSError: no route`."""
     counts = [
         plural(count, what) for what, count in (("failure", retry.failures), ("wait", retry.pauses)) if count
     ]
+    if attempt := next_attempt(retry):
+        counts.append(f"{attempt} is next")
     return (
         (f"{', '.join(counts)}  ", "yellow" if retry.failures else "magenta"),
         (printable(retry.reason), ""),

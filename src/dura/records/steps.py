@@ -36,7 +36,8 @@ class CheckpointRow:
     """Size of the stored value in bytes."""
     finished_at: datetime | None
     seconds: float | None
-    """Duration: since the previous step finished, or since the attempt started if that was later."""
+    """How long the last call of its function took. For a wait, and where that was not measured: the time since the previous step
+    finished, or since the attempt started if that was later."""
     seconds_exact: bool
     """False if the attempt was interrupted, so that the step may have taken less."""
     run_id: str | None

@@ -8,10 +8,8 @@ others.
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 import time
-import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -26,9 +24,13 @@ from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
 from dura.store.operations.insisting import is_final, may_last
+from dura.store.operations.passing import Search
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import GIVE_BACK_SECONDS, failed, give_back_runs, report_lost
+from dura.workers.loop_watch import LoopWatch
 from dura.workers.settling import Unsettled
+from dura.workers.slots import Slots
+from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.workers")
 
@@ -40,14 +42,8 @@ Call = Callable[..., Awaitable[Any]]
 _STORE_THREADS: Final = 16
 """Threads that wait for the store. Their operations share commits."""
 
-_ROOM_SECONDS: Final = 0.2
-"""How long a worker waits for room, in each turn of its loop."""
-
 _RETRY_SECONDS: Final = 0.1
 """The pause before an outcome that could not be stored is tried again."""
-
-_BLOCKED_SECONDS: Final = 1.0
-"""How long the loop may be blocked before that is logged."""
 
 _CANCEL_SECONDS: Final = 1.5
 """How long cancelled handlers may take to end."""
@@ -69,11 +65,13 @@ class AsyncHandler(Protocol):
 class AsyncRuns:
     """The runs of a pool that are executed on its event loop."""
 
-    def __init__(self, engine: DurableEngine, concurrency: int, lease_seconds: float) -> None:
-        self._engine = engine
-        self._lease_seconds = lease_seconds
-        self._room = threading.Semaphore(concurrency)
-        self._without_room: set[int] = set()
+    def __init__(self, options: WorkerOptions) -> None:
+        ordinary = set(options.runnable_names) - options.async_names
+        search = Search(options.engine.database, ordinary, options.stop_event.is_set)
+        self.slots = Slots(options.concurrency or 0, search, options.signal)
+        self._options = options
+        self._engine = options.engine
+        self._lease_seconds = options.claim_timeout_secs
         self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -83,30 +81,18 @@ class AsyncRuns:
         self._interruptible: dict[int, asyncio.Task[None]] = {}
         """By the same identities: handlers that are running and were not interrupted yet. Only the loop's thread uses it."""
         self._closing = False
-        self._pinged = self._answered = 0.0
-        self._reported = False
+        self._watch: LoopWatch | None = None
 
     def tasks(self) -> list[ClaimedTask]:
         """The runs that are being executed."""
         return list(self._running.copy().values())
 
-    def is_full(self) -> bool:
-        """Whether a worker holds a run for which there is no room."""
-        return bool(self._without_room)
-
-    def start(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> bool:
-        """Take over a run that a worker has claimed. Returns False if there was no room for a moment."""
-        if not self._room.acquire(blocking=False):
-            self._without_room.add(id(task))
-            has_room = self._room.acquire(timeout=_ROOM_SECONDS)
-            self._without_room.discard(id(task))
-            if not has_room:
-                return False
+    def start(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
+        """Take over a run that a worker has claimed, and the slot that it has reserved."""
         loop = self._loop or self._start_loop()
         # From now on, its lease is renewed here. The loop may be blocked.
         self._running[id(task)] = task
         loop.call_soon_threadsafe(lambda: loop.create_task(self._execute(handler, task, pool)))
-        return True
 
     def _start_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
@@ -116,6 +102,9 @@ class AsyncRuns:
                     target=self._run_loop, args=(loop,), name="dura-loop", daemon=True
                 )
                 self._thread.start()
+                self._watch = LoopWatch(
+                    loop, self._thread.ident or 0, self._engine.database, self._options.packages
+                )
                 self._loop = loop
             return self._loop
 
@@ -155,6 +144,8 @@ class AsyncRuns:
         this = asyncio.current_task()
         assert this is not None
         self._interruptible[id(task)] = this
+        assert self._watch is not None
+        claim.enter(self._options.executing, self._watch.note_running())
         try:
             try:
                 settlement = await handler.run(self._engine, claim, self.call)
@@ -164,6 +155,7 @@ class AsyncRuns:
                 settlement = failed(claim, error)
             finally:
                 self._interruptible.pop(id(task), None)
+                claim.leave(self._options.executing)
             if settlement is not None:
                 await self._settle(task, settlement)
         except asyncio.CancelledError:
@@ -176,7 +168,7 @@ class AsyncRuns:
             )
         finally:
             del self._running[id(task)]
-            self._room.release()
+            self.slots.release()
             if handler.is_limited(task.queue):
                 # No worker claims along with this settlement, and the pool would notice the free room up to 25 ms later.
                 for signal in self._engine.database.work_signals:
@@ -219,25 +211,13 @@ class AsyncRuns:
                 running.cancel()
 
     def check_loop(self) -> None:
-        """Log which code blocks the event loop, if any does."""
-        loop, thread, now = self._loop, self._thread, time.monotonic()
-        if loop is None or thread is None or not self._running:
-            return
-        if self._answered >= self._pinged:
-            self._pinged, self._reported = now, False
-            loop.call_soon_threadsafe(self._answer)
-        elif now - self._pinged > _BLOCKED_SECONDS and not self._reported:
-            self._reported = True
-            frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - there is no other way to another thread's stack
-            where = "".join(traceback.format_stack(frame)[-3:]) if frame is not None else "unknown"
-            logger.warning(
-                "the event loop of %d async tasks has been blocked for %.0f s. Await something there, or pass the function to "
-                "ctx.step, which runs it on a thread. It is at:\n%s",
-                *(len(self._running), now - self._pinged, where),
-            )
+        """Log which code blocks the event loop, if any does. Call it several times a second."""
+        if self._watch is not None:
+            self._watch.check(len(self._running))
 
-    def _answer(self) -> None:
-        self._answered = time.monotonic()
+    def blockage(self) -> str | None:
+        """What blocks the event loop, as `dura_pools.blocked` has it; None if it runs."""
+        return None if self._watch is None else self._watch.blockage()
 
     def close(self) -> None:
         """Cancel the handlers that are still running, give their runs back, and end the loop's thread."""

@@ -89,21 +89,25 @@ def run_handler(
     task: ClaimedTask,
     abandon: Callable[[], None] | None = None,
     pool: Pool | None = None,
+    executing: set[CurrentClaim] | None = None,
 ) -> Settlement | None:
     """Run a handler with its claim as the current one. Returns the run's outcome; None if it was parked or given back.
 
     What it does to context variables ends with it. It may return the outcome itself. `abandon` gives the worker another thread if this one hangs.
+    The claim is in `executing` meanwhile.
 
     Raises:
         KeyboardInterrupt: Ctrl-C on the main thread; the run was given back.
     """
-    process = os.getpid()
+    process, executing = os.getpid(), set() if executing is None else executing
     with holding(engine, task) as claim:
         claim.abandon, claim.pool = abandon, pool
         try:
             try:
+                claim.enter(executing, engine.database.stopwatch())
                 result = copy_context().run(handler, engine, task)
             finally:
+                claim.leave(executing)
                 if os.getpid() != process:
                     # This copy of the worker would settle its parent's run, and then claim more.
                     _end_child(sys.exc_info()[1])

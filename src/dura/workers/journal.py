@@ -1,4 +1,4 @@
-"""Progress and logs of runs.
+"""Progress, logs and slow steps of runs.
 
 They are collected in memory, and written about once a second, so that a handler can report every item and log every line. If its process is
 killed, the last second is lost.
@@ -30,13 +30,15 @@ _LONGEST_LINE: Final = 2_000
 class Journal:
     """The progress and log lines of a run since the last write."""
 
-    __slots__ = ("claim", "lines", "progress")
+    __slots__ = ("activity", "claim", "lines", "progress")
 
-    def __init__(self, claim: CurrentClaim) -> None:
+    def __init__(self, claim: CurrentClaim, activity: str | None = None) -> None:
         self.claim = claim
         self.lines: deque[str] = deque(maxlen=_MOST_LINES)
         self.progress: str | None = None
         """JSON."""
+        self.activity = activity
+        """JSON; empty if no step is slow any more."""
 
 
 _journals: Final[dict[int, Journal]] = {}
@@ -54,6 +56,11 @@ def report(engine: DurableEngine, claim: CurrentClaim, done: float, total: float
     """Note how far a run is."""
     progress = {"done": done, "total": total, "note": note, "at": engine.database.now()}
     _journal(claim).progress = encode(progress, "the progress")
+
+
+def note_activity(claim: CurrentClaim, activity: str) -> None:
+    """Note the slow steps of a run; see `slow_steps`."""
+    _journal(claim).activity = activity
 
 
 class RunLog(logging.Handler):
@@ -87,7 +94,7 @@ class RunLog(logging.Handler):
 def write_journals(engine: DurableEngine) -> None:
     """Write the progress and logs that the runs of a store have reported since the last call.
 
-    If the store is locked, the next call tries again. After any other error they are lost.
+    If the store is locked, the next call tries again. After any other error they are lost, but not the slow steps.
     """
     ours = [key for key, journal in list(_journals.items()) if journal.claim.engine is engine]
     if not ours:
@@ -101,8 +108,12 @@ def write_journals(engine: DurableEngine) -> None:
     def operation(tx: Transaction) -> list[Journal]:
         busy = tx.lock_free_runs([run_id for run_id, _, _ in written])
         for run_id, progress, lines in written:
-            if run_id not in busy:
+            if run_id not in busy and (progress or lines):
                 transitions.note_progress(tx, run_id, progress, lines)
+        for journal in taken:
+            task = journal.claim.task
+            if task.run_id not in busy and journal.activity is not None:
+                transitions.note_activity(tx, task.run_id, task.claim_token, journal.activity)
         return [journal for journal in taken if journal.claim.task.run_id in busy]
 
     try:
@@ -112,12 +123,17 @@ def write_journals(engine: DurableEngine) -> None:
         for journal in taken:
             _put_back(journal)
     except StoreError as error:
-        logger.warning("the progress and logs of %d runs could not be stored: %s", len(taken), error)
+        if lost := sum(bool(progress or lines) for _, progress, lines in written):
+            logger.warning("the progress and logs of %d runs could not be stored: %s", lost, error)
+        for journal in taken:
+            if journal.activity is not None and journal.claim.thread:
+                _put_back(Journal(journal.claim, journal.activity))
 
 
 def _put_back(journal: Journal) -> None:
     newer = _journals.setdefault(id(journal.claim), journal)
     if newer is not journal:
         newer.progress = newer.progress or journal.progress
+        newer.activity = journal.activity if newer.activity is None else newer.activity
         latest_first = [*reversed(journal.lines)]
         newer.lines.extendleft(latest_first[: _MOST_LINES - len(newer.lines)])

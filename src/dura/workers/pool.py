@@ -17,7 +17,7 @@ from dura.store.core.interrupts import start_clean_up
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
-from dura.workers.registration import Registration
+from dura.workers.reporter import Reporter
 from dura.workers.signals import SignalCounter
 from dura.workers.threads import run_threads, supervise
 from dura.workers.worker import Worker, WorkerOptions, workers_of_pool
@@ -26,6 +26,9 @@ logger = logger_of("dura.workers")
 
 SHUTDOWN_GRACE_SECONDS: Final = 10.0
 """How long a drain waits for unfinished runs by default."""
+
+_REPORT_SECONDS: Final = 1.0
+"""How often a worker that is to stop reports on its last run."""
 
 _END_SECONDS: Final = 2.0
 """How long an interrupted worker waits for its other threads."""
@@ -104,20 +107,15 @@ def _supervise_one(options: WorkerOptions, worker_id: str, ended: threading.Even
     engine = options.engine
     # On a server, a lock takes a connection, and a program may call `run_worker` on many threads.
     lock = None if is_server(engine.db_path) else engine.database.pool_lock()
-    registration = Registration(options, [worker_id], "" if lock is None else lock.suffix)
-
-    def report() -> None:
-        write_journals(engine)
-        registration.renew()
-
+    reporter = Reporter(options, [worker_id], "" if lock is None else lock.suffix)
     try:
-        registration.start()
-        supervise(options, lambda: ended.is_set() or options.stop_event.is_set(), report)
+        reporter.registration.start()
+        supervise(options, lambda: ended.is_set() or options.stop_event.is_set(), reporter.report)
         with engine.database.reconnecting_until(ended.is_set):
-            while not ended.wait(_END_SECONDS / 2):
-                report()
+            while not ended.wait(_REPORT_SECONDS):
+                reporter.report()
     finally:
-        registration.stop()
+        reporter.registration.stop()
         if lock is not None:
             lock.release()
         engine.close()

@@ -37,6 +37,7 @@ from dura.log import logger_of
 from dura.workers.executor import Handler
 from dura.workers.exiting import begin_exit
 from dura.workers.gil_backoff import GilBackoff
+from dura.workers.log_setup import LogSetup
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.threads import give_back, run_threads
 from dura.workers.worker import WorkerOptions, workers_of_pool
@@ -90,6 +91,7 @@ class Share:
     grace: float
     concurrency: int | None
     schedules: Sequence[str]
+    log_setup: LogSetup
 
 
 def run_processes(
@@ -128,6 +130,7 @@ def partition(
                 grace=grace,
                 concurrency=options.concurrency and -(-options.concurrency // processes),
                 schedules=options.schedules,
+                log_setup=LogSetup.of_this_process(),
             )
         )
         for number in range(processes)
@@ -399,6 +402,7 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _PARENT_SIGNALS)
     try:
         own: Share = pickle.loads(share)
+        own.log_setup.apply()
         engine = own.open_engine()
     except Exception as error:
         logger.exception("this process of the pool cannot start")

@@ -28,7 +28,8 @@ from dura.store.core.backend import PoolLock
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
-from dura.workers.registration import STOP_SECONDS, Registration
+from dura.workers.registration import STOP_SECONDS
+from dura.workers.reporter import Reporter
 from dura.workers.signals import SignalCounter
 from dura.workers.takeover import end_leases_of_dead_pools
 from dura.workers.worker import Worker, WorkerOptions
@@ -42,7 +43,7 @@ _STOP_CHECK_SECONDS: Final = 0.2
 """How often to check whether the workers are to stop."""
 
 _TAKEOVER_SECONDS: Final = 1.0
-"""How often to look for runs of dead pools, and to write the progress and logs of runs."""
+"""How often to look for runs of dead pools, and to write what the monitor shows of this one."""
 
 _REPORT_SECONDS: Final = 2.0
 """How often a drain logs which runs it waits for."""
@@ -64,11 +65,6 @@ def run_threads(
     engine, look, async_runs, run_log = options.engine, None, None, RunLog()
     threads = [_thread(worker) for worker in workers]
     earlier = set(threading.enumerate())
-    registration = Registration(options, [worker.worker_id for worker in workers], lock.suffix)
-
-    def report() -> None:
-        write_journals(engine)
-        registration.renew()
 
     def replace(worker: Worker) -> None:
         place = workers.index(worker)
@@ -82,23 +78,24 @@ def run_threads(
         from dura.workers.async_runs import AsyncRuns
         from dura.workers.lease_keeper import LeaseKeeper
 
-        async_runs = AsyncRuns(engine, options.concurrency, options.claim_timeout_secs)
+        async_runs = AsyncRuns(options)
         look = LeaseKeeper(engine, workers, async_runs, options.claim_timeout_secs).look
         logging.getLogger().addHandler(run_log)
 
+    reporter = Reporter(options, [worker.worker_id for worker in workers], lock.suffix, async_runs)
     for worker in workers:
         worker.replace, worker.async_runs = replace, async_runs
     engine.database.work_signals.append(options.signal)
     try:
-        registration.start()
+        reporter.registration.start()
         for thread in threads:
             thread.start()
         logger.info("%d workers on %s", len(workers), engine.db_path)
-        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, report, look)
+        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, reporter.report, look)
         _stop(options)
         deadline = time.monotonic() + grace
         with engine.database.reconnecting_until(options.stop_event.is_set), engine.database.keeping_leases():
-            finished = _drain(workers, threads, signals, grace, async_runs, look)
+            finished = _drain(workers, threads, signals, grace, reporter.report, async_runs, look)
         abandon_threads(earlier, deadline, unfinished=not finished)
         if not finished:
             # Registered last, so it runs first: a run would fail when the processes of its executor are killed.
@@ -116,7 +113,7 @@ def run_threads(
         logging.getLogger().removeHandler(run_log)
         with engine.database.reconnecting_until(options.stop_event.is_set):
             write_journals(engine)
-        registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
+        reporter.registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
         if not any(thread.is_alive() for thread in threads) and not (async_runs and async_runs.tasks()):
             lock.release()
         engine.close()
@@ -175,15 +172,16 @@ def _drain(
     threads: list[threading.Thread],
     signals: SignalCounter,
     grace: float,
+    report: Callable[[], None],
     async_runs: AsyncRuns | None = None,
     look: Callable[[], None] | None = None,
 ) -> bool:
     """Wait until all threads and async runs have ended, the grace is over, or a second signal comes.
 
-    `look` is called all the time, since leases have to be renewed until then. Returns whether all have ended.
+    `look` is called all the time, since leases have to be renewed until then, and `report` once a second. Returns whether all have ended.
     """
     deadline = time.monotonic() + grace
-    next_report = time.monotonic()
+    next_report = next_write = time.monotonic()
     while (running := [thread for thread in threads if thread.is_alive()]) or (
         async_runs and async_runs.tasks()
     ):
@@ -202,8 +200,9 @@ def _drain(
             names = ", ".join(f"{task.name} {task.task_id}" for task in tasks) or "none"
             logger.info("draining, %.0f s left; unfinished runs: %s", deadline - now, names)
             next_report = now + _REPORT_SECONDS
-            if tasks:
-                write_journals(workers[0].engine)
+        if tasks and now >= next_write:
+            report()
+            next_write = time.monotonic() + _TAKEOVER_SECONDS
         if running:
             running[0].join(_DRAIN_CHECK_SECONDS)
         else:

@@ -14,9 +14,10 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Any, Final, Protocol
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
+from dura.current import CurrentClaim, Pool
 from dura.engine import DurableEngine
 from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, StoreMoved, shown
 from dura.health import Heartbeat
@@ -32,9 +33,8 @@ from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, giv
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.settling import Unsettled
-
-if TYPE_CHECKING:
-    from dura.workers.async_runs import AsyncHandler, AsyncRuns
+from dura.workers.slots import Slots
+from dura.workers.stacks import packages_of
 
 logger = logger_of("dura.workers")
 
@@ -49,6 +49,18 @@ _ERROR_PAUSE: Final = 0.05
 
 _BUSY_PAUSE: Final = 0.05
 """Seconds before a draining worker tries again to get the write lock; its busy timeout may be zero."""
+
+
+class Loop(Protocol):
+    """What a worker needs of its pool's `AsyncRuns`."""
+
+    slots: Slots
+
+    def start(self, handler: Any, task: ClaimedTask, pool: Pool) -> None:
+        """Take over a run, and the slot that the worker has reserved."""
+
+    def tasks(self) -> list[ClaimedTask]:
+        """The runs that are being executed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,6 +85,8 @@ class WorkerOptions:
     schedules: Sequence[str] = ()
     """The names of the schedules that its program serves."""
 
+    executing: set[CurrentClaim] = field(default_factory=set)
+    """The claims whose handlers are executing."""
     moved: list[StoreMoved] = field(default_factory=list)
     """Why the pool has stopped, if its store has moved."""
 
@@ -99,6 +113,11 @@ class WorkerOptions:
     def async_names(self) -> frozenset[str]:
         """Those of them that are async."""
         return frozenset(name for name in self.runnable_names if _is_async(self.handlers[name]))
+
+    @cached_property
+    def packages(self) -> frozenset[str]:
+        """The packages of the application."""
+        return packages_of(self.handlers.values())
 
     def stop_if_moved(self) -> None:
         """Stop the pool if `dura copy` has moved its store. It could never work again."""
@@ -141,8 +160,10 @@ class Worker:
         """Whether another thread has taken this worker's place, because a step hangs on this one."""
         self.replace: Callable[[Worker], None] | None = None
         """Starts a thread in this worker's place."""
-        self.async_runs: AsyncRuns | None = None
+        self.async_runs: Loop | None = None
         """Executes async handlers, in a pool that has them."""
+        self._has_slot = False
+        """Whether it has reserved a slot for an async run."""
         self._refusal = ""
         """What a store that is marked by a copy has said last. It is logged once."""
         self._options = options
@@ -159,7 +180,7 @@ class Worker:
 
     def is_full(self) -> bool:
         """Whether an async run waits for a slot in its pool."""
-        return self.async_runs is not None and self.async_runs.is_full()
+        return self.async_runs is not None and self.async_runs.slots.are_wanted()
 
     def _is_done(self) -> bool:
         return self.abandoned or (self._options.stop_event.is_set() and self.task is None)
@@ -255,14 +276,15 @@ class Worker:
             if self._claim_unknown:
                 self.engine.database.write(partial(give_back_unreceived, worker_id=self.worker_id))
                 self._claim_unknown = False
+            request = self._request_within_room() if claims and self._options.async_names else self._request
             if self._settlement is None:
-                self.task = self.engine.claim_next(self._request) if claims else None
+                self.task = self.engine.claim_next(request) if claims else None
                 if self.task is not None:
                     # This worker was idle and found a run, so there may be more.
                     self._options.signal.notify()
             else:
                 if claims:
-                    lost, task = self.engine.settle_and_claim(self._settlement, self._request)
+                    lost, task = self.engine.settle_and_claim(self._settlement, request)
                 else:
                     lost, task = self.engine.settle(self._settlement), None
                 self._settlement, self._unsettled, self.task = None, None, task
@@ -271,11 +293,26 @@ class Worker:
             self._claim_unknown = self.worker_id.startswith(default_worker_id(""))
             raise
         finally:
+            if self._has_slot and (self.task is None or self.task.name not in self._options.async_names):
+                # If it has found nothing, neither would another worker.
+                self._release_slot(wakes=self.task is not None)
             if backoff is not None and claims:
                 backoff.record_claim(time.monotonic() - began)
         if lost is not None and settled is not None:
             report_lost(settled, lost)
         return claims
+
+    def _request_within_room(self) -> ClaimRequest:
+        """Reserve a slot, in case the best run is async. If none is free, ask for an ordinary run."""
+        if self.async_runs is None:
+            return self._request
+        self._has_slot = self.async_runs.slots.reserve(waits=self._settlement is None)
+        return self._request if self._has_slot else self.async_runs.slots.narrowed(self._request)
+
+    def _release_slot(self, *, wakes: bool) -> None:
+        if self._has_slot and self.async_runs is not None:
+            self._has_slot = False
+            self.async_runs.slots.release(wakes=wakes)
 
     def _wait(self, version: int, *, looked: bool) -> None:
         """Wait until there may be work that was not there at this version of the signal, or until this worker may look."""
@@ -292,6 +329,7 @@ class Worker:
     def _run(self, task: ClaimedTask) -> None:
         """Run the task's handler. Defers the run if there is none here, gives it back if the pool is to stop."""
         if self._options.stop_event.is_set():
+            self._release_slot(wakes=False)
             give_back_runs(self.engine, [task], GIVE_BACK_SECONDS)
             self.task = None
             return
@@ -302,12 +340,13 @@ class Worker:
         elif is_async and async_runs is None:
             self._defer(task, "it is async: run it with app.workers(), app.run() or `dura worker`")
         elif is_async and async_runs is not None:
-            # Without room, the next turn tries again, unless the pool is to stop.
-            if async_runs.start(cast("AsyncHandler", handler), task, self):
-                self.task = None
+            async_runs.start(handler, task, self)
+            self.task, self._has_slot = None, False
         else:
             try:
-                self._settlement = run_handler(self.engine, handler, task, partial(self.abandon, task), self)
+                self._settlement = run_handler(
+                    self.engine, handler, task, partial(self.abandon, task), self, self._options.executing
+                )
             except Exception:
                 # The outcome is unknown, so the run is left to its lease.
                 self.task = None

@@ -6,11 +6,20 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import plural, printable
-from dura.presentation.cells import FAINT, PRESENCE
-from dura.presentation.lists.workers import WORKERS, lease_cells, lost_cells
+from dura.presentation.cells import FAINT, plain
+from dura.presentation.lists.workers import (
+    PRESENCES,
+    WORKERS,
+    lease_cells,
+    lost_cells,
+    pool_of,
+    pool_words,
+    presence_of,
+)
+from dura.presentation.steps import in_progress
 from dura.presentation.table import CellContext
 from dura.presentation.text import at_least, rate, who_lost
-from dura.records import Lease, LostRun, WorkerRow
+from dura.records import Lease, LostRun, Snapshot, WorkerRow
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.widgets.live_table import Row
 
@@ -24,10 +33,10 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
     TABLE = WORKERS
     ORDER = "those that are gone and hold something first"
     ABOUT = (
-        "Workers that hold runs or settled some within the last hour, with the runs that they hold and those "
-        "that they lost. Workers that are gone and still hold runs come first.",
-        "A worker is gone if its process has ended. That is not known of other machines, nor of ids of "
-        "another form. Other pools take over its runs, at the latest when their leases expire.",
+        "The workers of all pools, also idle ones, and others that settled runs within the last hour, with the runs "
+        "that they hold and those that they lost. Workers that are gone and still hold runs come first.",
+        "A worker is gone if its process has ended without a clean stop, and blocked if an async task keeps its "
+        "pool's event loop from running. Of one that has not registered, that may be unknown. Other pools take over its runs, at the latest when their leases expire.",
         "enter  the run's task",
     )
 
@@ -45,13 +54,15 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
                 Row(f"lost\0{run.run_id}", lost_cells(run, context), run) for run in worker.lost[:_MOST_LOST]
             ]
         self.table.show_rows(rows, now)
-        self._draw_caption(found)
+        self._draw_caption(found, self.snapshot)
 
-    def _draw_caption(self, workers: list[WorkerRow]) -> None:
+    def _draw_caption(self, workers: list[WorkerRow], snapshot: Snapshot) -> None:
         text = new_caption()
         text.append(plural(len(workers), "worker"), "bold")
-        for presence, (_, style) in PRESENCE.items():
-            if count := sum(worker.presence == presence for worker in workers):
+        pools = [pool_of(worker, snapshot) for worker in workers]
+        presences = list(map(presence_of, workers, pools))
+        for presence, (_, style) in PRESENCES.items():
+            if count := presences.count(presence):
                 text.append(f"   {count} {presence}", style)
         leases = plural(sum(worker.leases for worker in workers), "lease")
         text.append(f"   {at_least(leases, any(worker.leases_capped for worker in workers))}", "blue")
@@ -74,14 +85,18 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
 
     def describe(self) -> str:
         record = self.table.record
-        if record is None:
+        if record is None or self.snapshot is None:
             return ""
+        now = self.snapshot.taken_at
         if isinstance(record, LostRun):
             return printable(f"task {record.task_id}  lost by {who_lost(record.loss)}")
         if isinstance(record, Lease):
-            return printable(f"task {record.task_id}  run {record.run_id}")
-        gone = "  its process is gone" if record.presence == "gone" else ""
-        return printable(f"worker {record.worker_id}{gone}")
+            step = plain(in_progress(record.in_progress, now))
+            return printable(f"{step and f'in {step}  '}task {record.task_id}  run {record.run_id}")
+        pool = pool_of(record, self.snapshot)
+        gone = "  its process is gone" if presence_of(record, pool) == "gone" else ""
+        about = "" if pool is None else f"  pool of {pool_words(pool, now)}"
+        return printable(f"worker {record.worker_id}{gone}{about}")
 
 
 def _need(worker: WorkerRow) -> tuple[int, str]:

@@ -8,7 +8,7 @@ from dura.display import of_limit, plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.journal import percent
-from dura.presentation.steps import retry_wait
+from dura.presentation.steps import in_progress, retry_wait
 from dura.presentation.table import (
     CellContext,
     Column,
@@ -28,9 +28,10 @@ def _expires_in(lease: Lease, context: CellContext) -> Cell:
     return cells.lease_countdown(lease.expires_at, context.now)
 
 
-def _task(lease: Lease, _: CellContext) -> Cell:
+def _task(lease: Lease, context: CellContext) -> Cell:
     done = ((f"  {percent(lease.progress)}", "cyan"),) if lease.progress is not None else ()
-    return ((printable(lease.name), ""), *done)
+    step = in_progress(lease.in_progress, context.now)
+    return ((printable(lease.name), ""), *done, *((("  ", ""), *step) if step else ()))
 
 
 def _reclaims(lease: Lease, _: CellContext) -> Cell:
@@ -108,8 +109,10 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
             (awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"),
             (step, FAINT),
         )
+    if sleeper.next_retry is not None:
+        return retry_wait(sleeper.next_retry)
     if sleeper.resumes:
-        return retry_wait(sleeper.next_retry) if sleeper.next_retry else cell("its time to go on")
+        return cell("its time to go on")
     if sleeper.cause == "backoff":
         return cell(f"attempt {sleeper.attempt}, after a failure")
     if sleeper.cause == "delay":

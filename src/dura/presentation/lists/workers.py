@@ -2,18 +2,76 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Final
 
-from dura.display import printable
+from dura.display import plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.table import CellContext, Column, Table, age, count, per_minute, text
+from dura.presentation.steps import in_progress
+from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute, text
 from dura.presentation.text import ago, worker_process
-from dura.records import Lease, LostRun, Want, WorkerRow
+from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
+
+PRESENCES: Final = cells.PRESENCE | {"stopped": ("○ stopped", FAINT)}
+"""A worker that is gone has stopped, if its pool has said so and has left no run behind."""
+
+
+def pool_of(worker: WorkerRow, snapshot: Snapshot) -> PoolRow | None:
+    """The pool of a worker, if that has registered. Of several with this id, one that lives."""
+    found = [pool for pool in snapshot.pools if worker.worker_id in pool.worker_ids]
+    return min(found, key=lambda pool: pool.presence != "alive", default=None)
+
+
+def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
+    """A key of `PRESENCES`."""
+    has_stopped = (
+        pool is not None and pool.presence == "stopped" and worker.presence == "gone" and not worker.leases
+    )
+    return "stopped" if has_stopped else worker.presence
+
+
+def pool_words(pool: PoolRow, now: datetime) -> str:
+    """For example `4 workers and 100 async slots for 12 tasks of all queues, dura 2.0.0, started 3h ago`."""
+    slots = f" and {plural(pool.concurrency, 'async slot')}" if pool.concurrency else ""
+    queues = "all queues" if pool.queues is None else ", ".join(pool.queues)
+    when = (
+        f"stopped {ago(pool.stopped_at, now)}" if pool.stopped_at else f"started {ago(pool.started_at, now)}"
+    )
+    return printable(
+        f"{plural(len(pool.worker_ids), 'worker')}{slots} for {plural(len(pool.task_names), 'task')} of {queues}, "
+        f"dura {pool.version}, {when} ago"
+    )
+
+
+def _presence(worker: WorkerRow, context: CellContext) -> Cell:
+    pool = pool_of(worker, context.snapshot)
+    if pool is not None and pool.blocked is not None:
+        return cell("‖ blocked", "bold red")
+    return cell(*PRESENCES[presence_of(worker, pool)])
 
 
 def _first_expiry(worker: WorkerRow, context: CellContext) -> Cell:
-    return cells.lease_countdown(worker.holding[0].expires_at, context.now) if worker.holding else EMPTY
+    if worker.holding:
+        return cells.lease_countdown(worker.holding[0].expires_at, context.now)
+    is_idle = worker.presence == "alive" and not worker.leases_capped and pool_of(worker, context.snapshot)
+    return cell("idle", FAINT) if is_idle else EMPTY
+
+
+def _queues(worker: WorkerRow, context: CellContext) -> Cell:
+    if (pool := pool_of(worker, context.snapshot)) is None:
+        return EMPTY
+    return cell("all", FAINT) if pool.queues is None else cell(printable(", ".join(pool.queues)))
+
+
+def _step(worker: WorkerRow, context: CellContext) -> Cell:
+    return next(filter(None, (in_progress(run.in_progress, context.now) for run in worker.holding)), EMPTY)
+
+
+def _since(worker: WorkerRow, context: CellContext) -> Cell:
+    """Since it did something last, or else since its pool has started or stopped."""
+    pool = None if worker.last_seen else pool_of(worker, context.snapshot)
+    return cell(ago((pool.stopped_at or pool.started_at) if pool else worker.last_seen, context.now), FAINT)
 
 
 WORKERS: Final[Table[WorkerRow]] = Table(
@@ -22,18 +80,26 @@ WORKERS: Final[Table[WorkerRow]] = Table(
     parts=("workers",),
     records=lambda snapshot: snapshot.workers,
     key=lambda row: row.worker_id,
-    empty="No worker holds a lease or settled a run in the last hour.",
+    empty="No pool has registered, and no worker was seen in the last hour.",
     columns=(
         text("WORKER", "worker_id", 0, "bold", sort="worker"),
-        Column(
-            "PRESENCE", 9, lambda row, _: cells.presence(row.presence), sort="presence", sort_key="presence"
-        ),
+        Column("PRESENCE", 9, _presence, sort="presence", sort_key="presence"),
         count("HOLDS", "leases", 5, "blue", capped="leases_capped", sort="holds"),
         Column("EXPIRES", 11, _first_expiry, min_width=60),
         per_minute("PER MIN", "per_minute", min_width=54, sort="rate"),
         count("DONE/H", "completed", 6, "green", capped="sampled", min_width=90, sort="done"),
         count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=100, sort="failed"),
-        age("SINCE", "last_seen", min_width=46, sort="seen"),
+        Column(
+            "SINCE",
+            7,
+            _since,
+            right=True,
+            min_width=46,
+            sort="seen",
+            sort_key=lambda row: latest_first(row.last_seen),
+        ),
+        Column("QUEUES", 12, _queues, min_width=112),
+        Column("STEP", 0, _step, min_width=124),
     ),
 )
 
@@ -44,6 +110,7 @@ def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
         "WORKER": (("  ● ", "blue"), (printable(lease.name), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
         "SINCE": cells.held_for(lease, context.now),
+        "STEP": in_progress(lease.in_progress, context.now),
     }
     return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)
 

@@ -10,6 +10,7 @@ from zlib import crc32
 from dura.clock import add_seconds
 from dura.ids import new_id
 from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
 
 _DIGITS: Final = 6
@@ -75,6 +76,15 @@ def holders(connection: Connection, after: str, limit: int) -> list[LeaseHolder]
         (after, limit),
     )
     return [LeaseHolder(*row) for row in rows]
+
+
+def stack_requests(connection: Connection) -> dict[str, str]:
+    """When operators last asked where running runs are, by run."""
+    rows = fetch(
+        connection,
+        "SELECT run_id, stack_wanted_at FROM runs INDEXED BY runs_running WHERE state = 'running' AND stack_wanted_at IS NOT NULL",
+    )
+    return {run_id: str(at) for run_id, at in rows}
 
 
 def end_leases(tx: Transaction, dead: Sequence[LeaseHolder]) -> list[LeaseHolder]:

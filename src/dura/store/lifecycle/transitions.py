@@ -379,6 +379,14 @@ def note_progress(tx: Transaction, run_id: str, progress: str | None, lines: str
     )
 
 
+def note_activity(tx: Transaction, run_id: str, token: int | None, activity: str) -> None:
+    """Note the slow steps of a claim (JSON; empty if it has none), unless the run was claimed again."""
+    tx.lock_runs([run_id])
+    tx.execute(
+        "UPDATE runs SET activity = ? WHERE run_id = ? AND claim_token = ?", (activity or None, run_id, token)
+    )
+
+
 def put_to_sleep(
     tx: Transaction, run: Run, cause: SleepCause, until: str, *, wake_event: str | None = None
 ) -> None:

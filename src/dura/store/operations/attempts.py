@@ -25,18 +25,28 @@ class Attempts(NamedTuple):
 
 
 def postpone(
-    tx: Transaction, holder: Holder, step: str, counted: Attempts, delay: float, reason: str | None
+    tx: Transaction,
+    holder: Holder,
+    step: str,
+    counted: Attempts,
+    delay: float,
+    reason: str | None,
+    allowed: int | None = None,
 ) -> Attempts:
-    """Store a step's counts, and let it be due after `delay` seconds. Repeating the call counts nothing twice."""
+    """Store a step's counts, and let it be due after `delay` seconds. Repeating the call counts nothing twice.
+
+    `allowed`: how many attempts the step has; None for the code between the steps, whose failures are counted by runs.
+    """
     run = require_held(tx, holder.run_id, holder.token)
     due_at = add_seconds(tx.now, delay) if delay > 0 else None
     tx.execute(
         """
-        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason) VALUES (?, ?, ?, ?, ?, ?)
+        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason, allowed) VALUES (?, ?, ?, ?, ?, ?, ?)
         ON CONFLICT (task_id, step_name) DO UPDATE SET
-            failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason
+            failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason,
+            allowed = excluded.allowed
         """,
-        (run.task_id, step, counted.failures, counted.pauses, due_at, reason),
+        (run.task_id, step, counted.failures, counted.pauses, due_at, reason, allowed),
     )
     return counted._replace(due_at=due_at)
 

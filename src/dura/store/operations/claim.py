@@ -17,6 +17,7 @@ reader keeps them exact.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -31,13 +32,15 @@ from weakref import ref
 from dura.clock import add_seconds, microseconds, seconds_between
 from dura.errors import EngineError
 from dura.records import ClaimedTask
-from dura.reserved import StateNamespace
+from dura.reserved import QUEUE_LOCK, StateNamespace
 from dura.retry import MOST_CRASHES
 from dura.states import State
+from dura.store.core import state
 from dura.store.core.connection import Connection
 from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import is_restricted
 from dura.store.lifecycle.transitions import (
     NO_LONGER_HELD,
     Claim,
@@ -79,6 +82,8 @@ class ClaimRequest:
     """None: any priority."""
     undoing: frozenset[str] = frozenset()
     """The names of tasks whose definitions only add undo steps to a spawn by name (see `definitions`)."""
+    only: tuple[str, ...] | None = None
+    """The ids of the runs to choose from, the best first (see `passing`). None: any run."""
 
 
 class Turn(NamedTuple):
@@ -108,7 +113,7 @@ def take_turns(
     Raises:
         RetryIndividually: One of several workers has lost its run.
     """
-    claim_pending = claim_pending or _claim_pending
+    claim_pending = claim_pending or claim_in_steps
     settlements, requests = zip(*turns, strict=True)
     lost = _settle_all(tx, settlements) if any(settlements) else [None] * len(turns)
     claims: list[Claim | None] = [None] * len(turns)
@@ -148,17 +153,20 @@ def _settle(tx: Transaction, settlement: Settlement) -> EngineError | None:
     return None
 
 
-def _claim_pending(
+def claim_in_steps(
     tx: Transaction, requests: Sequence[ClaimRequest | None], claims: list[Claim | None]
 ) -> None:
     """Add the missing claims, as far as there are pending runs. Requests that allow the same runs are served together."""
-    alike: dict[tuple[tuple[str, ...] | None, int | None], list[int]] = {}
+    alike: dict[tuple[tuple[str, ...] | None, int | None, tuple[str, ...] | None], list[int]] = {}
     for number, request in enumerate(requests):
         if request is not None and claims[number] is None:
-            alike.setdefault((request.queues, request.max_priority), []).append(number)
+            alike.setdefault((request.queues, request.max_priority, request.only), []).append(number)
     least_token, step = min(microseconds(tx.now), _LATEST_TOKEN), token_step()
-    for (queues, max_priority), numbers in alike.items():
-        best = _best_pending(tx.connection, queues, max_priority, len(numbers), least_token, step)
+    for (queues, max_priority, only), numbers in alike.items():
+        if only is None:
+            best = _best_pending(tx.connection, queues, max_priority, len(numbers), least_token, step)
+        else:
+            best = _still_pending(tx, only, len(numbers), least_token, step)
         made, filled, seconds, expires_at = [], [], None, ""
         for number, row in zip(numbers, best, strict=False):
             request, found = requests[number], row[:_SORT_KEY]
@@ -198,6 +206,8 @@ def anything_due(connection: Connection, now: str, request: ClaimRequest) -> boo
     ).fetchone()
     if due or not pending:
         return bool(due)
+    if request.only is not None:
+        return bool(request.only)
     if request.queues is None and request.max_priority is None and not restricted:
         return True
     return bool(_best_pending(connection, request.queues, request.max_priority, 1))
@@ -215,7 +225,7 @@ def seconds_until_due(connection: Connection, now: str) -> float | None:
     return None if due is None else seconds_between(now, due)
 
 
-def _select_pending(last_column: str, which: str, order: str) -> str:
+def _select_pending(last_column: str, which: str, order: str, index: str = "INDEXED BY runs_pending") -> str:
     """The statement that reads pending runs: the first fields of `Claim`, and a last column."""
     return with_fragments(
         f"""
@@ -225,8 +235,8 @@ def _select_pending(last_column: str, which: str, order: str) -> str:
                AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
                AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
                COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, {last_column}
-        FROM runs r INDEXED BY runs_pending LEFT JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
+        FROM runs r {index} LEFT JOIN tasks t ON t.task_id = r.task_id
+        WHERE {"" if index else "+"}r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
         """  # noqa: S608 - of constants, below
     )
 
@@ -258,6 +268,8 @@ _OF_ONE_QUEUE: Final = _select_pending(
 
 The queue is null if it is paused, so that no run of it is read. A condition beside it would be checked for each of them.
 """
+
+_BY_ID: Final = _select_pending("r.queue", "r.run_id = ?", "", index="")
 
 _TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int)
 """Of what is read of a pending run and its task, in a sound store."""
@@ -293,6 +305,33 @@ def _best_pending(
             del found[max(concurrency - _running(connection, queue), 0) :]
         best += found
     return best if len(queues) == 1 else sorted(best, key=itemgetter(slice(_SORT_KEY, None)))[:count]
+
+
+def _still_pending(
+    tx: Transaction, run_ids: Sequence[str], count: int, least_token: int, step: int
+) -> list[tuple[Any, ...]]:
+    """The first of these runs that can still be claimed, with their next tokens."""
+    best: list[tuple[Any, ...]] = []
+    for run_id in run_ids:
+        if len(best) == count:
+            break
+        if tx.lock_free_runs([run_id]):
+            continue
+        for row in tx.execute(_BY_ID, (least_token, step, run_id, 1)).fetchall():
+            queue = row[-1]
+            if is_restricted(tx.connection, queue):
+                tx.lock_name(f"{QUEUE_LOCK}{queue}")
+            if room_in(tx.connection, queue) > sum(other[-1] == queue for other in best):
+                best.append(row)
+    return best
+
+
+def room_in(connection: Connection, queue: str) -> float:
+    """How many more runs of a queue may be claimed, by its pause and its limit."""
+    if state.get(connection, StateNamespace.PAUSED, queue) is not None:
+        return 0
+    limit = state.get(connection, StateNamespace.CONCURRENCY, queue)
+    return math.inf if limit is None else max(int(limit) - _running(connection, queue), 0)
 
 
 def _running(connection: Connection, queue: str) -> int:
@@ -353,6 +392,8 @@ class ClaimNotes:
     """Ends the run at its deadline, if the handler can do that. It does not block."""
     renew_at: str = ""
     """When the next stored step renews the lease; empty until the first one is stored."""
+    moved_at: float = 0.0
+    """When the handler began, or last stored a step, by the engine's stopwatch."""
     last_kept: object = None
     """Replaced by a new object whenever the result of a step is stored for the claim."""
     cache: StepCache | None = None

@@ -24,7 +24,7 @@ class ClaimSteps:
         notes: What the claim's handler has noted; None for a caller outside of it, which has no step cache.
     """
 
-    __slots__ = ("_cached", "_database", "_holder", "_notes", "_task_id")
+    __slots__ = ("_began", "_cached", "_database", "_holder", "_notes", "_task_id")
 
     def __init__(self, database: Backend, task_id: str, holder: Holder, notes: ClaimNotes | None) -> None:
         self._database = database
@@ -32,6 +32,8 @@ class ClaimSteps:
         self._holder = holder
         self._cached = notes is not None
         self._notes = notes or claim_notes(holder.run_id, holder.token)
+        self._began: float | None = None
+        """When `find` was called for a handler, which computes the step next."""
 
     def read(self, step: str) -> Stored | None:
         """Check in the store that a step may run. Returns its outcome, if it has one."""
@@ -42,6 +44,8 @@ class ClaimSteps:
     def find(self, step: str) -> Stored | None:
         """`read`, unless the step cache knows that the step is unused. Fills the cache for the next step."""
         database, notes, version = self._database, self._notes, claims_version.value
+        if self._cached:
+            self._began = notes.moved_at = database.stopwatch()
         # What the thread's own open transaction has changed is not in the step cache before it is committed.
         if not self._cached or database.in_transaction():
             return self.read(step)
@@ -53,14 +57,20 @@ class ClaimSteps:
             notes.cache_steps(steps, version=version, last_kept=last_kept)
         return found
 
-    def keep(self, step: str, value: str) -> Stored:
-        """Store a step's result (JSON). Returns what is stored, which another caller may have computed first."""
+    def keep(self, step: str, value: str, began: float | None = None) -> Stored:
+        """Store a step's result (JSON). Returns what is stored, which another caller may have computed first.
+
+        `began`: when the step's function was called, by the engine's stopwatch.
+        """
         notes, version = self._notes, claims_version.value
+        began = self._began if began is None else began
+        notes.moved_at = now = self._database.stopwatch()
+        took = None if began is None else round((now - began) * 1e6)
         run_id, token, _ = self._holder
         if notes.lease_seconds is not None and not notes.renew_at:
             notes.renew_at = next_renewal(notes.expires_at, notes.lease_seconds)
         result = Result(
-            step, value, run_id, self._task_id, token, self._cached, notes.lease_seconds, notes.renew_at
+            step, value, run_id, self._task_id, token, self._cached, notes.lease_seconds, notes.renew_at, took
         )
         try:
             kept = self._database.write_together(keep_all, result)

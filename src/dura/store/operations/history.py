@@ -6,7 +6,7 @@ Outcomes are in the order of their rowids. That is the order in which an async f
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -104,11 +104,16 @@ class Entry(NamedTuple):
 
 
 def append(
-    tx: Transaction, task_id: str, holder: Holder, entries: Sequence[Entry]
+    tx: Transaction,
+    task_id: str,
+    holder: Holder,
+    entries: Sequence[Entry],
+    microseconds: Mapping[str, int] | None = None,
 ) -> dict[str, Stored] | LeaseLost:
     """Store outcomes in this order, and end the waits of their steps. Returns and raises as `keep_all`.
 
     If the holder of an earlier claim has stored a result meanwhile, that one counts, but moves to where this run sees it.
+    `microseconds`: how long the steps took whose functions were called.
     """
     tx.lock_tasks([task_id])
     lost = check_holder(tx, task_id, entries[0].step, holder)
@@ -127,7 +132,7 @@ def append(
                 forget(tx, task_id, step)
                 if known[step].kind != OutcomeKind.CANCELLED:
                     stored[step] = known[step]
-            write(tx, task_id, step, stored[step], holder.run_id, was)
+            write(tx, task_id, step, stored[step], holder.run_id, was, (microseconds or {}).get(step))
     tx.invalidates_claims |= bool(lost)
     return lost or stored
 

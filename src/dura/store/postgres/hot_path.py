@@ -34,7 +34,7 @@ _TAKE_TURNS_UNLESS_LOST: Final = f"{_TAKE_TURNS} WHERE NOT EXISTS ({failover.LOS
 def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply | None:
     done = [turn.settlement for turn in turns if turn.settlement is not None]
     requests = [turn.request for turn in turns if turn.request is not None]
-    if len(requests) < len(turns) or len(set(map(_kind, requests))) > 1:
+    if len(requests) < len(turns) or len(set(map(_kind, requests))) > 1 or requests[0].only is not None:
         return None
     if any(each.result is None or each.token is None or each.linked == LIMITED for each in done):
         return None
@@ -79,17 +79,20 @@ def _claim_pending(
     assert isinstance(tx, ServerTransaction)
     alike: dict[object, dict[int, ClaimRequest]] = {}
     for number, request in enumerate(requests):
-        if request is not None and claims[number] is None:
+        if request is not None and request.only is None and claims[number] is None:
             alike.setdefault(_kind(request), {})[number] = request
     for group in alike.values():
         wanted = list(group.values())
         made, _ = _claims(_call_take_turns(tx, [], wanted, check_due=False).fetchone()[0], wanted)
         for number, each in zip(group, made, strict=False):
             claims[number] = each
+    narrowed = [None if each is None or each.only is None else each for each in requests]
+    if any(narrowed):
+        claim.claim_in_steps(tx, narrowed, claims)
 
 
 def _kind(request: ClaimRequest) -> object:
-    return request.queues, request.max_priority, request.lease_seconds
+    return request.queues, request.max_priority, request.lease_seconds, request.only
 
 
 def _call_take_turns(

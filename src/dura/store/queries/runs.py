@@ -14,9 +14,10 @@ from dura.states import SleepCause
 from dura.store.core.connection import Row
 from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
+from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, progress_of, record
-from dura.store.queries.steps import RESUMES_AT, next_retries
+from dura.store.queries.steps import RESUMES_AT, failed_steps, next_retries
 
 _PERSISTENT_DEFERRALS: Final = 4
 """After so many, about ten seconds have passed."""
@@ -29,14 +30,20 @@ def leases(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -> 
         f"""
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, t.max_attempts, r.reclaims, t.max_reclaims,
                r.claim_token, COALESCE(r.claimed_by, '') AS worker_id, r.started_at, r.claim_expires_at AS expires_at,
-               r.deferrals, r.progress, MAX(r.started_at, MIN(r.available_at, :now)) AS held_since
+               r.deferrals, r.progress, r.activity, MAX(r.started_at, MIN(r.available_at, :now)) AS held_since
         FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'running' AND {matching} ORDER BY r.claim_expires_at LIMIT :limit
         """,  # noqa: S608 - the conditions bind their values
         values | {"limit": limit, "now": tx.now},
     )
     return tuple(
-        record(Lease, row, held_exact=_is_first_claim(row), progress=progress_of(row["progress"]))
+        record(
+            Lease,
+            row,
+            held_exact=_is_first_claim(row),
+            progress=progress_of(row["progress"]),
+            in_progress=steps_in_progress(row["activity"], row["claim_token"]),
+        )
         for row in rows
     )
 
@@ -66,7 +73,7 @@ def sleepers(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -
         """,  # noqa: S608 - the conditions bind their values
         values | {"limit": limit, "delay": SleepCause.DELAY.value},
     )
-    retries = next_retries(tx, rows)
+    retries = next_retries(tx, rows) | failed_steps(tx, rows)
     asked = questions_of(tx, [row["wake_event"] for row in rows])
     return tuple(
         record(

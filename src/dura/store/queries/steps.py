@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.records import AbandonedStep, RetryingTasks, StepRetry, TaskRow, Waiter
-from dura.states import TERMINAL
+from dura.states import TERMINAL, SleepCause
 from dura.store.core.connection import Row
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
@@ -38,6 +38,19 @@ def next_retries(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetr
         until_then = [row for row in timed if str(row["due_at"]) <= resumes[task_id]]
         if timed:
             found[task_id] = record(StepRetry, until_then[-1] if until_then else timed[0])
+    return found
+
+
+def failed_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetry]:
+    """Return by task the step whose failure has begun the backoff of its run. `runs` have `task_id`, `cause` and `RESUMES_AT`."""
+    waiting = [
+        run["task_id"] for run in runs if run["cause"] == SleepCause.BACKOFF and run["resumes_at"] is None
+    ]
+    found = {}
+    for task_id, rows in _unfinished(tx, waiting).items():
+        # One that is due already is not what the run waits for.
+        if failed := [row for row in rows if row["failures"] and str(row["due_at"] or "") > tx.now]:
+            found[task_id] = record(StepRetry, failed[0])
     return found
 
 
@@ -105,7 +118,7 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
     chosen = (json.dumps(task_ids),)
     rows = tx.rows(
         """
-        SELECT a.task_id, a.step_name, a.failures, a.pauses, a.due_at, a.reason
+        SELECT a.task_id, a.step_name, a.failures, a.pauses, a.due_at, a.reason, a.allowed AS attempts
         FROM json_each(?) pick CROSS JOIN step_attempts a ON a.task_id = pick.value
         WHERE a.reason IS NOT NULL
         AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND c.checkpoint_name = a.step_name) IS NULL

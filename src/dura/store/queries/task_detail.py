@@ -11,6 +11,7 @@ from dura.records import (
     CheckpointRow,
     Descendant,
     Family,
+    StepInProgress,
     TaskDetail,
     TaskRow,
     Waiter,
@@ -24,6 +25,7 @@ from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
 from dura.store.queries.limits import key_limit
+from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
 from dura.store.queries.queues import restrictions
@@ -88,6 +90,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         waits=waits,
         retries=retries_of(tx, tasks[0], waits),
         abandoned=abandoned_steps(tx, task_id),
+        in_progress=_in_progress(tx, tasks[0]),
         paused=next((each for each in paused if each.queue == tasks[0].queue), None),
         queue_limit=next((each for each in queue_limits if each.queue == tasks[0].queue), None),
         limit=limit,
@@ -111,6 +114,13 @@ def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:
             if (task := tasks.get(row["task_id"]))
         ),
     )
+
+
+def _in_progress(tx: ReadTransaction, task: TaskRow) -> tuple[StepInProgress, ...]:
+    if task.state != State.RUNNING:
+        return ()
+    row = tx.first("SELECT activity, claim_token FROM runs WHERE run_id = ?", (task.run_id,))
+    return steps_in_progress(row["activity"], row["claim_token"]) if row else ()
 
 
 def _worker_gone(tx: ReadTransaction, attempts: Sequence[AttemptRow]) -> bool:
@@ -169,7 +179,7 @@ def _checkpoints(
         with_fragments(
             f"""
         SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(@outcome_bytes), 0) AS size,
-               owner_run_id AS run_id, updated_at AS finished_at, {tx.outcome_kind} AS kind
+               owner_run_id AS run_id, updated_at AS finished_at, microseconds, {tx.outcome_kind} AS kind
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid DESC LIMIT ?
         """  # noqa: S608 - constants
         ),
@@ -189,6 +199,8 @@ def _checkpoints(
             # The clock may have been set back.
             seconds = max(0.0, (finished_at - max(starts)).total_seconds())
         interrupted = run is not None and (run.reclaims or run.deferrals)
+        if seconds is not None and isinstance(row["microseconds"], int):
+            seconds, interrupted = max(0.0, row["microseconds"] / 1e6), False
         found.append(
             record(
                 CheckpointRow,

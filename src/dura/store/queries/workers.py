@@ -1,14 +1,16 @@
-"""Workers that hold leases, or that settled or lost a run within the last hour."""
+"""The workers of registered pools, and others that hold leases, or that settled or lost a run within the last hour."""
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
 from dura.clock import add_seconds
-from dura.records import Lease, LostRun, WorkerRow
+from dura.records import Lease, LostRun, PoolRow, WorkerRow
 from dura.states import State
+from dura.store.queries.pools import pools
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import attempts_failed_by, tasks_ended_by
@@ -51,6 +53,10 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
             rates[worker_id] += each.per_minute
         counts.append({worker_id: each.total for worker_id, each in by_worker.items()})
 
+    for pool in _current(pools(tx)):
+        for worker_id in pool.worker_ids:
+            seen.setdefault(worker_id, [])
+
     present = presences(tx, seen)
     sampled = tx.truncated or more_completed or more_failed or len(lost) == _SAMPLE
     leases_capped = tx.truncated or len(held) == _SAMPLE
@@ -71,3 +77,14 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
         )
         for worker_id in sorted(seen)
     )
+
+
+def _current(registered: Sequence[PoolRow]) -> Iterator[PoolRow]:
+    """The pools that have not ended, and the last one for each choice of queues that none of those has."""
+    running = [pool for pool in registered if pool.presence in ("alive", "unknown")]
+    yield from running
+    served = {pool.queues for pool in running}
+    for pool in registered:
+        if pool.queues not in served and None not in served:
+            served.add(pool.queues)
+            yield pool

@@ -1,0 +1,90 @@
+"""A pool claims only what it has room for."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from dataclasses import replace
+
+import pytest
+
+from dura import Dura, DurableEngine
+from dura.store.operations import passing
+from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.passing import Search
+from support.clocks import ManualClock
+from support.pools import hurry
+from support.stores import Address
+from support.waiting import wait_until
+
+ANY = ClaimRequest(worker_id="w", lease_seconds=60, queues=None, max_priority=None)
+
+
+def test_ordinary_tasks_pass_async_ones_that_stay_pending_until_slots_are_free(
+    engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hurry(monkeypatch)
+    app, release = Dura(path), threading.Event()
+    app.use(engine)
+
+    @app.task
+    async def fetch() -> None:
+        await asyncio.to_thread(release.wait, 60)
+
+    @app.task
+    def mail() -> None: ...
+
+    def counts(name: str) -> dict[str, int]:
+        return engine.task_counts_by_name_and_state()[name]
+
+    engine.spawn_many([{"name": "fetch", "params": {}}] * 40)
+    with app.workers(3, concurrency=2):
+        try:
+            mail.options(delay=10).spawn()
+            for _ in range(5):
+                mail.spawn()
+            wait_until(lambda: counts("mail").get("completed") == 5)
+            clock.advance(10)
+            mail.spawn()
+            wait_until(lambda: counts("mail") == {"completed": 7})
+            wait_until(lambda: counts("fetch") == {"running": 2, "pending": 38})
+        finally:
+            release.set()
+        wait_until(lambda: counts("fetch") == {"completed": 40})
+
+
+def claim_wanted(engine: DurableEngine, search: Search) -> object:
+    task = engine.claim_next(replace(ANY, only=search.find(ANY)))
+    return task and task.params
+
+
+def test_a_backlog_is_passed_once_and_in_the_order_of_claims(
+    engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pages, page = list[int](), passing._page
+    monkeypatch.setattr(
+        passing, "_page", lambda *args, **how: (pages.append(how["most"]), page(*args, **how))[1]
+    )
+    search = Search(engine.database, {"wanted"}, bool)
+    engine.spawn_many([{"name": "other", "params": None, "priority": n % 2} for n in range(300)])
+    assert (claim_wanted(engine, search), pages) == (None, [])
+    for number in range(3):
+        clock.advance(1)
+        engine.spawn_task(name="wanted", params=number)
+    assert claim_wanted(engine, search) == 0
+    pages.clear()
+    assert (claim_wanted(engine, search), pages) == (1, [16, 16])
+    engine.spawn_task(name="wanted", params="urgent", priority=2)
+    assert [claim_wanted(engine, search) for _ in range(2)] == ["urgent", 2]
+    engine.spawn_task(name="wanted", params="in the middle", priority=1)
+    assert [claim_wanted(engine, search) for _ in range(2)] == ["in the middle", None]
+
+
+def test_pauses_and_limits_that_come_after_the_search_still_hold(engine: DurableEngine) -> None:
+    engine.spawn_many([{"name": "wanted", "params": n} for n in range(3)])
+    request = replace(ANY, only=Search(engine.database, {"wanted"}, bool).find(ANY))
+    engine.pause_queue("default")
+    assert engine.claim_next(request) is None
+    engine.resume_queue("default")
+    engine.limit_queue("default", 2)
+    assert [(task := engine.claim_next(request)) and task.params for _ in range(3)] == [0, 1, None]

@@ -1,0 +1,21 @@
+"""Pools whose main threads look often, and what the monitor reads of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from dura import DurableEngine, Monitor
+from dura.records import Snapshot, Want
+from dura.workers import threads
+
+
+def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let pools report, and notice their stop, within milliseconds."""
+    monkeypatch.setattr(threads, "_TAKEOVER_SECONDS", 0.01)
+    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.01)
+
+
+def seen(engine: DurableEngine, want: Want) -> Snapshot:
+    """A snapshot, by the engine's clock."""
+    with Monitor(engine.database.address, clock=engine.database.options["clock"]) as monitor:
+        return monitor.snapshot(want)

@@ -1,0 +1,40 @@
+"""The processes of `dura worker` log as the command does."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+from dura import DurableEngine, Monitor
+from dura.records import Want
+from support.waiting import wait_until
+
+PROGRAM = """
+import logging
+from dura import Dura
+app = Dura("store.db")
+
+@app.task
+def job() -> None:
+    logging.getLogger("shop").info("hello")
+"""
+
+
+def test_processes_keep_the_level_and_the_format_of_the_command_and_register(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(PROGRAM)
+    command = [sys.executable, "-m", "dura", "worker", "shop", "--processes", "2"]
+    with closing(DurableEngine(tmp_path / "store.db")) as engine, Monitor(engine.db_path) as monitor:
+        task_id = engine.spawn_task(name="job", params={}).task_id
+        with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as pool:
+            try:
+                wait_until(lambda: len(monitor.snapshot(Want(pools=True)).pools) == 2)
+                wait_until(lambda: engine.get_task(task_id).state == "completed")
+            finally:
+                pool.terminate()
+            log = pool.communicate(timeout=60)[1]
+        assert [each.presence for each in monitor.snapshot(Want(pools=True)).pools] == ["stopped"] * 2
+    assert re.search(r"^\d\d:\d\d:\d\d INFO hello$", log, re.MULTILINE)
+    assert "started" not in log
