@@ -31,6 +31,7 @@ from dura.records import (
     StateRow,
     TaskDetail,
     TaskPage,
+    TaskRow,
 )
 from dura.reserved import StateNamespace
 from dura.states import State
@@ -45,6 +46,7 @@ _STORED: Final[dict[type, frozenset[str]]] = {
     Question: frozenset({"details", "form"}),
     StateRow: frozenset({"value"}),
     TaskDetail: frozenset({"params", "result", "retry"}),
+    TaskRow: frozenset({"params"}),
 }
 """Fields that hold JSON text from the store."""
 
