@@ -77,10 +77,12 @@ def test_where_nothing_is_hidden_nothing_is_said(dura: Command, path: Address) -
 
 
 def test_every_looking_command_takes_reveal(dura: Command, path: Address, failed: str) -> None:
-    for command in (each for each in COMMANDS.values() if each.group is Group.SHOW):
+    for command in (
+        each for each in COMMANDS.values() if each.group is Group.SHOW and each.name != "metrics"
+    ):
         assert (
             command.parser()
-            .parse_args([str(path), *([failed] if command.name == "task" else []), "--reveal"])
+            .parse_args([str(path), *([failed] if command.name in ("task", "why") else []), "--reveal"])
             .reveal
         )
 

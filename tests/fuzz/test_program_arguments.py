@@ -32,6 +32,9 @@ from support.counts import Count
 
 LOOKING: Final = {command.name for command in COMMANDS.values() if command.group is Group.SHOW}
 
+NOT_DRAWN: Final = {"--serve", "--rules", "--check"}
+"""The first never ends and would listen on any host, the second ends like `--help`, and the third has its own exit codes."""
+
 TUI_CODES: Final = {0: "done", 1: "the file, or the output", 2: "the command line"}
 
 
@@ -89,7 +92,7 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
     ends: Counter[int] = Counter()
 
     @SETTINGS
-    @given(command_lines(COMMANDS[name].parser(), str(path), ids(shop), without=set()))
+    @given(command_lines(COMMANDS[name].parser(), str(path), ids(shop), without=NOT_DRAWN))
     def fuzz(line: list[str]) -> None:
         shutil.copy(shop.path, path)
         before, content = trace(folder), digest(path)

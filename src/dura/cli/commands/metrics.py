@@ -1,0 +1,136 @@
+"""The command that prints or serves Prometheus metrics."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import signal
+import sys
+from argparse import SUPPRESS, Action, ArgumentParser, ArgumentTypeError, Namespace
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from dura.cli import arguments, values
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.output import note, say_json
+from dura.errors import StoreError
+
+if TYPE_CHECKING:
+    from dura.metrics import StoreCollector
+    from dura.metrics.gauges import Measured
+
+_HOST: Final = "127.0.0.1"
+_PORT: Final = 9872
+
+
+class _PrintRules(Action):
+    """Ends the command like `--help`, so that it needs no store."""
+
+    def __call__(self, parser: ArgumentParser, *_: object, **__: object) -> None:
+        from importlib.resources import files
+
+        print(files("dura.metrics").joinpath("alert_rules.yml").read_text("utf-8"), end="")
+        parser.exit()
+
+
+def _port(value: str) -> int:
+    with suppress(ArgumentTypeError):
+        if (port := values.count_or_none(value)) <= 65_535:
+            return port
+    raise ArgumentTypeError(f"{value!r} is not a port from 0 to 65535")
+
+
+def _metrics_arguments(parser: ArgumentParser) -> None:
+    parser.add_argument("--serve", action="store_true", help="serve them over HTTP until SIGTERM or Ctrl-C")
+    help_text = f"with --serve: where to listen (default {_HOST}; 0.0.0.0 is open to other machines)"
+    arguments.add(parser, "--host", "HOST", help_text)
+    arguments.add(
+        parser, "--port", "PORT", f"with --serve: the port (default {_PORT}; 0 for a free one)", _port
+    )
+    help_text = "after this time the store counts as unreadable (default 8s)"
+    arguments.add(parser, "--timeout", "DURATION", help_text, values.extension, default=8.0)
+    help_text = "print alert rules for Prometheus instead; needs no PATH"
+    parser.add_argument("--rules", action=_PrintRules, nargs=0, default=SUPPRESS, help=help_text)
+
+
+@command(
+    name="metrics",
+    group=Group.SHOW,
+    summary="print Prometheus metrics, or serve them",
+    about=(
+        "Problems, tasks, queues, pools, workers and the size of the store, in the text format of Prometheus. If the store "
+        "cannot be read, the only metric is dura_up 0. It needs prometheus_client, which is the extra `metrics`."
+    ),
+    arguments=_metrics_arguments,
+    examples=(
+        "dura metrics orders.db",
+        "dura metrics orders.db --serve --port 9872",
+        "dura metrics --rules > dura.rules.yml",
+    ),
+)
+def metrics(args: Namespace) -> Exit:
+    """Print the metrics, or serve them."""
+    if args.serve and args.json:
+        raise CommandFailed("--serve serves the format of Prometheus: leave out --json", Exit.USAGE)
+    if not args.serve and (args.host is not None or args.port is not None):
+        raise CommandFailed("--host and --port are for --serve", Exit.USAGE)
+    from dura.metrics import StoreCollector
+    from dura.metrics.gauges import UNREADABLE
+
+    try:
+        collector = StoreCollector(args.address, timeout=args.timeout)
+    except ImportError as error:
+        raise CommandFailed(str(error)) from error
+    if args.serve:
+        _serve(collector, args)
+        return Exit.DONE
+    try:
+        measured = collector.measure()
+    except StoreError:
+        # Output that goes to a file for node_exporter must replace the earlier numbers.
+        _print(UNREADABLE, args)
+        raise
+    _print(measured, args)
+    return Exit.DONE
+
+
+def _print(measured: Measured, args: Namespace) -> None:
+    if args.json:
+        samples = [
+            {
+                "name": gauge.name,
+                "labels": dict(zip(gauge.labels, labels, strict=True)),
+                "value": float(value),
+            }
+            for gauge, each in measured
+            for labels, value in each.items()
+        ]
+        say_json({"metrics": samples})
+        return
+    from dura.metrics.collector import exposition
+
+    with suppress(AttributeError, ValueError):
+        sys.stdout.reconfigure(encoding="utf-8")  # type: ignore[union-attr]  # The format has no other encoding.
+    print(exposition(measured), end="")
+
+
+def _serve(collector: StoreCollector, args: Namespace) -> None:
+    from dura.metrics.server import MetricsServer
+
+    host, port = _HOST if args.host is None else args.host, _PORT if args.port is None else args.port
+    try:
+        server = MetricsServer(collector, host, port)
+    except (OSError, UnicodeError) as error:
+        of_port = getattr(error, "errno", None) in (errno.EADDRINUSE, errno.EACCES)
+        advice = "choose another port with --port" if of_port else "--host takes an address of this machine"
+        why = getattr(error, "strerror", None) or error
+        raise CommandFailed(f"cannot listen on port {port} of {host!r}: {why}\n{advice}") from error
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    with server, suppress(KeyboardInterrupt):
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.default_int_handler)
+        note(f"serving the metrics of {args.path} at {server.url}")
+        # A wrong path is in the log at once. The server stays, since the store may come later.
+        collector.collect()
+        server.serve_forever()

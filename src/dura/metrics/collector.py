@@ -1,0 +1,134 @@
+"""The collector, which reads the store at each scrape."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterable
+from time import monotonic
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Final
+
+from dura.checks import check_seconds, seconds_of
+from dura.clock import Clock
+from dura.durations import Duration
+from dura.errors import StoreBusy, StoreError
+from dura.locks import Lock
+from dura.log import logger_of
+from dura.metrics.gauges import GAUGES, UNREADABLE, WANT, Measured, measure
+from dura.monitor import Monitor
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+_log: Final = logger_of("dura.metrics")
+
+
+class StoreCollector:
+    """The metrics of one store, for a registry of `prometheus_client`: `REGISTRY.register(StoreCollector("shop.db"))`.
+
+    Each scrape opens the store and reads it, and scrapes that overlap share one read. If the store cannot be read, the only
+    metric is `dura_up 0`, and the logger `dura.metrics` says why.
+
+    Args:
+        path: The store's file, or the address of a PostgreSQL database.
+        timeout: Seconds, or a duration, after which the store counts as unreadable. Prometheus waits for 10 by default.
+        clock: The engine's clock; by default the machine's, or the server's.
+
+    Raises:
+        ImportError: `prometheus_client` is not installed.
+        InvalidValue: An argument is invalid.
+    """
+
+    def __init__(
+        self, path: str | os.PathLike[str], *, timeout: Duration = 8, clock: Clock | None = None
+    ) -> None:
+        try:
+            import prometheus_client  # noqa: F401
+        except ImportError as error:
+            raise ImportError(
+                f"metrics need prometheus_client, which cannot be imported ({error})\n"
+                "run `pip install prometheus_client`, or install dura with its extra: pip install '.[metrics]' in a checkout",
+                name="prometheus_client",
+            ) from error
+        self._monitor = Monitor(path, clock=clock)
+        self._timeout = check_seconds(seconds_of(timeout, "timeout"), "timeout", positive=True)
+        self._lock = Lock()
+        self._read: _Read | None = None
+        self._trouble = ""
+        """Why the last scrape failed."""
+
+    def describe(self) -> Iterable[Metric]:
+        """Return the metrics without samples, so that registering does not read the store."""
+        return _families([(gauge, {}) for gauge in GAUGES])
+
+    def collect(self) -> Iterable[Metric]:
+        """Read the store, and return its metrics."""
+        try:
+            measured = self.measure()
+        except Exception as error:  # noqa: BLE001 - the other metrics of an application's registry must not be lost
+            if str(error) != self._trouble:
+                _log.warning("no metrics: %s", error, exc_info=not isinstance(error, StoreError))
+            self._trouble = str(error)
+            return _families(UNREADABLE)
+        if self._trouble:
+            _log.info("%s can be read again", self._monitor.path)
+        self._trouble = ""
+        return _families(measured)
+
+    def measure(self) -> Measured:
+        """Read the store.
+
+        Raises:
+            StoreError: It cannot be read, or not in time.
+        """
+        with self._lock:
+            if self._read is None or not self._read.is_alive():
+                self._read = _Read(self._monitor)
+                self._read.start()
+            read = self._read
+        # Counted from the start of the read, so that one that hangs gives no old numbers when it ends.
+        read.join(max(min(read.began + self._timeout - monotonic(), threading.TIMEOUT_MAX), 0))
+        if isinstance(outcome := read.outcome, Exception):
+            raise outcome
+        if outcome is None:
+            path = self._monitor.path
+            raise StoreBusy(f"{path} could not be read within {self._timeout:g} seconds", path=path)
+        return outcome
+
+
+def exposition(measured: Measured) -> str:
+    """Return metrics in the text format of Prometheus."""
+    from prometheus_client import generate_latest
+
+    return generate_latest(SimpleNamespace(collect=lambda: _families(measured))).decode()
+
+
+def _families(measured: Measured) -> list[Metric]:
+    from prometheus_client.core import GaugeMetricFamily
+
+    found: list[Metric] = []
+    for gauge, samples in measured:
+        family = GaugeMetricFamily(gauge.name, gauge.help, labels=gauge.labels)
+        for labels, value in samples.items():
+            family.add_metric(labels, float(value))
+        found.append(family)
+    return found
+
+
+class _Read(threading.Thread):
+    """One read of the store. It has its own thread, because nothing can interrupt a disk or a network that hangs."""
+
+    def __init__(self, monitor: Monitor) -> None:
+        super().__init__(name="dura-metrics", daemon=True)
+        self._monitor = monitor
+        self.began = monotonic()
+        self.outcome: Measured | Exception | None = None
+
+    def run(self) -> None:
+        try:
+            with self._monitor:
+                snapshot = self._monitor.snapshot(WANT)
+            self.outcome = measure(snapshot)
+        except Exception as error:  # noqa: BLE001 - raised again in the scrapes
+            self.outcome = error
