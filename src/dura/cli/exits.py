@@ -26,6 +26,15 @@ MEANINGS: Final = {
 """As `dura --help` and the reference explain them."""
 
 
+class Health(IntEnum):
+    """How `dura status --check` ended."""
+
+    OK = 0
+    WARNING = 1
+    CRITICAL = 2
+    UNKNOWN = 3
+
+
 class CommandFailed(Exception):  # noqa: N818
     """Ends a command with a message of one or two lines and an exit code."""
 

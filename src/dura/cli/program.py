@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dura.address import without_password
 from dura.cli.commands import COMMANDS, overall_help
 from dura.cli.exits import CommandFailed, Exit
+from dura.cli.health_check import unknown_on_error
 from dura.cli.output import abandon_result, complain, prepare_streams, say
 from dura.command_line import without_passwords
 from dura.errors import EngineError, InvalidValue, StoreError
@@ -24,8 +25,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         return Exit.STORE
     words = list(sys.argv[1:] if argv is None else argv)
     try:
-        code = _run(words)
-        sys.stdout.flush()  # While an error can still be reported.
+        with unknown_on_error(words):
+            code = _run(words)
+            sys.stdout.flush()  # While an error can still be reported.
     except BrokenPipeError:
         abandon_result()
         return Exit.DONE

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import ArgumentParser, Namespace
+from dataclasses import replace
+from typing import Any, Final
 
-from dura.cli import arguments
+from dura.cli import arguments, values
 from dura.cli.command import Group, command
 from dura.cli.exits import Exit
-from dura.cli.output import note, say_json
+from dura.cli.health_check import health_of, report
+from dura.cli.output import abandon_result, note, say_json
 from dura.cli.showing import read_snapshot
 from dura.presentation.documents import status_document
 from dura.presentation.lists.events import EVENTS
@@ -16,13 +20,19 @@ from dura.presentation.lists.queues import COUNTS
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.workers import WORKERS
 from dura.presentation.summary import summary
-from dura.presentation.verdict import with_verdict
-from dura.records import Want
+from dura.presentation.table import Table
+from dura.presentation.verdict import all_is_well, problems, with_verdict
+from dura.records import Snapshot, Want
 from dura.shell import quoted_path
+
+_ROWS: Final = 5
 
 
 def _status_arguments(parser: ArgumentParser) -> None:
-    arguments.limit(parser, "leases, sleeping runs, events and failures", 5)
+    help_text = f"how many rows of each list to show (default {_ROWS}, but all task names and workers)"
+    arguments.add(parser, "--limit", "N", help_text, values.count)
+    help_text = "print only the problems, and exit with 0 if all is well, 1 for a warning, 2 if critical, 3 if unknown"
+    parser.add_argument("--check", action="store_true", help=help_text)
     arguments.reveal(parser)
 
 
@@ -35,17 +45,22 @@ def _status_arguments(parser: ArgumentParser) -> None:
         "next sleeping runs to be due, awaited events, the latest failures, and the size of the file."
     ),
     arguments=_status_arguments,
-    examples=("dura status orders.db", "dura status orders.db --json | jq .totals"),
+    examples=(
+        "dura status orders.db",
+        "dura status orders.db --json | jq .totals",
+        "dura status orders.db --check",
+    ),
 )
 def status(args: Namespace) -> Exit:
     """Show how the store is doing, on one page."""
-    limit = args.limit
+    rows = args.limit or _ROWS
     snapshot = read_snapshot(
-        args, with_verdict(Want(leases=limit, sleepers=limit, awaited=limit, failures=limit))
+        args, with_verdict(Want(leases=rows, sleepers=rows, awaited=rows, failures=rows, workers=True))
     )
+    if args.check:
+        return _check(snapshot, args)
     if args.json:
-        parts = ("leases", "sleepers", "awaited", "failures", "workers", "throughput")
-        say_json(status_document(snapshot, *parts))
+        say_json(_document(snapshot, args.limit))
         return Exit.DONE
     from dura.presentation.printing import Page
 
@@ -54,5 +69,37 @@ def status(args: Namespace) -> Exit:
     page = Page()
     page.verdict(snapshot)
     page.facts(summary(snapshot))
-    page.tables((COUNTS, WORKERS, LEASES, SLEEPING, EVENTS, FAILED_ATTEMPTS), snapshot)
+    tables = (COUNTS, WORKERS, LEASES, SLEEPING, EVENTS, FAILED_ATTEMPTS)
+    page.tables([_shortened(table, snapshot, args.limit) for table in tables], snapshot)
     return Exit.DONE
+
+
+def _check(snapshot: Snapshot, args: Namespace) -> Exit:
+    found = problems(snapshot, snapshot.taken_at)
+    health = health_of(found)
+    try:
+        if args.json:
+            say_json({"check": health.name.lower(), **_document(snapshot, args.limit)})
+        else:
+            report(found, all_is_well(snapshot))
+        sys.stdout.flush()
+    except BrokenPipeError:  # After `| head -1`, the exit code must still be the result.
+        abandon_result()
+    return Exit(health)
+
+
+def _document(snapshot: Snapshot, limit: int | None) -> dict[str, Any]:
+    """`counts` and `problems` are always complete, since scripts add them up."""
+    lists = ("leases", "sleepers", "awaited", "failures", "workers", "pools")
+    document = status_document(snapshot, *lists, "throughput")
+    return document | {name: document[name][:limit] for name in lists}
+
+
+def _shortened(table: Table[Any], snapshot: Snapshot, limit: int | None) -> Table[Any]:
+    """The first rows of a list that was read whole, under a title that says so."""
+    records = table.records(snapshot)
+    if limit is None or len(records) <= limit:
+        return table
+    return replace(
+        table, title=f"{table.title} ({limit:,} of {len(records):,})", records=lambda _: records[:limit]
+    )
