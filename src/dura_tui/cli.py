@@ -28,6 +28,7 @@ from dura_tui.command.arguments import WRONG, make_parser
 from dura_tui.format import printable
 from dura_tui.reading.preload import OVERVIEW, FirstLook
 from dura_tui.settings import config
+from dura_tui.settings.alerts import Alarms
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, check_bookmark
 
 _INTERRUPTED: Final = 130
@@ -169,6 +170,8 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
         want = once.want_for(view, options.filter or "", options.sort or "")
     except InvalidFilter as error:
         raise InvalidBookmark(marked(options.filter, error)) from error
+    alarms = Alarms(options.alert)
+    want = replace(want, throughput=want.throughput or alarms.needs_throughput)
     code, hidden, printed = 0, False, False
     for path in paths:
         try:
@@ -178,12 +181,13 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
             _say(str(error))
             code = 1
             continue
+        alarms.look(snapshot)
         if options.json:
-            print(written(once.as_document(snapshot, view), sys.stdout.encoding))
+            print(written(once.as_document(snapshot, view, alarms.problems), sys.stdout.encoding))
         else:
             if printed:
                 print()
-            once.print_lists(snapshot, view)
+            once.print_lists(snapshot, view, alarms.problems)
         sys.stdout.flush()
         hidden, printed = hidden or snapshot.hidden, True
     if hidden:

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from dura.filters import parse
-from dura.presentation.documents import status_document
+from dura.presentation.documents import problem_document, status_document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
 from dura.presentation.lists.state import NAMESPACES
 from dura.presentation.lists.tasks import AGE_ORDERS
 from dura.presentation.printing import Page
+from dura.presentation.problem import Problem, Severity
 from dura.presentation.summary import summary
 from dura.presentation.table import Table, together, want_all
-from dura.presentation.verdict import with_verdict
+from dura.presentation.verdict import all_is_well, signed, verdict, with_verdict
 from dura.records import TASK_SORTS, Snapshot, Want
 from dura_tui.settings.bookmark import InvalidBookmark
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
@@ -64,21 +66,36 @@ def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
     return with_verdict(together(want_all(_BESIDE_OVERVIEW, 20), want)) if view == "overview" else want
 
 
-def as_document(snapshot: Snapshot, view: str | None = None) -> dict[str, Any]:
-    """A JSON document of the lists of a view, or of all lists."""
+def as_document(
+    snapshot: Snapshot, view: str | None = None, alerts: Sequence[Problem] = ()
+) -> dict[str, Any]:
+    """A JSON document of the lists of a view, or of all lists. Exceeded `alerts` are among its problems."""
     tables = (*_tables(view), *(_BESIDE_OVERVIEW if view == "overview" else ()))
     parts = [part for table in tables for part in table.parts]
     if snapshot.throughput is not None:
         parts.append("throughput")
     always = {name: getattr(snapshot, name) for name in _ALWAYS_IN_JSON}
-    return status_document(snapshot, *dict.fromkeys(parts), **always)
+    document = status_document(snapshot, *dict.fromkeys(parts), **always)
+    # Warnings come before the notices.
+    place = sum(problem["severity"] != Severity.NOTICE for problem in document["problems"])
+    document["problems"][place:place] = map(problem_document, alerts)
+    return document
 
 
-def print_lists(snapshot: Snapshot, view: str | None = None) -> None:
-    """Print the lists of a view, or all lists."""
+def print_lists(snapshot: Snapshot, view: str | None = None, alerts: Sequence[Problem] = ()) -> None:
+    """Print the lists of a view, or all lists, below the exceeded `alerts`."""
     page = Page()
+    lines = [signed(alert) for alert in alerts]
     if view in (None, "overview"):
-        page.verdict(snapshot)
+        judged = verdict(snapshot, snapshot.taken_at)
+        if alerts and judged[0] == all_is_well(snapshot):
+            lines += judged[1:]
+        else:
+            lines = judged + lines
+    for line in lines:
+        page.line(*line)
+    if lines:
+        page.line()
     page.facts(summary(snapshot))
     tables = _tables(view)
     page.tables(tables, snapshot)

@@ -16,6 +16,8 @@ from typing import Final
 
 from dura.durations import parse_duration
 from dura.numbers import AmbiguousError, parse_integer, parse_number
+from dura.presentation.cells import cell
+from dura.presentation.problem import Kind, Problem, Severity
 from dura.presentation.summary import failures_per_minute
 from dura.records import Snapshot
 from dura_tui import format as fmt
@@ -31,6 +33,8 @@ class Measure:
     label: str
     example: str
     help: str
+    view: str
+    """The view that shows more."""
     read: Callable[[str], float]
     """Reads a limit; raises ValueError if it is wrong."""
     value: Callable[[Snapshot], float]
@@ -78,6 +82,7 @@ MEASURES: Final = {
             label="oldest due",
             example="5m",
             help="how long the oldest ready run has been due",
+            view="queues",
             read=partial(parse_duration, short=True),
             value=_oldest_due,
             text=fmt.whole_duration,
@@ -87,6 +92,7 @@ MEASURES: Final = {
             label="failures/min",
             example="3",
             help="failed attempts per minute, over the last five minutes",
+            view="failures",
             read=_number,
             value=_failures,
             text=fmt.rate,
@@ -96,6 +102,7 @@ MEASURES: Final = {
             label="wal",
             example="64MB",
             help="size of the write-ahead log",
+            view="overview",
             read=_bytes,
             value=lambda snapshot: snapshot.file.wal_size,
             text=lambda value: fmt.size(round(value)),
@@ -185,10 +192,21 @@ class Alarms:
     @property
     def lines(self) -> list[str]:
         """The raised alerts, for example `oldest due 6m 02s, limit 5m`."""
+        return [self._line(name) for name in self._raised]
+
+    @property
+    def problems(self) -> list[Problem]:
+        """The raised alerts as warnings, for output that has no title and no bell."""
         return [
-            f"{alert.measure.label} {alert.measure.text(self._raised[name])}, limit {alert.measure.text(alert.limit)}"
-            for name, alert in self._alerts.items()
-            if name in self._raised
+            Problem(
+                kind=Kind.ALERT,
+                severity=Severity.WARNING,
+                weight=0,
+                key=f"alert {name}",
+                text=cell(f"alert: {self._line(name)}", "yellow"),
+                view=MEASURES[name].view,
+            )
+            for name in self._raised
         ]
 
     @property
@@ -198,3 +216,7 @@ class Alarms:
         if not lines:
             return ""
         return f"▲ {lines[0].partition(',')[0]}" if len(lines) == 1 else f"▲ {len(lines)} alerts"
+
+    def _line(self, name: str) -> str:
+        measure, limit = MEASURES[name], self._alerts[name].limit
+        return f"{measure.label} {measure.text(self._raised[name])}, limit {measure.text(limit)}"
