@@ -315,8 +315,8 @@ async def go_to(pilot: Screen, number: str, key: str) -> None:
 
 
 def header(pilot: Screen) -> str:
-    """The tab line."""
-    return text(pilot).splitlines()[1]
+    """The rows of the tabs."""
+    return " ".join(text(pilot).splitlines()[1:3]) + " "
 
 
 def rows_shown(pilot: Screen) -> int:

@@ -93,8 +93,8 @@ def tabs(store: Store) -> str:
         "SELECT count(*) FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event = w.event_name WHERE r.state = 'sleeping'"
     )
     return (
-        f"1 Overview 2 Leases {running} 3 Sleeping {sleeping} 4 Tasks {compact(store.tasks())} 5 Events 6 State 7 Failures {failed} "
-        f"8 Approvals {waiting} 9 Workers 0 Queues a Audit"
+        f"1 Overview 2 Leases ({running}) 3 Sleeping ({sleeping}) 4 Tasks ({compact(store.tasks())}) 5 Events 6 State "
+        f"7 Failures ({failed}) 8 Approvals ({waiting}) 9 Workers 0 Queues a Audit"
     )
 
 

@@ -354,7 +354,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
     other = fail(engine, "ValueError")
     async with running(path, clock) as pilot:
         await show(pilot, "TimeoutError")
-        await says(pilot, "13 failed tasks", "by error", "7 Failures 13")
+        await says(pilot, "13 failed tasks", "by error", "7 Failures (13)")
         await pilot.press("R")
         await says(pilot, "failed with TimeoutError", "12 tasks. Type 12 to go on", "again from step load")
         await pilot.press("1", "enter")
@@ -369,7 +369,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert rows(path, "SELECT * FROM checkpoints") == []
-        await until(pilot, lambda: "7 Failures 1 " in header(pilot))
+        await until(pilot, lambda: "7 Failures (1)" in header(pilot))
         await pilot.press("j", "t")
         await says(pilot, "by step", "sync before any step", "sync at load")
         assert rows_shown(pilot) == 2

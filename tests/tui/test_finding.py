@@ -93,7 +93,7 @@ async def test_every_list_of_runs_is_filtered_by_fields(
         await says(pilot, "1 match", "filter worker:web1* name:resize_*")
         await type_filter(pilot, "worker:other")
         await says(pilot, "0 match", "Nothing matches the filter")
-        assert "2 Leases 1" in text(pilot)
+        assert "2 Leases (1)" in text(pilot)
         await pilot.press("3")
         await type_filter(pilot, "attempts>1")
         await until(pilot, lambda: names(pilot) == ["sync_crm"])

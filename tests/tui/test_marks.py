@@ -294,7 +294,7 @@ async def test_groups_of_failures_are_requeued_together(
             pilot, "2 marked groups", "3 tasks. Type 3 to go on", "again from step sB (1 never got that far"
         )
         await confirm(pilot, "3")
-        await until(pilot, lambda: "7 Failures 1 " in text(pilot))
+        await until(pilot, lambda: "7 Failures (1)" in text(pilot))
         await pilot.press("asterisk", "R")
         await says(pilot, "all failed tasks", "1 task. Type 1 to go on")
         await pilot.press("escape")

@@ -129,3 +129,19 @@ async def test_views_without_tasks_have_the_whole_screen(
         await until(pilot, lambda: "DATA" not in beside(pilot))
         assert isinstance(pilot.app, DuraApp)
         assert view(pilot).size.width == WIDE[0]
+
+
+async def test_a_task_can_fill_the_screen_until_the_key_is_pressed_again_or_it_is_left(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock, size=(200, 40)) as pilot:
+        await go_to(pilot, "4", shop.failed)
+        for key in ("F", "escape"):
+            await says(pilot, "F fill screen")
+            await pilot.press("F")
+            await says(pilot, "F show list", short_id(shop.failed))
+            assert (view(pilot).id, view(pilot).size.width) == ("detail", 200)
+            await pilot.press(key)
+            await says(pilot, "STATE", "STEPS")
+            assert table(pilot).key == shop.failed

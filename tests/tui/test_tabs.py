@@ -17,16 +17,22 @@ from dura_tui.widgets.bars import tab_line
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address
-from tui.harness import ask, header, monitor, running, says
+from tui.harness import ask, gone, header, monitor, running, says
 
 pytestmark = pytest.mark.sqlite
 
-COUNTS = {"leases": "12", "sleeping": "3", "tasks": "12.3k", "failures": "46", "approvals": "999+"}
+COUNTS = {
+    "leases": "10.0k+",
+    "sleeping": "99.9k+",
+    "tasks": "12.3M+",
+    "failures": "46.0k+",
+    "approvals": "9999+",
+}
 
 
-def strip(width: int, active: str, shown: Collection[str] = VIEWS) -> str:
+def strip(width: int, active: str, shown: Collection[str] = VIEWS, rows: int = 1) -> str:
     offered = [replace(tab, count=COUNTS.get(tab.name, "")) for tab in tabs(None, shown=shown)]
-    return tab_line(width, offered, active).plain
+    return tab_line(width, offered, active, rows=rows).plain
 
 
 @pytest.mark.parametrize("width", [40, 60, 80, 100, 120, 140, 200])
@@ -40,10 +46,12 @@ def test_the_strip_fits_and_names_the_view_in_front_in_a_whole_word(width: int) 
 
 
 @pytest.mark.parametrize("active", VIEWS)
-def test_what_calls_for_somebody_is_shown_with_its_number_at_80_cells(active: str) -> None:
-    line = strip(80, active)
-    assert " 7 Failures 46 " in line
-    assert " 8 Approvals 999+ " in line
+def test_the_main_views_are_shown_with_their_counts_in_brackets_at_80_cells(active: str) -> None:
+    shown = strip(80, active, rows=2)
+    assert [cell_len(line) <= 80 for line in shown.splitlines()] == [True, True]
+    for name in ("overview", "leases", "sleeping", "tasks", "state", "failures", "approvals", "queues"):
+        count = f"({COUNTS[name]}) " if name in COUNTS else ""
+        assert f" {VIEWS[name].key} {VIEWS[name].label} {count}" in shown
 
 
 def test_with_room_for_all_everything_is_counted() -> None:
@@ -53,9 +61,9 @@ def test_with_room_for_all_everything_is_counted() -> None:
 
 
 def test_views_without_a_use_are_left_out_until_somebody_goes_there() -> None:
-    assert "State" not in strip(200, "overview", ALWAYS_USED)
+    assert "Events" not in strip(200, "overview", ALWAYS_USED)
     assert strip(200, "overview", ALWAYS_USED).endswith(" v more")
-    assert " 6 State " in strip(200, "state", ALWAYS_USED)
+    assert " 5 Events " in strip(200, "events", ALWAYS_USED)
 
 
 def test_a_store_has_a_use_for_the_views_of_what_it_holds(path: Address, engine: DurableEngine) -> None:
@@ -66,20 +74,22 @@ def test_a_store_has_a_use_for_the_views_of_what_it_holds(path: Address, engine:
     engine.emit_event(event_name="ready", payload=None)
     assert views_used() == {"events"}
     engine.set_state(namespace="feeds", key="cursor", value=1)
-    assert views_used() == {"events", "state"}
+    assert views_used() == {"events"}
     engine.set_state(namespace="feeds", key="cursor", value=2, actor="ann")
-    assert views_used() == {"events", "state", "audit"}
+    assert views_used() == {"events", "audit"}
 
 
 async def test_the_tab_of_a_view_that_is_used_no_more_stays(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
-    engine.set_state(namespace="feeds", key="cursor", value=1)
+    task = started(engine, name="ship", params=None)
+    ask(engine, task, "Ship it?", {})
     async with running(path, clock, size=(140, 24)) as pilot:
-        await says(pilot, "6 State")
-        engine.delete_state(namespace="feeds", key="cursor")
+        await says(pilot, "8 Approvals (1)")
+        engine.cancel_task(task.task_id)
         await pilot.press("r", "1")
-        assert "6 State" in header(pilot)
+        await gone(pilot, "8 Approvals (1)")
+        assert "8 Approvals" in header(pilot)
         await pilot.press("left_square_bracket")
         assert "0 Queues" in header(pilot)
 
@@ -89,9 +99,9 @@ async def test_the_leases_have_a_tab_on_a_small_screen_while_one_is_about_to_exp
 ) -> None:
     started(engine, lease=60, name="load", params=None)
     ask(engine, started(engine, lease=300, name="ship", params=None), "Ship it?", {})
-    async with running(path, clock) as pilot:
-        await says(pilot, "8 Approvals 1", "0 Queues")
+    async with running(path, clock, size=(80, 12)) as pilot:
+        await says(pilot, "8 Approvals (1)", "0 Queues")
         assert "2 Leases" not in header(pilot)
         clock.advance(40)
         monitor(pilot).read_now()
-        await says(pilot, "2 Leases", "8 Approvals 1", "9 Workers")
+        await says(pilot, "2 Leases", "8 Approvals (1)")

@@ -139,7 +139,7 @@ async def test_the_counts_in_the_tabs_are_the_rows_in_the_lists(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(150, 24)) as pilot:
-        counts = ("2 Leases 1", "3 Sleeping 3", "4 Tasks 8", "7 Failures 1", "8 Approvals 1")
+        counts = ("2 Leases (1)", "3 Sleeping (3)", "4 Tasks (8)", "7 Failures (1)", "8 Approvals (1)")
         await until(pilot, lambda: all(count in header(pilot) for count in counts))
         for number, count in (("2", 1), ("3", 3), ("4", 8), ("8", 1)):
             await pilot.press(number)
@@ -158,7 +158,7 @@ async def test_the_counts_and_the_lists_of_one_look_agree_under_a_writer(
             assert snapshot is not None
             if snapshot.tasks is not None:
                 assert len(snapshot.tasks.tasks) == sum(snapshot.totals().values())
-        await until(pilot, lambda: rows_shown(pilot) == 60 and "4 Tasks 60" in header(pilot))
+        await until(pilot, lambda: rows_shown(pilot) == 60 and "4 Tasks (60)" in header(pilot))
 
 
 async def test_leases_count_down_and_say_what_happens_at_zero(
