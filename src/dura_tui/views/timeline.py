@@ -3,14 +3,14 @@
 The store knows when a run was created, when it last became due, when it was first claimed, when it ended, and when each step finished. A
 step therefore lasts from the finish of the one before it, or from its run's start, to its own. A run that was interrupted, by a sleep or by
 the end of its lease, stood still from the step before until it could be claimed again; of several interruptions only the last is known.
-What is not known is left empty.
+A question lasts from when it was asked to when it was answered, even if the task went on later. What is not known is left empty.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from itertools import groupby
 from typing import Final
 
@@ -19,6 +19,7 @@ from dura.durations import duration
 from dura.ids import made_at
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.periods import has_waited, periods
 from dura.presentation.steps import mark, retry_history
 from dura.presentation.text import ago, is_timer, took, who_lost
 from dura.records import AttemptRow, CheckpointRow, StepRetry, TaskDetail, Waiter
@@ -173,8 +174,8 @@ def _since_started(
         return [Span(start, start, _HELD, cells.STYLES[State.CANCELLED])]
     due = attempt.available_at
     again = due if due is not None and start < due <= ended else None
-    own = [c.finished_at for c in checkpoints if c.run_id == attempt.run_id and c.finished_at is not None]
-    last = max([start, *(finished for finished in own if finished <= (again or ended))])
+    own = [c.finished_at for c in checkpoints if c.run_id == attempt.run_id and not has_waited(c)]
+    last = max([start, *(finished for finished in own if finished and finished <= (again or ended))])
     held = attempt.state in (State.RUNNING, State.COMPLETED, State.FAILED) or (
         attempt.state == State.CANCELLED and attempt.worker_id is not None
     )
@@ -192,25 +193,17 @@ def _since_started(
 
 def _steps(detail: TaskDetail) -> list[Track]:
     found: list[Track] = []
-    for checkpoint in detail.checkpoints:
-        end, seconds = checkpoint.finished_at, checkpoint.seconds
+    for checkpoint, (start, end) in zip(detail.checkpoints, periods(detail.checkpoints), strict=True):
+        seconds = (end - start).total_seconds() if start and end else checkpoint.seconds
         glyph, colour = ("◷", "yellow") if checkpoint.timed_out else mark(checkpoint)
         spans: tuple[Span, ...] = ()
         if end is not None:
-            sign, style = _WAITING if checkpoint.timed_out else (_HELD, colour)
-            spans = (Span(_earlier(end, seconds or 0.0), end, sign, style),)
+            sign, style = _WAITING if has_waited(checkpoint) else (_HELD, colour)
+            spans = (Span(start or end, end, sign, style),)
         note = cell(took(seconds, checkpoint.seconds_exact), "" if seconds is not None else FAINT)
         label = ((f"{glyph} ", colour), (printable(checkpoint.name), ""))
         found.append(Track(f"step\0{checkpoint.name}", label, spans, note))
     return found
-
-
-def _earlier(moment: datetime, seconds: float) -> datetime:
-    """A moment that long before another, at the earliest the calendar's first."""
-    try:
-        return moment - timedelta(seconds=seconds)
-    except OverflowError:
-        return datetime.min.replace(tzinfo=UTC)
 
 
 def _waits(detail: TaskDetail, now: datetime) -> list[Track]:
@@ -218,7 +211,7 @@ def _waits(detail: TaskDetail, now: datetime) -> list[Track]:
     attempt = detail.attempts[-1] if detail.attempts else None
     starts = [moment for moment in (since, attempt.started_at if attempt else None) if moment is not None]
     start = max(starts, default=now)
-    waits = [_wait(wait, min(start, now), now) for wait in detail.waits if wait.waiting]
+    waits = [_wait(wait, start, now) for wait in detail.waits if wait.waiting or wait.question]
     return waits + [_retry(retry, now) for retry in detail.retries]
 
 
@@ -230,6 +223,7 @@ def _retry(retry: StepRetry, now: datetime) -> Track:
 
 
 def _wait(wait: Waiter, start: datetime, now: datetime) -> Track:
+    start = min((wait.question and wait.question.asked_at) or start, now)
     glyph = cells.CAUSE_GLYPHS[SleepCause.SLEEP if is_timer(wait.event_name) else SleepCause.EVENT]
     left = cells.due_countdown(wait.timeout_at, now) if wait.timeout_at else cell("no end", FAINT)
     return Track(
