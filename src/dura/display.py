@@ -6,6 +6,7 @@ change colours or hide what follows.
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from typing import Final
 
@@ -14,12 +15,37 @@ _SHORT_ESCAPES: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
 # separators: a terminal may obey or drop them, or draw them at an unexpected width.
 _UNPRINTABLE: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
 
+_ORDINARY: Final = (
+    # The flag of a region, a keycap, and a variation selector or joiner after a visible character that is not ASCII.
+    r"(?<=\U0001f3f4)[\U000e0030-\U000e007a]{3,7}\U000e007f"
+    r"|(?<=[0-9#*])\ufe0f(?=\u20e3)"
+    r"|(?<=[^\x00-\xa0\u180e\u2000-\u200f\ufe00-\ufe0f])(?:[\ufe00-\ufe0f]\u200d?|[\u180e\u200c\u200d])"
+)
+"""Invisible characters where they belong to ordinary writing. Elsewhere they could make two names look the same."""
+
+_DIRECTION_MARKS: Final = "\u061c\u200e\u200f"
+"""They belong to text that is written from right to left. Unlike overrides, they cannot reverse letters."""
+
+_HINTS: Final = frozenset(f"\xad\u200b\u200c\u200d\u2060\ufeff{_DIRECTION_MARKS}")
+"""Where to break or join words. Sentences are as clear without them."""
+
 
 def printable(text: str) -> str:
     r"""Return the text on one line, with control characters written as escapes such as `\x1b`."""
     if text.isascii() and text.isprintable():
         return text
-    return "".join(map(_escape, text))
+    return "".join(printable_characters(text))
+
+
+def printable_characters(text: str) -> list[str]:
+    """Return what `printable` shows for each character: itself, an escape, or nothing."""
+    shown = list(map(_escape, text))
+    if not text.isascii():
+        for found in re.finditer(_ORDINARY, text):
+            shown[found.start() : found.end()] = found[0]
+        if any(mark in text for mark in _DIRECTION_MARKS) and any(map(_is_right_to_left, text)):
+            shown = [raw if raw in _DIRECTION_MARKS else each for raw, each in zip(text, shown, strict=True)]
+    return shown
 
 
 def printable_lines(text: str) -> list[str]:
@@ -27,9 +53,35 @@ def printable_lines(text: str) -> list[str]:
     return [printable(line.replace("\t", "    ")) for line in text.replace("\r\n", "\n").split("\n")]
 
 
+def prose_lines(text: str) -> list[str]:
+    """Return the lines of a text that was written for people, such as a question.
+
+    Unlike `printable_lines`, this escapes neither soft hyphens and the like, nor emoji that are newer than this Python.
+    """
+    lines = re.split(r"\r?\n|[\u2028\u2029]", text.replace("\t", "    ").strip("\r\n"))
+    return ["".join(map(_in_prose, line, printable_characters(line))) for line in lines]
+
+
+def folded(text: str) -> str:
+    """Return `prose_lines` on one line, for a list, with `↵` between them."""
+    if text.isascii() and text.isprintable():
+        return text
+    return " ↵ ".join(filter(None, map(str.strip, prose_lines(text))))
+
+
+def _in_prose(character: str, shown: str) -> str:
+    if shown == character or "\U0001f300" <= character <= "\U0001faff":
+        return character
+    return "" if character in _HINTS else shown
+
+
+def _is_right_to_left(character: str) -> bool:
+    return character.isalpha() and unicodedata.bidirectional(character) in ("R", "AL")
+
+
 def _escape(character: str) -> str:
     if unicodedata.category(character) not in _UNPRINTABLE:
-        # Terminals disagree on the width of characters with variation selectors.
+        # A variation selector that has nothing to select would only confuse the count of cells.
         return "" if "\ufe00" <= character <= "\ufe0f" else character
     if character in _SHORT_ESCAPES:
         return _SHORT_ESCAPES[character]

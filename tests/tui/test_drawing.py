@@ -82,3 +82,9 @@ def test_only_the_spans_of_a_partial_update_are_written() -> None:
     chops = [{0: None, 4: Strip([Segment("yyyy")]), 8: Strip([Segment("zzzz")])}, {}, {}]
     update = ChopsUpdate(chops, [(0, 4, 8)], [[4, 8, 12], [], []])
     assert changes(picture, update) == "\x1b[1;5Hyyyy"
+
+
+def test_what_follows_an_emoji_sequence_is_in_its_place_however_wide_the_terminal_draws_that() -> None:
+    picture, coder = Picture(), "👩\u200d💻"
+    changes(picture, whole([[Segment("a--b")]]))
+    assert f"\x1b[1;2H{coder}\x1b[1;4Hb " in changes(picture, whole([[Segment(f"a{coder}b")]]))

@@ -59,7 +59,7 @@ async def test_questions_come_before_events_and_say_who_is_asked(
     path, _ = asked(sandbox, asking.ship, "o1")
     async with running(path, clock, size=(120, 24)) as pilot:
         await pilot.press("8")
-        await says(pilot, "? Ship order o1?", "for ann", "go:1", "8 Approvals 2")
+        await says(pilot, "? Ship order o1?", "for ann", "go:1", "8 Approvals (2)")
         assert table(pilot).keys[0] == event_of(path, "ship")
         await pilot.press("slash", *"order", "enter")
         await until(pilot, lambda: len(table(pilot).keys) == 1)
@@ -98,7 +98,7 @@ async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(
         await says(pilot, "a whole number, optional", "hotel is needed.")
         await pilot.press("tab", "x")
         await says(pilot, "✗ a whole number", "nights must be a whole number, not 'x'")
-        await pilot.press("backspace", "3", "enter", *"Ritz", "enter")
+        await pilot.press("backspace", "3", "enter", "enter", *"Ritz", "ctrl+s")
         await says(pilot, "y does it")
         await pilot.press("y")
         await says(pilot, "✓ answered travel")
@@ -167,7 +167,7 @@ async def test_a_late_answer_is_refused_and_what_was_typed_stays(
     path, handle = asked(sandbox, asking.travel)
     async with running(path, clock) as pilot:
         await open_question(pilot, path, "book")
-        await pilot.press(*"Ritz", "enter")
+        await pilot.press(*"Ritz", "ctrl+s")
         await says(pilot, "y does it")
         asking.app.engine.answer_question(task_id=handle.task_id, answer={"hotel": "Savoy"}, actor="ann")
         await pilot.press("y")

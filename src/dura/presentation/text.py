@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from dura import jsontext
-from dura.display import number, plural, printable, printable_lines, short_id, size
+from dura.display import folded, number, plural, printable, printable_lines, short_id, size
 from dura.durations import duration
 from dura.records import Loss, PausedQueue, Question, Remaining
 from dura.reserved import (
@@ -177,7 +177,7 @@ def what_remains(remaining: Remaining) -> str:
 def awaited(event: str, question: Question | None = None, remaining: Remaining | None = None) -> str:
     """What a run waits for: an event's name, or a description if the event is one of the engine's own."""
     if question is not None:
-        return printable(f"an answer: {question.text}")
+        return f"an answer: {folded(question.text)}"
     if remaining is not None:
         return what_remains(remaining)
     kind, subject = wait_target(event)

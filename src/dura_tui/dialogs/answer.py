@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, ClassVar, Final
+from datetime import datetime
+from itertools import pairwise
+from typing import Any, ClassVar, Final, cast
 
+from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical, VerticalScroll
 from textual.content import Content
 from textual.widget import Widget
-from textual.widgets import OptionList
+from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
+from dura.display import prose_lines
 from dura.errors import InvalidValue
 from dura.forms import check_answer, describe, fit_answer, read_answer, shown_answer, shown_choices
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.lists.questions import heading
 from dura.presentation.printing import lines, to_text
 from dura.presentation.text import details, json_lines
+from dura.shown_time import as_typed
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.dialogs.action import ActionDialog
@@ -37,9 +43,16 @@ _BUTTON_CELLS: Final = 24
 
 
 class AnswerDialog(ActionDialog):
-    """Shows a question, and takes the answer."""
+    """Shows a question, and takes the answer.
 
-    REASON_NEXT: ClassVar[bool] = True
+    Enter leads from field to field and then to the button, and only there does a key send the answer. The last line says
+    what Enter does now.
+    """
+
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("pagedown", "read_on(1)", show=False, priority=True),
+        Binding("pageup", "read_on(-1)", show=False, priority=True),
+    ]
 
     _value: Any = None
     """The answer, as `fault` has read it."""
@@ -51,8 +64,9 @@ class AnswerDialog(ActionDialog):
         form = json.loads(self._question.form)
         self._answer = _answer_for(form)
         self.heading = f"Answer {target.title}"
-        text = to_text(cell(fmt.printable(self._question.text), "bold yellow"))
-        parts: list[Widget] = [Paragraph(text, classes="fact"), self._asked]
+        text = lines([cell(line, "bold yellow") for line in prose_lines(self._question.text)])
+        self._text = VerticalScroll(Paragraph(text, classes="fact"), id="question", can_focus=False)
+        parts: list[Widget] = [self._text, self._asked]
         if told := details(self._question):
             shown = lines([cell(line) for line in json_lines(told, _JSON_WIDTH)])
             parts.append(VerticalScroll(Paragraph(shown), id="details"))
@@ -87,6 +101,76 @@ class AnswerDialog(ActionDialog):
     def complete(self, request: ActionRequest) -> ActionRequest:
         return replace(request, value=self._value)
 
+    # --- the keys -----------------------------------------------------------------------------------------------------
+
+    def on_mount(self) -> None:
+        self.watch(self._text, "show_vertical_scrollbar", self._draw_keys, init=False)
+
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
+        """`y` is for the buttons: in a list of choices it may be the first letter of a word."""
+        if action == "read_on":
+            return self._text.show_vertical_scrollbar and not isinstance(self.focused, VerticalScroll)
+        return action != "yes" or self.focused in (self._no, self._yes)
+
+    def action_read_on(self, pages: int) -> None:
+        """Scroll a long question."""
+        self._text.scroll_relative(y=pages * max(self._text.size.height - 1, 1), animate=False)
+
+    @on(Input.Submitted)
+    def _enter_in_line(self, event: Input.Submitted) -> None:
+        event.stop()
+        event.prevent_default()
+        if (following := self._next_line()) is not None:
+            following.focus()
+        else:
+            self.action_go_on()
+
+    def action_go_on(self) -> None:
+        """Go to what is missing or wrong, else to a button."""
+        if self.fault():
+            self.go_to_fault()
+            return
+        if self._is_field(self.focused):
+            self._return_to = self.focused
+        self.redraw()  # The button is disabled until the last key has been drawn.
+        (self._no if self._is_untouched else self._yes).focus(scroll_visible=False)
+        self.query_one(".box").scroll_end(animate=False)
+
+    def _next_line(self) -> Widget | None:
+        """The line of a form below that with the focus."""
+        return dict(pairwise(self._answer.query(_Line))).get(cast("_Line", self.focused))
+
+    @property
+    def _is_untouched(self) -> bool:
+        """Whether all fields have their defaults. Enter alone, held down in the list, must not answer."""
+        return isinstance(self._answer, _Rows) and not any(line.value for line in self._answer.query(_Line))
+
+    def _draw_keys(self) -> None:
+        back = "goes back" if self._return_to else "leaves"
+        if self.focused is self._yes:
+            keys = ["enter or y does it", "r reason", f"esc {back}"]
+        elif self.focused is self._no:
+            keys = ["" if self._yes.disabled else "y does it", "r reason", f"enter or esc {back}"]
+        else:
+            more = "PgDn reads on" if self.check_action("read_on", ()) else "tab moves"
+            keys = [self._keys_in_field(), more, f"esc {back}"]
+        self._foot.update(" · ".join(filter(None, keys)))
+
+    def _keys_in_field(self) -> str:
+        focused = self.focused
+        if isinstance(focused, VerticalScroll):
+            return "↓ ↑ scroll"
+        if isinstance(focused, _Json) and not focused.is_json:
+            return "enter begins a line"
+        if self._next_line() is not None:
+            return "enter next field"
+        if not self.fault():
+            return "enter goes to the buttons" if self._is_untouched else "enter goes to Answer"
+        if isinstance(focused, _Choices):
+            return focused.KEYS
+        at_fault = self._answer.faulty() if isinstance(self._answer, _Rows) else self._answer
+        return "" if focused is at_fault else "enter goes to what is missing"
+
 
 # --- what an answer is typed into -------------------------------------------------------------------------------------
 
@@ -119,6 +203,7 @@ class _Choices(OptionList):
 
     HOW: ClassVar[str] = "Choose an answer."
     """What to say as long as none is chosen."""
+    KEYS: ClassVar[str] = "↓ ↑ choose"
 
     def __init__(self, choices: Mapping[str, Any]) -> None:
         super().__init__(
@@ -146,6 +231,7 @@ class _Choices(OptionList):
 
 class _YesOrNo(_Choices):
     HOW: ClassVar[str] = "Press y or n."
+    KEYS: ClassVar[str] = "y or n chooses"
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("y", "choose(0)", show=False),
         Binding("n", "choose(1)", show=False),
@@ -168,8 +254,8 @@ class _Line(Entry):
         if not self.value:
             return None, cell("Type an answer.", FAINT)
         try:
-            return read_answer(self._form, self.value), EMPTY
-        except InvalidValue as error:
+            return _with_zone(read_answer(self._form, self.value), self.value), EMPTY
+        except ValueError as error:
             said = str(error).replace("the answer", self._what, 1)
             return None, cell(f"✗ {fmt.printable(said)}", "red")
 
@@ -186,6 +272,13 @@ class _Line(Entry):
 
     def go_to_fault(self) -> None:
         self.focus()
+
+
+def _with_zone(value: Any, typed: str) -> Any:
+    """A time that was typed without a zone is in the one that is shown, unless it is spelled exactly as it is stored."""
+    if isinstance(value, str) and value not in typed and re.fullmatch(r"\d{4}-\d\d-\d\dT[\d:.]+", value):
+        return as_typed(datetime.fromisoformat(value)).isoformat()
+    return value
 
 
 class _Json(JsonEditor):
@@ -245,7 +338,11 @@ class _Rows(Vertical):
         return self._rows[0].line
 
     def go_to_fault(self) -> None:
-        next((row for row in self._rows if row.read()[1]), self._rows[0]).line.focus()
+        self.faulty().focus()
+
+    def faulty(self) -> Widget:
+        """The first line that is missing or wrong."""
+        return next((row for row in self._rows if row.read()[1]), self._rows[0]).line
 
 
 class _Row(Horizontal):

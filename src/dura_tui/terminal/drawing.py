@@ -9,6 +9,7 @@ two kinds of updates hold. Where a release of Textual has changed them, the moni
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
@@ -29,6 +30,14 @@ _REST: Final = ""
 
 _UNKNOWN: Final = "\0"
 """A cell of which nobody knows what the terminal shows."""
+
+_SEQUENCE: Final = re.compile(
+    r"(?s).(?:[\ufe0f\u20e3\U0001f3fb-\U0001f3ff\U000e0020-\U000e007f]|\u200d[^\w\x00-\x7f])*"
+)
+"""A character, with all that makes it one emoji."""
+
+_DISPUTED: Final = re.compile(r"[\u200d\ufe0f\U0001f3fb-\U0001f3ff]")
+"""Terminals disagree on the width of a sequence that has one of these."""
 
 _LAYOUT: Final = {"region", "strips"}
 _CHOPS: Final = {"chops", "chop_ends", "spans"}
@@ -148,7 +157,7 @@ def _cells(strip: Strip, room: int, colours: ColorSystem) -> list[Cell]:
         if control:
             continue
         code = _code(style, colours)
-        for character in text:
+        for character in _SEQUENCE.findall(text) if _DISPUTED.search(text) else text:
             width = 1 if character.isascii() else cell_len(character)
             if width:
                 cells.append((character, code))
@@ -156,7 +165,7 @@ def _cells(strip: Strip, room: int, colours: ColorSystem) -> list[Cell]:
             elif cells:
                 # It changes the character before it, an accent for example.
                 cells[-1] = (cells[-1][0] + character, code)
-    return cells[:room]
+    return cells[: min(room, strip.cell_length)]
 
 
 def _differences(new: list[tuple[int, list[Cell], int, list[Cell]]]) -> str:
@@ -166,14 +175,22 @@ def _differences(new: list[tuple[int, list[Cell], int, list[Cell]]]) -> str:
     for y, line, x, cells in new:
         for start, end in _changed(line[x : x + len(cells)], cells):
             pieces.append(f"\x1b[{y + 1};{x + start + 1}H")
-            for character, wanted in cells[start:end]:
+            for place, (character, wanted) in enumerate(cells[start:end], x + start + 1):
                 if wanted != code:
                     code = wanted
                     pieces.append(f"\x1b[0;{code}m" if code else "\x1b[0m")
-                pieces.append(character)
+                pieces.append(character if len(character) < 2 else _in_place(character, y + 1, place))
     if code:
         pieces.append("\x1b[0m")
     return "".join(pieces)
+
+
+def _in_place(sequence: str, line: int, column: int) -> str:
+    """Write a sequence so that what follows is in its place, however wide the terminal draws it."""
+    if not _DISPUTED.search(sequence):
+        return sequence
+    width = cell_len(sequence)
+    return f"{' ' * width}\x1b[{line};{column}H{sequence}\x1b[{line};{column + width}H"
 
 
 def _changed(old: list[Cell], new: list[Cell]) -> Iterator[tuple[int, int]]:
@@ -182,6 +199,10 @@ def _changed(old: list[Cell], new: list[Cell]) -> Iterator[tuple[int, int]]:
         return
     places = [place for place, cell in enumerate(new) if cell != old[place]]
     start = places[0]
+    if any(len(text) > 1 and _DISPUTED.search(text) for text, _ in new):
+        # The terminal may draw it over its neighbours.
+        yield 0, len(new)
+        return
     for place, following in zip(places, [*places[1:], len(new) + _SHORT_GAP + 1], strict=True):
         if following - place <= _SHORT_GAP:
             continue

@@ -17,6 +17,7 @@ from textual.message import Message
 from textual.widgets import TextArea
 from textual.widgets.text_area import Selection
 
+from dura.display import printable_characters
 from dura.presentation.cells import Cell, cell
 from dura_tui import format as fmt
 from dura_tui.actions.payload import YES_OR_NO, PayloadError, first_gap, parse_payload
@@ -71,7 +72,7 @@ class JsonEditor(TextArea):
     def on_key(self, event: Key) -> None:
         """Enter begins a new line only while the text is not JSON. In a gap for it, `t` is `true`, and `f` is `false`."""
         word = {"t": "true", "f": "false"}.get(event.key, "")
-        if event.key == "enter" and not self.read_only and self._is_json:
+        if event.key == "enter" and not self.read_only and self.is_json:
             self.post_message(self.Entered())
         elif word and self.selected_text == YES_OR_NO:
             row, column = min(self.selection)
@@ -84,7 +85,7 @@ class JsonEditor(TextArea):
         event.prevent_default()
 
     @property
-    def _is_json(self) -> bool:
+    def is_json(self) -> bool:
         """Whether only values are missing, if anything."""
         try:
             parse_payload(self.text)
@@ -125,8 +126,8 @@ class JsonEditor(TextArea):
 def harmless(text: str) -> str:
     """JSON text with escapes for what is not printable, except line ends."""
     lines = text.replace("\r\n", "\n").replace("\r", "\n").replace("\t", "    ").split("\n")
-    return "\n".join("".join(_written(character) for character in line) for line in lines)
+    return "\n".join("".join(map(_written, line, printable_characters(line))) for line in lines)
 
 
-def _written(character: str) -> str:
-    return character if fmt.printable(character) == character else json.dumps(character)[1:-1]
+def _written(character: str, printed: str) -> str:
+    return character if printed == character else json.dumps(character)[1:-1]

@@ -13,7 +13,7 @@ from rich.text import Text
 from textual.events import Paste
 from textual.widgets import Input
 
-from dura_tui import format as fmt
+from dura.display import printable_characters
 
 _STAND_IN: Final = "\N{REPLACEMENT CHARACTER}"
 
@@ -22,7 +22,8 @@ class _Printable(Highlighter):
     """Draws one placeholder for each character that must not reach a terminal, so that the cursor is in the right place."""
 
     def __call__(self, text: str | Text) -> Text:
-        shown = "".join(letter if fmt.printable(letter) == letter else _STAND_IN for letter in str(text))
+        pairs = zip(str(text), printable_characters(str(text)), strict=True)
+        shown = "".join(letter if letter == printed else _STAND_IN for letter, printed in pairs)
         return Text(shown, no_wrap=True, overflow="ignore", end="")
 
     def highlight(self, text: Text) -> None: ...

@@ -13,14 +13,14 @@ from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import note, say, say_json, value_lines
+from dura.cli.output import JSON_WIDTH, note, say, say_json
 from dura.cli.showing import show_list
-from dura.display import printable, short_id
+from dura.display import printable, prose_lines, short_id
 from dura.forms import read_answer
 from dura.presentation.cells import plain
 from dura.presentation.documents import document
 from dura.presentation.lists.questions import QUESTIONS, heading, wanted
-from dura.presentation.text import details
+from dura.presentation.text import details, json_lines
 from dura.records import Question, Want
 from dura.redaction import MARK, holds_mark
 from dura.shell import quoted, quoted_path
@@ -125,9 +125,10 @@ def _show(args: Namespace, found: Found, asked: tuple[Question, ...], now: datet
 
 
 def _say_question(args: Namespace, found: Found, question: Question, now: datetime, *, several: bool) -> None:
-    say(printable(question.text))
+    for line in prose_lines(question.text):
+        say(line)
     say(f"  {printable(found.task.name)} {found.task.task_id}, {plain(heading(question, now))}")
-    for line in value_lines(question.details) if details(question) else ():
+    for line in json_lines(question.details, JSON_WIDTH) if details(question) else ():
         say(f"  {line}")
     option = "--step=" if question.step_name.startswith("-") else "--step "
     step = f" {option}{quoted(question.step_name)}" if several else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from dura.display import plural, printable
+from dura.display import folded, plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.steps import answer_in
@@ -39,7 +39,7 @@ def _event(line: EventLine, context: CellContext) -> Cell:
     if isinstance(line, Waiter):
         return _waiter(line, context)
     if isinstance(line, EventRow) and (given := answer_in(line)) is not None:
-        return (("answer to ", FAINT), (printable(str(given["question"])), ""))
+        return (("answer to ", FAINT), (folded(str(given["question"])), ""))
     return cell(printable(line.event_name), "bold" if isinstance(line, AwaitedEvent) else "")
 
 

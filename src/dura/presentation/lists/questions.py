@@ -6,7 +6,7 @@ import json
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable
+from dura.display import folded, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.lists.runs import details_cell, expiry_cell
 from dura.presentation.table import CellContext, Column, Table, task_id, text
@@ -39,6 +39,11 @@ def _on(label: str, show: str, width: int = 0, style: str = "", **options: int) 
     return text(label, f"question.{show}", width, style, **options)
 
 
+def _text(row: Approval, _: CellContext) -> Cell:
+    assert row.question is not None
+    return cell(folded(row.question.text), "bold")
+
+
 def _asked(row: Approval, context: CellContext) -> Cell:
     assert row.question is not None
     return cell(ago(row.question.asked_at, context.now), FAINT)
@@ -58,7 +63,7 @@ QUESTIONS: Final[Table[Approval]] = Table(
     empty="No task asks a question.",
     columns=(
         task_id(0),
-        _on("QUESTION", "text", 0, "bold"),
+        Column("QUESTION", 0, _text, sort_key="question.text"),
         Column("ANSWER", 0, _wanted, min_width=20),
         Column("ASKED", 7, _asked, min_width=30, right=True),
         Column("EXPIRES IN", 11, expiry_cell, min_width=40),

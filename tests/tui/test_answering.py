@@ -1,0 +1,83 @@
+"""The answer dialog shows the whole question, and Enter does what its last line says."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from dura import DurableEngine
+from dura.cli import main
+from support.claims import started
+from support.clocks import ManualClock
+from support.stores import Address, rows
+from tui.harness import ask, go_to, running, says, text
+
+pytestmark = pytest.mark.sqlite
+
+FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}}
+SENDS, GOES_ON = "enter or y does it", "enter goes to Answer"
+
+WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
+    "yes or no": ({"type": "boolean"}, [("enter", "y or n chooses"), ("n", SENDS)], False),
+    "choices": (
+        {"enum": ["red", "yellow"]},
+        [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", SENDS), ("left", "enter or esc goes back"),
+         ("enter", GOES_ON), ("enter r", GOES_ON), ("enter", SENDS)],
+        "red",
+    ),
+    "line": ({"type": "integer"}, [("enter tab", "enter goes to what is missing"), ("enter 7", GOES_ON), ("enter", SENDS)], 7),
+    "fields": (
+        FIELDS | {"required": ["a"]},
+        [("", "enter next field"), ("enter", "enter goes to what is missing"), ("enter 1 enter", GOES_ON), ("enter", SENDS)],
+        {"a": 1},
+    ),
+    "defaults": (
+        FIELDS,
+        [("enter", "enter goes to the buttons"), ("enter", "enter or esc goes back"), ("enter enter right", SENDS)],
+        {},
+    ),
+    "json": ({}, [("[", "enter begins a line"), ("enter ]", GOES_ON), ("enter", SENDS)], []),
+}  # fmt: skip
+"""By kind of form: the form, keys with the hint that follows them, and the answer that one more Enter sends."""
+
+
+async def test_enter_does_what_the_hint_says_and_sends_only_from_the_button(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    events = {
+        name: ask(engine, started(engine, name="ship", params=None), name, form)
+        for name, (form, _, _) in WALKS.items()
+    }
+    async with running(path, clock) as pilot:
+        for name, (_, walk, answer) in WALKS.items():
+            stored = ("SELECT payload FROM events WHERE event_name = ?", events[name])
+            await go_to(pilot, "8", events[name])
+            await pilot.press("enter")
+            for keys, hint in walk:
+                await pilot.press(*keys.split())
+                await says(pilot, hint)
+            assert rows(path, *stored) == []
+            await pilot.press("enter")
+            [(payload,)] = rows(path, *stored)
+            assert json.loads(payload)["answer"] == answer
+
+
+async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
+    path: Address, engine: DurableEngine, clock: ManualClock, capsys: pytest.CaptureFixture[str]
+) -> None:
+    question = "\n".join(["Refund?", "👩\u200d💻 wrote:", *"abcdefg", "the end"])
+    task = started(engine, name="ship", params=None)
+    event = ask(engine, task, question, {"type": "boolean"})
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        await pilot.press("enter")
+        await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "│  yes", "PgDn reads on")
+        assert "│  the end" not in text(pilot)
+        await pilot.press("pagedown")
+        await says(pilot, "│  the end", "Press y or n.")
+    assert main(["answer", str(path), task.task_id]) == 0
+    assert capsys.readouterr().out.startswith(f"{question}\n")
+    assert main(["questions", str(path)]) == 0
+    assert "Refund? ↵ 👩\u200d💻 wrote: ↵ a" in capsys.readouterr().out
