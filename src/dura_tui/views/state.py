@@ -188,7 +188,8 @@ class StateView(View):
         if change is not None:
             before = clip(json_line(change.before), _BEFORE_CELLS)
             return printable(f"{row.key}  Δ was ") + before
-        return printable(f"{row.namespace} / {row.key}  {date_and_time(row.updated_at)}")
+        changed = date_and_time(row.updated_at) if row.updated_at else ""
+        return printable(f"{row.namespace} / {row.key}  {changed}")
 
     def open(self) -> None:
         """From a namespace to its keys, from a key to its value."""
