@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -66,8 +67,9 @@ def test_pauses_limits_and_failures_are_counted(
         assert found[name,] == 1
 
 
-def test_idle_and_busy_workers_and_questions_are_counted(path: Address) -> None:
+def test_idle_and_busy_workers_and_questions_are_counted(store: DurableEngine, path: Address) -> None:
     app, collector, release = Dura(path), StoreCollector(path), threading.Event()
+    app.use(store)
 
     @app.task
     def hold() -> None:
@@ -75,7 +77,7 @@ def test_idle_and_busy_workers_and_questions_are_counted(path: Address) -> None:
 
     @app.task
     def approve(ctx: Context) -> bool:
-        return ctx.ask("Ship it?")
+        return ctx.ask("ship", "Ship it?")
 
     def settled() -> bool:
         found = scrape(collector)
@@ -94,7 +96,6 @@ def test_idle_and_busy_workers_and_questions_are_counted(path: Address) -> None:
             release.set()
     found = scrape(collector)
     assert found["dura_pools", "alive"] == found["dura_workers", "alive", "idle"] == 0
-    app.close()
 
 
 def test_labels_hold_no_ids_keys_or_values_and_promtool_accepts_them(path: Address) -> None:
@@ -174,3 +175,11 @@ def test_scrapes_of_a_store_that_hangs_share_one_read_and_end(
 def test_a_wrong_timeout_is_refused(timeout: float) -> None:
     with pytest.raises(InvalidValue, match="timeout"):
         StoreCollector("store.db", timeout=timeout)
+
+
+def test_a_store_of_an_older_version_does_not_claim_to_have_no_pools(tmp_path: Path) -> None:
+    for file in (Path(__file__).parents[1] / "fixtures").glob("store-1.3.0.db*"):
+        shutil.copy(file, tmp_path)
+    found = scrape(StoreCollector(tmp_path / "store-1.3.0.db"))
+    assert series(found, "dura_tasks")
+    assert ("dura_pools", "alive") not in found
