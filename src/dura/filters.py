@@ -103,15 +103,15 @@ def from_earlier_release(line: str, fields: Sequence[str] = TASK_FIELDS) -> str:
     return line
 
 
-def why_nothing(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS) -> str:
-    """For a filter that has found nothing: a sentence about free text that looks like a term; empty if there is none."""
+def why_nothing(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS) -> tuple[str, ...]:
+    """For a filter that has found nothing: two lines, which name free text that looks like a term, and what works. Else none."""
     word = next(filter(None, map(_LIKE_A_TERM.search, texts(conditions))), None)
     if word is None or not fields:
-        return ""
+        return ()
     name = word["field"].lower()
     meant = name if name in fields else other_name_for(name, fields) or similar(name, fields)
     advice = f"{meant} takes {usage(meant)}" if meant else f"the fields are {', '.join(fields)}"
-    return f"{word[0]} is no term, so it was searched for as text: {advice}"
+    return f"{word[0]} is not a term, so it was searched for as text", advice
 
 
 def marked(line: str, error: InvalidFilter) -> str:

@@ -73,12 +73,12 @@ def test_an_end_that_cannot_be_read_is_refused(line: str, words: str) -> None:
 )  # fmt: skip
 def test_what_may_be_a_key_stays_text_and_is_explained_if_nothing_is_found(word: str) -> None:
     assert parse(word) == text(word)
-    assert why_nothing(parse(word)).startswith(f"{word} is no term, so it was searched for as text: ")
+    assert why_nothing(parse(word))[0] == f"{word} is not a term, so it was searched for as text"
 
 
 def test_addresses_and_plain_words_need_no_explanation() -> None:
     for line in ("https://example.org/a?age=5m", "ord 17", "12:30"):
-        assert (parse(line), why_nothing(parse(line))) == (text(line), "")
+        assert (parse(line), why_nothing(parse(line))) == (text(line), ())
 
 
 def test_saved_filters_of_earlier_releases_keep_their_meaning(tmp_path: Path) -> None:

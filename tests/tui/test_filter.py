@@ -28,7 +28,7 @@ WORDS = {
     ("line", "start", "candidates"),
     [
         ("n", 0, ("name:",)),
-        ("x a", 2, ("age>", "attempts>", "audit:")),
+        ("x a", 2, ("age>", "attempts>", "audit:", "acknowledged:")),
         ("-q", 0, ("-queue:",)),
         ("name:imp", 5, ("import_a", "import_b", "reimport")),
         ("name:IMPORT_B", 5, ("import_b",)),
@@ -49,7 +49,9 @@ def test_tab_offers_fields_and_then_known_values(line: str, start: int, candidat
 
 
 def test_an_empty_line_offers_every_field() -> None:
-    assert [word.rstrip(":>") for word in complete("", 0, TASK_FIELDS, WORDS).candidates] == list(TASK_FIELDS)
+    assert [word.rstrip(":<>") for word in complete("", 0, TASK_FIELDS, WORDS).candidates] == list(
+        TASK_FIELDS
+    )
     assert complete("", 0, (), WORDS).candidates == ()
 
 

@@ -435,7 +435,7 @@ async def test_several_tasks_with_a_part_are_a_choice(path: Address, shop: Shop,
 async def test_an_id_that_nobody_has_is_reported(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"zzz")
-        await says(pilot, "no task has this in its key or id")
+        await says(pilot, "no task has this in its key, id or name")
         await pilot.press("enter", "escape")
         assert monitor(pilot).main.shown == "overview"
 

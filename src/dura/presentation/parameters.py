@@ -29,7 +29,7 @@ _DEEPEST: Final = 4
 """Maximum number of values that are compared and shown of one task, and of the objects around them."""
 
 _LONGEST_VALUE: Final = 32
-_LONGEST_LABEL: Final = 8
+_LONGEST_LABEL: Final = 6
 _SHORT: Final = 12
 """Lengths in characters. A short value is shown whole, and before others that tell as many tasks apart."""
 
@@ -102,7 +102,7 @@ class Differences:
     def cell(self, task: Listed, *, labelled: bool = False) -> Cell:
         """The parameters that differ, those that tell most tasks apart first; if none does, the first ones.
 
-        Unless `labelled`, texts have no label, and long labels are cut.
+        Unless `labelled`, texts have no label, and long labels are shortened.
         """
         values, known = _values(task.params or "null"), self._known[task.name]
         differing = [path for path, parameter in known.items() if parameter.spread]
@@ -138,6 +138,9 @@ def _label(path: _Path, *, whole: bool) -> str:
     if not keys:
         return ""
     label, longest = (".".join(keys), _LONGEST_VALUE) if whole else (keys[-1], _LONGEST_LABEL)
+    if len(label) > longest and not whole:
+        # The last word says most: `customer_id`, `startDate`.
+        label = re.split(r"_+(?=[^_])|(?<=[a-z])(?=[A-Z])", label)[-1]
     return f"{label}=" if len(label) <= longest else f"{label[: longest - 1]}…="
 
 
@@ -163,7 +166,8 @@ def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, 
 
 def _members(text: str) -> Iterator[tuple[str | int, str]]:
     """Yield the keys and values of an object or a list. If it was cut, the last value is what is left of it."""
-    texts, position = [], 1
+    texts: list[str] = []
+    position = 1
     while len(texts) < 2 * _MOST_READ:
         between = _BETWEEN.match(text, position)
         start = between.end() if between else position

@@ -13,6 +13,8 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
+from dura.display import short_id
+from dura.presentation.cells import plain
 from dura.presentation.lists.tasks import state_cell, task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
@@ -23,6 +25,8 @@ from dura_tui.widgets.entry import Entry
 
 _MOST: Final = 20
 _LONGEST: Final = 200
+_ROOM: Final = 18
+"""A task that needs more characters for its name, key and parameters gets the short form of its id."""
 
 
 class JumpDialog(Dialog[str]):
@@ -134,13 +138,15 @@ class JumpDialog(Dialog[str]):
 
 
 def _line(task: TaskRow, differences: Differences, now: datetime) -> Text:
-    (name, _), *rest = task_cell(task, differences)
+    pieces = task_cell(task, differences)
+    (name, _), *rest = pieces
+    task_id = task.task_id if len(plain(pieces)) <= _ROOM else short_id(task.task_id)
     line = to_text(
         (
             *state_cell(task),
             (f"  {name}", "bold"),
             *rest,
-            (fmt.printable(f"  {task.task_id}  {fmt.ago(task.enqueued_at, now)}"), "bright_black"),
+            (fmt.printable(f"  {task_id}  {fmt.ago(task.enqueued_at, now)}"), "bright_black"),
         )
     )
     line.no_wrap, line.overflow = True, "ellipsis"

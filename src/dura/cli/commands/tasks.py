@@ -89,7 +89,7 @@ def tasks(args: Namespace) -> Exit:
     else:
         note(f"no task of {args.path} matches" if filtered else f"there are no tasks in {args.path}")
     if not page.tasks and (why := why_nothing(args.filter)):
-        note(f"note: {printable(why)}")
+        note(f"note: {printable('; '.join(why))}")
     note_missing(replace(snapshot, truncated=()))
     if page.truncated:
         note("note: the search ended early; there may be more, or only the newest that match are in order")

@@ -14,6 +14,8 @@ from dura.codec import encode
 from dura.letters import Letter, expression, readings
 from dura.store.queries.read_transaction import like
 
+_ESCAPE: Final = "\\u"
+
 _MOST_REQUIRED: Final = 4
 """How many letters that are not ASCII are looked for before the regular expression runs."""
 
@@ -42,11 +44,12 @@ def contains(column: str, part: str, bind: Binder, *, wildcard: bool = False, is
         part: What is searched for.
         bind: Takes the values.
         wildcard: Whether a part with `*` is a pattern for the whole text.
-        is_json: Whether the column has JSON text, in which quotes and line breaks are escaped.
+        is_json: Whether the column has JSON text, in which characters may be escaped.
     """
     texts = dict.fromkeys((part, encode(part, "the search text")[1:-1] if is_json else part))
-    found = [_matches(column, pieces, bind) for text in texts for pieces in readings(text, wildcard)]
-    return f"({' OR '.join(found)})"
+    found = [_matches(column, pieces, bind, is_json) for text in texts for pieces in readings(text, wildcard)]
+    # Outside of a WHEN, SQLite evaluates both sides of every AND and OR.
+    return f"CASE WHEN {' OR '.join(found)} THEN TRUE ELSE FALSE END"
 
 
 def containing(column: str, part: str | None, *, is_json: bool = False) -> tuple[str, dict[str, Any]]:
@@ -55,7 +58,7 @@ def containing(column: str, part: str | None, *, is_json: bool = False) -> tuple
     return "TRUE" if part is None else contains(column, part, bind, is_json=is_json), bind.values
 
 
-def _matches(column: str, pieces: tuple[tuple[Letter, ...], ...], bind: Binder) -> str:
+def _matches(column: str, pieces: tuple[tuple[Letter, ...], ...], bind: Binder, is_json: bool) -> str:
     letters = dict.fromkeys(letter for piece in pieces for letter in piece)
     special = [letter for letter in letters if not "".join(letter).isascii()]
     loose = _like(column, pieces, bind, unknown=special)
@@ -70,8 +73,9 @@ def _matches(column: str, pieces: tuple[tuple[Letter, ...], ...], bind: Binder) 
     else:
         signs = _has_any(column, [each for letter in special for each in letter], bind)
         plain = f"{_like(column, pieces, bind)} OR "
-    escaped = "instr({}, {}) > 0".format(column, bind("\\u"))
-    return f"({loose} AND ({plain}(({signs} OR {escaped}) AND {exact})))"
+    if is_json:
+        signs += f" OR instr({column}, {bind(_ESCAPE)}) > 0"
+    return f"({loose} AND ({plain}(({signs}) AND {exact})))"
 
 
 def _like(
@@ -85,6 +89,8 @@ def _like(
         for piece in pieces
     )
     pattern = re.sub(r"(\\.)|(%)%+", r"\1\2", f"%{pattern}%" if len(pieces) == 1 else pattern)
+    if pattern == "%":
+        return f"{column} IS NOT NULL"
     return rf"{column} LIKE {bind(pattern)} ESCAPE '\'"
 
 
