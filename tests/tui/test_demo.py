@@ -71,8 +71,8 @@ def test_the_home_screen_tells_of_all_kinds_of_trouble(monitor: Monitor) -> None
 
     def all_told() -> bool:
         snapshot = monitor.snapshot(OVERVIEW)
-        told.update(problem.key.partition(" ")[0] for problem in problems(snapshot, snapshot.taken_at))
-        return told >= {"ConnectionError", "questions", "queue", "worker", "deferred"}
+        told.update(problem.kind for problem in problems(snapshot, snapshot.taken_at))
+        return told >= {"failed", "questions", "paused", "worker_died", "cannot_run", "hung"}
 
     wait_until(all_told)
 

@@ -230,7 +230,8 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
         return
     growth, left = queue.in_per_minute - queue.out_per_minute, queue.drain_seconds
     severity, weight = Severity.WARNING, 400
-    if not queue.out_per_minute and first.cause is Cause.WORKERS_BUSY:
+    is_slow = len(holdup.chain) > 1 and seconds_since(holdup.end.since, now) >= _LONG_WAIT_SECONDS
+    if is_slow and not queue.out_per_minute and first.cause is Cause.WORKERS_BUSY:
         how, more = "waits for busy workers", ""
     elif growth > 0:
         how, more = "is falling behind", f", +{rate(growth)}/min"
@@ -242,7 +243,6 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
     waiting = (
         f"{bound(queue.ready, capped=queue.ready_capped)} waiting, the oldest {ago(queue.oldest_due, now)}"
     )
-    is_slow = len(holdup.chain) > 1 and seconds_since(holdup.end.since, now) >= _LONG_WAIT_SECONDS
     yield Problem(
         kind=Kind.BACKLOG,
         severity=severity,

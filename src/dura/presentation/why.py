@@ -24,7 +24,7 @@ _MOVING: Final = frozenset(
 
 _ADVICE: Final = {
     Cause.DEADLOCK: "cancel one task of the circle",
-    Cause.HUNG: "restart its worker, or cancel the task; a timeout on the step prevents this",
+    Cause.HUNG: "release the task to repeat the step; restart the worker to free its thread",
     Cause.BLOCKED_LOOP: "restart its worker; await the call, or make it a step, which runs on a thread",
     Cause.CRASHES: "cancel the task, and read the log of its worker",
     Cause.WORKER_DIED: "start a worker, or release the task to another one",

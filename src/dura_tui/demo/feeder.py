@@ -83,6 +83,11 @@ class Feeder:
         for _ in range(count):
             shop.send_invoice.spawn(self._next("ord"), self._dice.randint(8, 900))
 
+    def labels(self, count: int) -> None:
+        """Print the labels of some orders."""
+        for _ in range(count):
+            shop.print_label.spawn(self._next("ord"))
+
     def newsletter(self) -> None:
         """Send an issue, which waits until somebody resumes the queue; nothing if the one before still waits."""
         if app.engine.pause_queue("mail", actor="mia@office", reason="the newsletter has a typo"):

@@ -6,6 +6,7 @@ the present. By then the store holds tasks of all kinds with plausible times, an
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -28,7 +29,11 @@ _ANSWERS: Final = {"approval": True, "supplier": "Nordlicht", "delivery": {"day"
 _TROUBLE: Final = timedelta(minutes=2)
 """How long before the present the tax office did not answer, and the newsletter had a typo."""
 
+_JAM: Final = timedelta(minutes=7)
+"""How long before the present the printer stopped answering."""
+
 _INVOICES: Final = 60
+_LABELS: Final = 14
 
 
 class CatchingUpClock:
@@ -45,9 +50,13 @@ class CatchingUpClock:
         self.behind = max(self.behind - timedelta(seconds=seconds), timedelta(0))
 
 
-def play(clock: CatchingUpClock, feeder: Feeder, *, speed: float) -> None:
+def play(clock: CatchingUpClock, feeder: Feeder, jam_printer: Callable[[], None], *, speed: float) -> None:
     """Run the shop until the clock has caught up. The work takes `speed` times less than it says, as if done by so many workers."""
     world.work = lambda seconds: clock.advance(seconds / speed)
+    feeder.labels(_LABELS)
+    _play_until(_JAM, clock, feeder)
+    jam_printer()
+    feeder.labels(_LABELS)
     _play_until(_TROUBLE, clock, feeder)
     world.tax_office_answers = False
     feeder.invoices(_INVOICES)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
+import socket
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final, Literal, get_args
 
-from dura import Context, Cron, Dura, Step
+from dura import Context, Cron, Dura, Limit, Step
 
 app: Final = Dura("shop.db")
 """`DemoStore` lets it use the demo's store."""
@@ -41,6 +42,8 @@ class World:
     dice: Random = field(default_factory=Random)
     """Decides what fails, and how long things take."""
     tax_office_answers: bool = True
+    jammed_printer: socket.socket | None = None
+    """A connection that never answers. Only the next label gets it."""
 
 
 world: Final = World()
@@ -118,6 +121,22 @@ def register(order: str, amount: int) -> str:
     if not world.tax_office_answers:
         raise ConnectionError("tax.example.com answered 503 Service Unavailable")
     return f"2026-{order.removeprefix('ord_')}-{amount}"
+
+
+@app.task(queue="labels", limit=Limit("printer:warehouse", 1))
+def print_label(ctx: Context, order: str) -> str:
+    """The printer takes one label at a time. If one hangs, all others wait."""
+    return ctx.step("print", send_to_printer, order)
+
+
+def send_to_printer(order: str) -> str:
+    """Print a label, and wait for the printer's answer without a timeout."""
+    printer, world.jammed_printer = world.jammed_printer, None
+    if printer is not None:
+        printer.recv(64)
+        raise ConnectionError("the printer has closed the connection")
+    work(1.5)
+    return f"label of {order}"
 
 
 # --- questions --------------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from dura import DurableEngine, EngineError
-from dura_tui.demo import history, second_server, shop
+from dura_tui.demo import history, second_server, shop, warehouse
 from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import app, world
 
@@ -94,7 +94,9 @@ class DemoStore:
         self._undo.callback(engine.close)
         world.dice = Random(_SEED)
         feeder = Feeder(Random(_SEED))
-        history.play(clock, feeder, speed=_WORKERS)
+        history.play(
+            clock, feeder, lambda: self._undo.enter_context(warehouse.jammed(feeder)), speed=_WORKERS
+        )
         world.work = self._wait
         self._undo.enter_context(app.workers(_WORKERS))
         # A daemon, because the interpreter waits for any other thread before it calls what was registered for its end.

@@ -1,0 +1,109 @@
+"""Among any healthy work, the first line of the verdict names the incident that was planted; without one, all is well."""
+
+import json
+import os
+import re
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from dura.cli import main as dura
+from dura.presentation.cells import plain
+from dura.presentation.verdict import alarms, verdict
+from dura.presentation.why import sentence
+from dura.workers import threads
+from monitor import incidents
+from monitor.incidents import HEALTHY, INCIDENTS, Shop
+from support.waiting import wait_until
+
+ROUNDS = 10 if "DURA_TEST_SOAK" in os.environ else 2
+
+
+@pytest.fixture
+def shop(engine, path, clock, monkeypatch):
+    monkeypatch.setattr(threads, "_TAKEOVER_SECONDS", 0.02)
+    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.02)
+    with closing(Shop(engine, path, clock)) as shop:
+        shop.start_pool()
+        yield shop
+
+
+def do_healthy_work(shop, dice, share):
+    for work in HEALTHY:
+        if dice.random() < share:
+            work(shop, dice)
+    shop.settle()
+
+
+def first_line(shop):
+    return plain(verdict(shop.look(), shop.clock())[0])
+
+
+@pytest.mark.parametrize("seed", range(3 * ROUNDS))
+def test_a_healthy_store_has_no_alarm(shop, seed):
+    do_healthy_work(shop, Random(seed), 0.6 if seed else 1)
+    for seconds in (10, 100, 7200):
+        shop.let_time_pass(seconds)
+        assert alarms(shop.problems()) == []
+        assert first_line(shop).startswith("✓ all is well  ")
+
+
+@pytest.mark.parametrize("seed", range(ROUNDS))
+@pytest.mark.parametrize("plant", INCIDENTS)
+def test_the_first_line_names_the_cause_that_was_planted(shop, plant, seed):
+    dice = Random(f"{plant.__name__} {seed}")
+    do_healthy_work(shop, dice, 0.5)
+    kind, words, task_id, cause = plant(shop, dice)
+    shop.let_time_pass()
+    assert shop.problems()[0].kind == kind, first_line(shop)
+    assert first_line(shop).startswith("! ")
+    assert words in first_line(shop)
+    if task_id is not None:
+        assert shop.why(task_id)[-1].cause == cause
+
+
+def without_ids(text):
+    return re.sub(" [0-9a-f]{8}", "", text)
+
+
+def test_a_chain_leads_through_keys_and_children_to_the_line_of_code(shop, path, capsys):
+    shop.spawn("build")
+    shop.settle()
+    shop.spawn("deploy", "prod", ["parent", "build", "once"])
+    waiting = [shop.spawn("deploy", "prod", []) for _ in range(5)]
+    shop.settle(running=1)
+    shop.let_time_pass(7200)
+    assert without_ids(plain(sentence(shop.why(waiting[-1]), shop.clock()))) == (
+        "deploy waits for key deploy:prod, held by deploy, which waits for parent, which waits for its child parent, "
+        "which waits for build, which has been in step upload for 2h (usually 0s)"
+    )
+    [problem] = shop.problems()
+    assert (problem.severity, problem.tasks) == ("critical", 9)
+    assert plain(problem.text).endswith("self.unstuck.wait(120) (usually 0s); holds up 8")
+    assert dura(["why", str(path), waiting[-1]]) == 0
+    assert "self.unstuck.wait(120)" in capsys.readouterr().out
+    assert dura(["why", str(path), waiting[-1], "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["why"][0]["subject"] == "deploy:prod"
+
+    shop.engine.release_task(problem.task_id, actor="ann")
+    wait_until(lambda: shop.engine.get_task(waiting[-1]).state == "completed")
+    assert alarms(shop.problems()) == []
+    assert dura(["why", str(path), waiting[-1]]) == 0
+    assert " is completed" in capsys.readouterr().out
+
+
+def test_cancelling_the_task_that_the_verdict_names_ends_a_deadlock(shop):
+    incidents.deadlock(shop, Random(0))
+    [problem] = shop.problems()
+    shop.engine.cancel_task(problem.task_id, actor="ann")
+    wait_until(lambda: not shop.look().totals().keys() & {"pending", "running", "sleeping"})
+    assert "deadlock" not in {problem.kind for problem in shop.problems()}
+
+
+def test_a_failed_family_alarms_until_its_root_is_acknowledged(shop):
+    root = shop.spawn("parent", ["parent", "import_strictly"])
+    wait_until(lambda: shop.engine.get_task(root).state == "failed")
+    assert sum(problem.tasks for problem in alarms(shop.problems()) if problem.kind == "failed") == 5
+    shop.engine.acknowledge_task(root, actor="ann")
+    assert alarms(shop.problems()) == []
