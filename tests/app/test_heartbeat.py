@@ -37,7 +37,7 @@ def test_workers_that_wait_for_room_for_an_async_task_give_signs_of_life(path: A
 
     with app.workers(1, concurrency=1, heartbeat=heartbeat):
         handles = [job.spawn(), job.spawn()]
-        wait_until(lambda: all(handle.status() == "running" for handle in handles))
+        wait_until(lambda: [handle.status() for handle in handles] == ["running", "pending"])
         heartbeat.heard.clear()
         assert heartbeat.heard.wait(60)
         release.set()

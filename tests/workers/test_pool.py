@@ -466,5 +466,5 @@ def test_a_drain_may_see_the_last_thread_end_between_two_looks() -> None:
     thread = Ending(target=lambda: None)
     thread.start()
     thread.join()
-    threads._drain([], [thread], SignalCounter(), 5)
+    threads._drain([], [thread], SignalCounter(), 5, print)
     assert thread.looks >= 2

@@ -48,7 +48,8 @@ def _presence(worker: WorkerRow, context: CellContext) -> Cell:
     pool = pool_of(worker, context.snapshot)
     if pool is not None and pool.blocked is not None:
         return cell("‖ blocked", "bold red")
-    return cell(*PRESENCES[presence_of(worker, pool)])
+    name = presence_of(worker, pool)
+    return cell(*PRESENCES[name]) if name == "stopped" else cells.presence(name)
 
 
 def _first_expiry(worker: WorkerRow, context: CellContext) -> Cell:

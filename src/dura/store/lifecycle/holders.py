@@ -82,7 +82,8 @@ def stack_requests(connection: Connection) -> dict[str, str]:
     """When operators last asked where running runs are, by run."""
     rows = fetch(
         connection,
-        "SELECT run_id, stack_wanted_at FROM runs INDEXED BY runs_running WHERE state = 'running' AND stack_wanted_at IS NOT NULL",
+        "SELECT run_id, stack_wanted_at FROM runs INDEXED BY runs_running "
+        "WHERE state = 'running' AND claim_expires_at > '' AND stack_wanted_at IS NOT NULL",
     )
     return {run_id: str(at) for run_id, at in rows}
 

@@ -92,7 +92,8 @@ class Result(NamedTuple):
 _RESULTS: Final = Insert(
     """
     INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at, microseconds)
-    SELECT task_id, done.column1, done.column2, run_id, done.column3, done.column7 FROM (VALUES %s) done CROSS JOIN runs
+    SELECT task_id, done.column1, done.column2, run_id, done.column3, CAST(done.column7 AS INTEGER)
+    FROM (VALUES %s) done CROSS JOIN runs
     WHERE run_id = done.column4 AND task_id = done.column5 AND +state = 'running' AND claim_token = done.column6
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = runs.task_id AND step_name = done.column1)
     ON CONFLICT (task_id, checkpoint_name) DO NOTHING

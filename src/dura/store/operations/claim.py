@@ -225,18 +225,23 @@ def seconds_until_due(connection: Connection, now: str) -> float | None:
     return None if due is None else seconds_between(now, due)
 
 
-def _select_pending(last_column: str, which: str, order: str, index: str = "INDEXED BY runs_pending") -> str:
+_CLAIM_COLUMNS: Final = f"""
+    r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, max(r.claim_token, ?) + ?,
+    r.queue, r.reclaims, r.deferrals,
+    NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
+    AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
+    AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
+    COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name
+"""  # noqa: S608 - constants
+
+
+def _select_pending(last_column: str, which: str, order: str) -> str:
     """The statement that reads pending runs: the first fields of `Claim`, and a last column."""
     return with_fragments(
         f"""
-        SELECT r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, max(r.claim_token, ?) + ?,
-               r.queue, r.reclaims, r.deferrals,
-               NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
-               AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
-               AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
-               COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, {last_column}
-        FROM runs r {index} LEFT JOIN tasks t ON t.task_id = r.task_id
-        WHERE {"" if index else "+"}r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
+        SELECT {_CLAIM_COLUMNS}, {last_column}
+        FROM runs r INDEXED BY runs_pending LEFT JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
         """  # noqa: S608 - of constants, below
     )
 
@@ -269,7 +274,10 @@ _OF_ONE_QUEUE: Final = _select_pending(
 The queue is null if it is paused, so that no run of it is read. A condition beside it would be checked for each of them.
 """
 
-_BY_ID: Final = _select_pending("r.queue", "r.run_id = ?", "", index="")
+_BY_ID: Final = with_fragments(
+    f"SELECT {_CLAIM_COLUMNS}, r.queue FROM runs r LEFT JOIN tasks t ON t.task_id = r.task_id "  # noqa: S608 - constants
+    "WHERE r.run_id = ? AND +r.state = 'pending'"
+)
 
 _TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int)
 """Of what is read of a pending run and its task, in a sound store."""
@@ -317,7 +325,7 @@ def _still_pending(
             break
         if tx.lock_free_runs([run_id]):
             continue
-        for row in tx.execute(_BY_ID, (least_token, step, run_id, 1)).fetchall():
+        for row in tx.execute(_BY_ID, (least_token, step, run_id)).fetchall():
             queue = row[-1]
             if is_restricted(tx.connection, queue):
                 tx.lock_name(f"{QUEUE_LOCK}{queue}")
