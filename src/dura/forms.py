@@ -312,6 +312,8 @@ def _respelled(form: Form, value: Any, place: str, definitions: Form) -> Any:
         _NAMES in form or form.get("format") in TYPED or form.get("type") in ("integer", "number")
     ):
         return _read_spelling(form, value)
+    if type(value) is float and form.get("type") == "integer" and value.is_integer() and abs(value) < 2**53:
+        return int(value)  # pandas writes whole numbers like this if their column has gaps.
     if type(value) is list:
         return [
             _fitted(_item(form, index), item, f"{place or 'answer'}[{index}]", definitions)

@@ -44,6 +44,7 @@ _SPOKEN: Final = {
     "reason": "reason",
     "payload": "payload",
     "fn": "fn|the result of step|the value of",
+    "edit": "edit|params",
     "tasks": r"tasks|task \d+ of the list",
     "owner_run_id": "owner_run_id|claim_token",
     "want": "want|limit|sort|state|page|condition|search text|field|group|cannot be compared",
@@ -133,6 +134,8 @@ def plausible(name: str, facts: Facts) -> Values:
         "seen_event": st.none() | st.sampled_from(facts.events),
         "undo": st.booleans(),
         "children": st.booleans(),
+        "any_error": st.booleans(),
+        "edit": st.none() | functions(JSON),
         "unfit": st.none() | names,
         "steps": st.none() | st.lists(names, max_size=3),
     }

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from dura.actions.spawning import SpawnOptions
 from dura.cli import main
 from dura.cli.commands import COMMANDS
 from dura.cli.input import read_value
@@ -96,6 +97,13 @@ def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, An
         "extend": ({"target": task, "until": NOW}, {"ids": ["run@3"], "until": NOW}),
         "requeue": ({"target": task, "from_step": option}, {"ids": ["run"], "from_step": option}),
         "cancel": ({"target": task, "undo": False}, {"ids": ["run@3"], "no_undo": True}),
+        "acknowledge": ({"target": task}, {"ids": ["run"]}),
+        "stack": ({"target": task}, {"id": "run"}),
+        "spawn": (
+            {"task_name": a, "params": value, "options": SpawnOptions(key=option, priority=-1, delay=90.5)},
+            {"name": a, "params": json.dumps(value), "key": option, "priority": -1, "delay": 90.5},
+        ),
+        "rerun": ({"target": task, "params": value}, {"id": "task", "params": json.dumps(value)}),
         "wake": ({"target": task}, {"ids": ["run"]}),
         "release": ({"target": task}, {"ids": ["run@3"]}),
         "pause": ({"target": named}, names),
@@ -121,7 +129,7 @@ def test_the_command_of_every_action_has_the_values_of_its_request() -> None:
         meant.append(arguments | {"path": path, "actor": actor})
     for words, arguments in zip(seen_by_shell(lines), meant, strict=True):
         found = parsed(words)
-        for name in found.keys() & {"payload", "value"}:
+        for name in found.keys() & {"payload", "value", "params"}:
             found[name] = json.dumps(read_value(name, found[name], None))
         assert {name: found[name] for name in arguments} == arguments
 

@@ -91,7 +91,7 @@ class SpawnDialog(_NewTaskDialog):
         self._params = Vertical(classes="row")
         self._below = self.option_fields()
         name = Horizontal(Paragraph("Task", classes="name"), self._name_line, classes="row")
-        return name, self._names, self._about, self._params, self._below, self.error
+        return name, self._names, self._about, self._params, self.error, self._below
 
     def first_field(self) -> Widget:
         return self._name_line
@@ -127,19 +127,19 @@ class SpawnDialog(_NewTaskDialog):
     @property
     def _form(self) -> _Rows | _Json | None:
         """The fields for the chosen task's parameters; None if it has none."""
-        return self._forms.get(self._registered and self._registered.form)
+        return self._forms.get(self._registered.form if self._registered else None)
 
-    def _choose(self, name: str) -> None:
+    async def _choose(self, name: str) -> None:
         self._chosen_name = self._name_line.value = name
         task = self._registered
-        form = task and task.form
+        form = task.form if task else None
         if form not in self._forms:
             fields = self._forms[form] = _fields_for(form)
             if fields is not None:
-                self._params.mount(Vertical(fields, classes="row"))
+                await self._params.mount(Vertical(fields, classes="row"))
         self.show_defaults(*((task.queue, task.priority) if task else ("default", 0)))
         self.redraw()
-        (self._form or self._options).first().focus()
+        self.set_focus((self._form or self._options).first())
 
     def draw_fields(self) -> None:
         is_chosen, task = self._chosen_name is not None, self._registered
@@ -162,9 +162,9 @@ class SpawnDialog(_NewTaskDialog):
             if self._offered and self._names.highlighted is None:
                 return cell("No pool has registered such a task. ↓ and enter choose it anyway.", "yellow")
             return cell("Choose a task." if self._offered else "Type the name of a task.", FAINT)
-        params, fault = self._read()
-        if fault := fault or self._options.read()[1]:
-            return fault
+        (params, fault), (_, in_options) = self._read(), self._options.read()  # Reading draws their hints.
+        if fault or in_options:
+            return fault or in_options
         try:
             task_arguments(self._chosen_name, params, self.options(), self._registered)
         except InvalidValue as error:
@@ -178,15 +178,16 @@ class SpawnDialog(_NewTaskDialog):
         if self._chosen_name is not None:
             (self._form if self._form is not None and self._read()[1] else self._options).go_to_fault()
         elif self._names.highlighted is not None:
-            self._choose(self._offered[self._names.highlighted])
+            self.call_next(self._choose, self._offered[self._names.highlighted])
 
-    def action_go_on(self) -> None:
+    @on(Input.Submitted)
+    def _enter_in_line(self, event: Input.Submitted) -> None:
         """From a parameter, Enter leads to the next one, so that optional ones are not passed over."""
         lines: list[Widget | None] = [] if self._form is None else list(self._form.query(Entry))
         if (following := dict(pairwise(lines)).get(self.focused)) is not None:
+            event.stop()
+            event.prevent_default()
             following.focus()
-        else:
-            super().action_go_on()
 
     def action_step(self, by: int) -> None:
         """Move in the list of names, or to another field."""
@@ -223,7 +224,7 @@ class RerunDialog(_NewTaskDialog):
         self._label = Paragraph("Reading its parameters …", classes="label", markup=False)
         self._editor = JsonEditor(id="params")
         self._editor.read_only = True
-        return self._label, self._editor, self.option_fields(), self.error
+        return self._label, self._editor, self.error, self.option_fields()
 
     def first_field(self) -> Widget:
         return self._editor

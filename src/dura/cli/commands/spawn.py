@@ -95,7 +95,7 @@ def spawn(args: Namespace) -> Exit:
     require_permission(args)
     with open_monitor(args) as monitor:
         registered = _registered(monitor, args.name, force=args.force)
-    assigned = read_assignments(registered and registered.form, args.assignments)
+    assigned = read_assignments(registered.form if registered else None, args.assignments)
     if args.lines is not None:
         tasks = _read_lines(args, assigned, registered)
     else:
@@ -132,7 +132,7 @@ def rerun(args: Namespace) -> Exit:
     with open_monitor(args) as monitor:
         task = find_task(monitor, args.id).task
         registered = _registered(monitor, task.name, force=args.force, must_exist=False)
-    form = registered and registered.form
+    form = registered.form if registered else None
     changes = {} if args.changes is None else read_value("changes", args.changes, None, may_hide=True)
     if not isinstance(changes, dict):
         raise CommandFailed('--changes takes a JSON object, for example {"copies": 2}', Exit.USAGE)

@@ -86,16 +86,14 @@ def _answer(
         detail = snapshot.task
         if detail is None or detail.task.state != State.RUNNING or detail.task.run_id != target.run_id:
             why = "it was removed" if detail is None else f"it has moved on, and is {detail.task.state}"
-            break
+            raise CommandFailed(f"no stack of {target.title}: {why}")
         if steps := [
             step for step in detail.in_progress if step.stack and step.stack_at and step.stack_at >= asked_at
         ]:
             return steps, snapshot.taken_at
         if detail.worker_gone or time.monotonic() >= deadline:
-            why = _silence(snapshot, seconds)
-            break
+            raise CommandFailed(f"no stack of {target.title}: {_silence(snapshot, seconds)}")
         time.sleep(_POLL_SECONDS)
-    raise CommandFailed(f"no stack of {target.title}: {why}")
 
 
 def _silence(snapshot: Snapshot, seconds: float) -> str:

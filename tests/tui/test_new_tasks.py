@@ -1,0 +1,84 @@
+"""Starting a task, running one again, and the choices of a requeue."""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+import pytest
+
+from dura import DurableEngine
+from dura.cli import main
+from dura.store.lifecycle import transitions
+from support.claims import claim
+from support.clocks import ManualClock
+from support.registered import registered
+from support.stores import Address, rows
+from tui.harness import go_to, running, says, text
+
+pytestmark = pytest.mark.sqlite
+
+
+def tasks(path: Address) -> list[object]:
+    return [json.loads(row[0]) for row in rows(path, "SELECT params FROM tasks ORDER BY rowid")]
+
+
+async def test_the_form_names_a_wrong_field_and_keeps_what_was_typed(
+    path: Address, clock: ManualClock
+) -> None:
+    with registered(path):
+        pass
+    async with running(path, clock) as pilot:
+        await pilot.press("o")
+        await says(pilot, "Send an invoice.")
+        await pilot.press(*"inv", "enter", "a", "enter", "x")
+        await says(pilot, "copies must be a whole number")
+        assert "hunter2" not in text(pilot)
+        await pilot.press("backspace", "0", "up", "up", "end", "backspace", "enter")
+        await pilot.press("ctrl+s")
+        command = pilot.app.screen.command()
+        await pilot.press("y")
+        await says(pilot, "✓ spawned send_invoice")
+    assert main(shlex.split(command)[1:]) == 0
+    assert tasks(path) == [{"order": "a", "copies": 0}] * 2
+
+
+async def test_a_task_runs_again_with_the_secret_that_was_not_shown(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = engine.spawn_task(name="mail", params={"copies": 1, "login": {"password": "hunter2"}}).task_id
+    engine.complete_run(run_id=claim(engine).run_id)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("O")
+        await says(pilot, "[hidden] keeps the stored value")
+        await pilot.press("2", "enter")
+        command = pilot.app.screen.command()
+        assert "hunter2" not in text(pilot) + command
+        await pilot.press("y")
+        await says(pilot, "runs again as task")
+    assert main(shlex.split(command)[1:]) == 0
+    assert tasks(path)[1:] == [{"copies": 2, "login": {"password": "hunter2"}}] * 2
+
+
+async def test_a_group_of_undone_tasks_is_offered_no_steps_and_can_be_acknowledged(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = engine.spawn_task(name="order", params=None).task_id
+    run_id = claim(engine).run_id
+    engine.checkpoint(task_id=task_id, step_name="refund", fn=int)
+    rows(path, """UPDATE tasks SET ending = '{"state":"failed"}'""")
+    engine.database.write(
+        lambda tx: transitions.end_undone(tx, transitions.require_held(tx, run_id, None), '{"type":"E"}')
+    )
+    async with running(path, clock) as pilot:
+        await pilot.press("7")
+        await says(pilot, "1 failed task")
+        await pilot.press("R")
+        await says(pilot, "begin from scratch as a new task", "Type how many")
+        assert "again from step" not in text(pilot)
+        await pilot.press("escape", "K")
+        await says(pilot, "Type 1 to go on")
+        await pilot.press("1", "enter")
+        await says(pilot, "changed 1")
+    assert tuple(rows(path, "SELECT acknowledged_run FROM tasks")[0]) == (run_id,)
