@@ -249,7 +249,7 @@ def hung_step(shop, dice):
     top = shop.spawn("deploy", "prod", family(dice, "build", "once"))
     last = _line(shop, dice.randint(1, 30))
     shop.settle(running=1)
-    return "hung", "build hangs, upload: 20m in incidents.py", dice.choice([top, last]), "hung"
+    return "hung", ": upload, 20m in incidents.py", dice.choice([top, last]), "hung"
 
 
 def all_workers_hang(shop, dice):
@@ -259,7 +259,7 @@ def all_workers_hang(shop, dice):
     shop.settle(running=free)
     last = shop.spawn("mail")
     # Behind a worker that makes progress, a task waits for something that can come.
-    return "hung", f"build: {free} hang, upload", last, "running" if shop.reporters else "hung"
+    return "hung", f"build: {free} hang", last, "running" if shop.reporters else "hung"
 
 
 def blocked_loop(shop, dice):

@@ -80,7 +80,8 @@ def test_a_chain_leads_through_keys_and_children_to_the_line_of_code(shop, path,
     )
     [problem] = shop.problems()
     assert (problem.severity, problem.tasks) == ("critical", 9)
-    assert plain(problem.text).endswith("self.unstuck.wait(120) (usually 0s); holds up 8")
+    assert plain(problem.text).startswith("build hangs, holding up 8: upload, 2h in incidents.py:")
+    assert plain(problem.text).endswith(", self.unstuck.wait(120) (usually 0s)")
     assert dura(["why", str(path), waiting[-1]]) == 0
     assert "self.unstuck.wait(120)" in capsys.readouterr().out
     assert dura(["why", str(path), waiting[-1], "--json"]) == 0

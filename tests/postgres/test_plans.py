@@ -117,6 +117,7 @@ def look(monitor: Monitor) -> None:
     """All views but searches, which read until their time is over."""
     monitor.snapshot(replace(OVERVIEW, find=None, matching=(), failed_tasks=None))
     monitor.snapshot(BEFORE_ACTING)
+    monitor.snapshot(Want(holdups=True, open_failures=True))
     filtered = [
         replace(query, where=parse("-error:x -step:x -worker:x -event:x")) for query in COMMON_LISTS[2:4]
     ]

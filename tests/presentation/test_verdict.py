@@ -275,7 +275,7 @@ def test_workers_that_are_all_busy_are_named_with_what_holds_them(
         for queue in ("default", "mail")
     ]
     clock.advance(210)
-    assert lines(look()) == ["sync: 2 hang, 6m; holds up 2"]
+    assert lines(look()) == ["sync: 2 hang, holding up 2: 6m"]
 
 
 def test_a_question_comes_after_the_alarms_and_says_when_it_expires(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.monitor import Monitor
+from dura.presentation.cells import plain
 from dura.presentation.verdict import problems
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import SleepCause
@@ -75,6 +77,16 @@ def test_the_home_screen_tells_of_all_kinds_of_trouble(monitor: Monitor) -> None
         return told >= {"failed", "questions", "paused", "worker_died", "cannot_run", "hung"}
 
     wait_until(all_told)
+
+
+def test_the_first_problem_is_a_hung_step_with_a_line_behind_it(monitor: Monitor) -> None:
+    def first_line() -> str:
+        snapshot = monitor.snapshot(OVERVIEW)
+        return plain(problems(snapshot, snapshot.taken_at)[0].text)
+
+    wait_until(
+        lambda: re.match(r"print_label hangs, holding up 14: print, .*printer\.recv\(64\)", first_line())
+    )
 
 
 def test_runs_sleep_for_every_cause(monitor: Monitor) -> None:

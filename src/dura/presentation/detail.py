@@ -340,7 +340,7 @@ def _relatives(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     if family is not None:
         yield _section("CHILDREN")
         for branch, member in zip(branches(family.tree), family.tree, strict=True):
-            yield _relative(member.task, branch, about(member), now)
+            yield _relative(member.task, branch, about(member, family.tree), now)
         if (more := family.children - sum(member.depth == 1 for member in family.tree)) > 0:
             task_id = detail.task.task_id
             how = cell(f"the filter parent:{short_id(task_id)} lists all", FAINT)

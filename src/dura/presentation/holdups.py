@@ -26,6 +26,9 @@ _LONG_LINE_SECONDS: Final = 300.0
 _LONG_LINE: Final = 10
 """From this length on, such a line is a warning if it stands still or grows."""
 
+_MOST_SHORT_LINES: Final = 3
+"""How many other lines are mentioned."""
+
 MOST_RETRIES: Final = 10
 """How many tasks may wait to be tried again before there is a line for them."""
 
@@ -40,11 +43,15 @@ _Words = tuple[Severity, Cell, str, str]
 
 def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A problem for each holdup that an operator should know of."""
-    for holdup in snapshot.holdups:
+    short_lines = 0
+    for holdup in sorted(snapshot.holdups, key=lambda each: -each.tasks - each.waiting):
         if holdup.end.cause in _WEIGHTS:
             yield _trouble(holdup, snapshot, now)
         elif holdup.chain[0].cause is Cause.KEY:
-            yield from _line(holdup, now)
+            for problem in _line(holdup, now):
+                short_lines += problem.severity is Severity.NOTICE
+                if problem.severity is not Severity.NOTICE or short_lines <= _MOST_SHORT_LINES:
+                    yield problem
         elif holdup.chain[0].cause is Cause.RETRY:
             yield from _retrying(holdup)
         else:
@@ -55,7 +62,8 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     end = holdup.end
     of_queue = end.cause in (Cause.NO_POOL, Cause.NOT_TAKEN, Cause.PAUSED, Cause.CANNOT_RUN)
     severity, text, view, line = (_of_waiting if of_queue else _of_running)(holdup, snapshot, now)
-    held_up = f"; holds up {bound(holdup.waiting, capped=holdup.capped)}" if holdup.waiting else ""
+    # These have long lines, whose ends may be cut off.
+    says_it_first = end.cause in (Cause.HUNG, Cause.BLOCKED_LOOP)
     about = {Cause.HUNG: end.name, Cause.CANNOT_RUN: end.name}.get(
         end.cause, end.queue if of_queue else end.subject
     )
@@ -64,12 +72,19 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         severity=severity,
         weight=_WEIGHTS[end.cause],
         key=f"{end.cause} {about} {end.step.step_name if end.cause is Cause.HUNG and end.step else ''}".rstrip(),
-        text=(*text, (held_up, "bold")),
+        text=text if says_it_first else (*text, _holds_up(holdup, ";")),
         view=view,
         filter=line,
         task_id=None if of_queue or end.cause is Cause.WORKER_DIED else end.task_id,
         tasks=holdup.tasks + holdup.waiting,
         advice=why.advice(end),
+    )
+
+
+def _holds_up(holdup: Holdup, after: str) -> tuple[str, str]:
+    return (
+        f"{after} holding up {bound(holdup.waiting, capped=holdup.capped)}" if holdup.waiting else "",
+        "bold",
     )
 
 
@@ -79,15 +94,23 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     where = ((" in ", ""), *why.where(end.stack)) if end.stack else ()
     by_name = field_filter("name", end.name)
     if end.cause is Cause.HUNG:
-        step = f"{printable(end.step.step_name)}: " if end.step and end.step.step_name else ""
-        verb = " hangs, " if tasks == 1 else f": {number(tasks)} hang, "
-        text = (name, (verb, "bold red"), (f"{step}{lasted}", ""), *where, (why.usually(end), ""))
+        step = f"{printable(end.step.step_name)}, " if end.step and end.step.step_name else ""
+        verb = " hangs" if tasks == 1 else f": {number(tasks)} hang"
+        text = (
+            name,
+            (verb, "bold red"),
+            _holds_up(holdup, ","),
+            (f": {step}{lasted}", ""),
+            *where,
+            (why.usually(end), ""),
+        )
         return Severity.CRITICAL if holdup.waiting else Severity.WARNING, text, "leases", by_name
     if end.cause is Cause.BLOCKED_LOOP:
         text = (
             name,
             (" blocks the event loop", "bold red"),
-            (f" of {printable(process)}: {lasted}", ""),
+            _holds_up(holdup, ","),
+            (f": {lasted}", ""),
             *where,
         )
         return Severity.CRITICAL, text, "leases", by_name

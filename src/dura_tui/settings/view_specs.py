@@ -64,7 +64,7 @@ class ViewSpec:
 
 
 _RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts", "parent")
-_OF_A_TASK: Final = "part of an id, key or parameter"
+_OF_A_TASK: Final = "part of a name, id, key or parameter"
 
 VIEW_SPECS: Final = (
     ViewSpec(
@@ -132,7 +132,19 @@ VIEW_SPECS: Final = (
         drawn_by="failures:FailuresView",
         tables=(FAILURE_GROUPS, FAILED_ATTEMPTS),
         filter=ViewFilter(
-            ("name", "queue", "state", "id", "key", "error", "age", "attempts", "parent"),
+            (
+                "name",
+                "queue",
+                "state",
+                "id",
+                "key",
+                "error",
+                "age",
+                "ended",
+                "acknowledged",
+                "attempts",
+                "parent",
+            ),
             _OF_A_TASK,
             "name:import_* error:timeout -state:failed",
         ),

@@ -17,7 +17,7 @@ from dura.reserved import CHILDREN_ENDED, ENDED, LIMIT_EVENT
 from dura.states import State
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
-from dura.store.queries.read_transaction import ReadTransaction, distinct, moment_of
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain
 from dura.store.queries.why.live_tasks import LiveTasks
 
@@ -31,6 +31,15 @@ _CHILDREN_OF_ONE: Final = 200
 _CHILDREN_OF_EACH: Final = 4
 
 _LAST: Final = chr(0x10FFFF)
+
+_KEYS: Final = """
+    WITH RECURSIVE found (name) AS (
+        SELECT min(event_name) FROM waits WHERE event_name >= :first
+        UNION ALL SELECT (SELECT min(event_name) FROM waits WHERE event_name > found.name) FROM found WHERE name < :last
+    )
+    SELECT name FROM found WHERE name < :last LIMIT :most
+"""
+"""The events of the keys that tasks wait for. It jumps along the index from one to the next, however long their lines are."""
 
 _IN_LINE: Final = "FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE @of_event"
 _FIRST_IN_LINE: Final = with_fragments(
@@ -112,8 +121,10 @@ def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]
 
 def _lines(tx: ReadTransaction, live: LiveTasks) -> dict[str, int]:
     """The first task in the line for each key, and the length of the line."""
-    keys = f"waits WHERE event_name >= '{LIMIT_EVENT}' AND event_name < '{LIMIT_EVENT}{_LAST}'"
-    events = [(event,) for event in distinct(tx, "event_name", keys, _MOST_KEYS)]
+    events = [
+        (row[0],)
+        for row in tx.rows(_KEYS, {"first": LIMIT_EVENT, "last": LIMIT_EVENT + _LAST, "most": _MOST_KEYS})
+    ]
     live.is_partial |= len(events) == _MOST_KEYS
     length = "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w"
     lengths = dict(zip(events, tx.counts(length, [(*each, _MOST_IN_LINE) for each in events]), strict=True))
