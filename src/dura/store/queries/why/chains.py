@@ -62,11 +62,11 @@ def decide(nodes: Mapping[str, Node]) -> None:
         name, _ = undecided.popitem()
         node = nodes[name]
         outlooks = [_outlook(nodes, wait) for wait in node.waits]
-        found, wait, other = (max if node.needs_all else min)(outlooks, key=lambda outlook: outlook[0])
+        found, wait, following = (max if node.needs_all else min)(outlooks, key=lambda outlook: outlook[0])
         improves = found < node.rank
         # Of equally good ways, the first that was found stays: a later one may lead back to this task.
         if improves or node.choice is None or _is_outdated(nodes, node):
-            node.rank, node.choice = found, (wait, other)
+            node.rank, node.choice = found, (wait, following)
         if improves:
             undecided.update(dict.fromkeys(waiters[name]))
 

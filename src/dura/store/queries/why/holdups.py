@@ -106,12 +106,11 @@ def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]
         if row.state in (State.PENDING, State.SLEEPING):
             waiting[row.queue, row.name] += row.count
             pending[row.queue, row.name] += row.count if row.state == State.PENDING else 0
-    queues = {queue.queue: queue for queue in around.queues}
+    oldest = {queue.queue: queue.oldest_due for queue in around.queues}
     # The names of sleeping tasks that are due are not known.
     pending.update({(queue.queue, ""): queue.ready - queue.pending for queue in around.queues})
     for (queue, name), count in pending.items():
-        row = queues.get(queue)
-        wait = live.ready.wait_of("", name, queue, row.oldest_due if row else None)
+        wait = live.ready.wait_of("", name, queue, oldest.get(queue))
         if wait.reason.cause is not Cause.PAUSED and (unserved := live.ready.unserved(queue, name)):
             wait, count = Wait(unserved), waiting[queue, name]
         if count > 0:

@@ -107,7 +107,7 @@ class LiveTasks:
         for wait in tx.rows_for_each(_WAITS, [(row["task_id"], _MOST_WAITS) for row in parked]):
             waits[wait["task_id"]].append(wait)
         retries = next_retries(tx, rows)
-        added = []
+        added: list[Wait] = []
         for row in rows:
             if row["parent_id"] is not None:
                 self._members[row["parent_id"], row["parent_step"]].append(row["task_id"])
