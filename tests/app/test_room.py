@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -62,9 +63,12 @@ def test_a_backlog_is_passed_once_and_in_the_order_of_claims(
     engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pages, page = list[int](), passing._page
-    monkeypatch.setattr(
-        passing, "_page", lambda *args, **how: (pages.append(how["most"]), page(*args, **how))[1]
-    )
+
+    def counted(*args: Any, **how: Any) -> object:
+        pages.append(how["most"])
+        return page(*args, **how)
+
+    monkeypatch.setattr(passing, "_page", counted)
     search = Search(engine.database, {"wanted"}, bool)
     engine.spawn_many([{"name": "other", "params": None, "priority": n % 2} for n in range(300)])
     assert (claim_wanted(engine, search), pages) == (None, [])

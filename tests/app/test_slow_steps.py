@@ -72,7 +72,7 @@ def hanging(app: Dura, gate: Gate, count: int = 1) -> Iterator[None]:
 
 def shown(app: Dura, ready: Callable[[tuple[StepInProgress, ...]], object]) -> tuple[StepInProgress, ...]:
     """The steps in progress of the only running task, once they are as expected."""
-    found = []
+    found: list[StepInProgress] = []
 
     def look() -> object:
         found[:] = [step for lease in seen(app.engine, Want(leases=1)).leases for step in lease.in_progress]
@@ -237,9 +237,12 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
 ) -> None:
     options, written = WorkerOptions(engine=engine, handlers={"job": print}), list[int]()
     watch = slow_steps.SlowSteps(options)
-    monkeypatch.setattr(
-        slow_steps, "note_activity", lambda *args: (written.append(1), journal.note_activity(*args))
-    )
+
+    def counted(claim: CurrentClaim, activity: str) -> None:
+        written.append(1)
+        journal.note_activity(claim, activity)
+
+    monkeypatch.setattr(slow_steps, "note_activity", counted)
 
     def look_after(seconds: float) -> None:
         clock.advance(seconds)
@@ -268,7 +271,11 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
 def test_many_slow_runs_are_written_a_part_at_a_time(
     engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    options, task, written = WorkerOptions(engine=engine, handlers={"job": print}), started(engine), {}
+    options, task, written = (
+        WorkerOptions(engine=engine, handlers={"job": print}),
+        started(engine),
+        dict[object, str](),
+    )
     monkeypatch.setattr(slow_steps, "note_activity", written.__setitem__)
     for _ in range(700):
         claim = CurrentClaim(engine, task)

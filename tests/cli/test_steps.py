@@ -126,7 +126,7 @@ def test_only_steps_count_as_finished_and_each_failure_is_shown(
         "spawned task",
         "asyncio timer fired",
         "offer +cancelled",
-        "flight +1 failure +OSError: no seats",
+        "flight +1 failure, attempt 2 of 5 is next +OSError: no seats",
         "hotel +1 failure",
     ):
         assert re.search(line, page), page

@@ -69,7 +69,8 @@ class AsyncRun:
         """
         variables = copy_context()
         variables.run(observer.set, self._activity)
-        main = self.run.claim.async_task = asyncio.Task(without_exit(function), context=variables)
+        main = asyncio.Task(without_exit(function), context=variables)
+        self.run.claim.async_task = main
         main.add_done_callback(lambda _: self._wake())
         try:
             await self._drive(main)

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from dura.address import is_server
 from dura.clock import seconds_between
-from dura.errors import StoreBusy, StoreError
+from dura.errors import EngineError, StoreBusy
 from dura.ids import new_id
 from dura.log import logger_of
 from dura.store.lifecycle.holders import is_pool_number
@@ -42,7 +42,7 @@ class Registration:
     def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
         self._database = database = options.engine.database
         handlers, queues = options.handlers, options.queues
-        definitions = {name: _definition(name, handler, queues) for name, handler in handlers.items()}
+        definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
         self._facts = PoolFacts(
             pool_id=new_id(),
             host=socket.gethostname(),
@@ -55,9 +55,7 @@ class Registration:
             queues=None if queues is None else json.dumps(sorted(set(queues))),
             tasks=json.dumps({name: name in options.async_names for name in options.runnable_names}),
             schedules=json.dumps(sorted(options.schedules)),
-            definitions=json.dumps(
-                {name: each for name in options.runnable_names if (each := definitions[name]) is not None}
-            ),
+            definitions=json.dumps({name: each for name, each in definitions.items() if each is not None}),
         )
         self._seen_at: str | None = None
         """When the row was last known to be right; None if it has to be written."""
@@ -91,7 +89,7 @@ class Registration:
     def _try(self, write: Callable[[], None]) -> None:
         try:
             write()
-        except StoreError as error:
+        except EngineError as error:
             # The workers report a store that is locked or away.
             if not (self._failures or isinstance(error, StoreBusy) or self._database.was_unavailable(error)):
                 logger.warning("this pool works, but cannot register for the monitor: %s", error)

@@ -25,6 +25,9 @@ _LONGEST_TEXT: Final = 200
 _MOST_TASKS: Final = 20
 """How many asyncio tasks are followed, each of which the one before waits for."""
 
+_WRAPPERS: Final = ("async_generator_asend", "async_generator_athrow", "anext_awaitable", "coroutine_wrapper")
+"""What `async for`, `anext` and `__await__` return. These types have no attribute for the code behind them."""
+
 _PYTHON: Final = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 _INSTALLED: Final = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
 
@@ -99,8 +102,7 @@ def _unwrapped(link: object) -> tuple[FrameType | None, object]:
         return link.gi_frame, link.gi_yieldfrom
     if isinstance(link, AsyncGeneratorType):
         return link.ag_frame, link.ag_await
-    if type(link).__module__ == "builtins":
-        # What `async for`, `anext` and `__await__` return has no attribute for the code behind it.
+    if type(link).__name__ in _WRAPPERS:
         return None, next(iter(gc.get_referents(link)), None)
     return None, None
 
@@ -112,7 +114,7 @@ def _awaited_tasks(task: asyncio.Task[Any], in_asyncio: object) -> list[asyncio.
     found: list[object] = []
     for each in (getattr(task, "_fut_waiter", None), *gc.get_referents(in_asyncio)):
         if isinstance(each, asyncio.TaskGroup | asyncio.Future):
-            found += (each, *(getattr(each, "_tasks", None) or getattr(each, "_children", ())))
+            found += (each, *getattr(each, "_tasks", ()), *getattr(each, "_children", ()))
         elif type(each) is set:
             found += each
     return [each for each in found if isinstance(each, asyncio.Task) and not each.done()]
