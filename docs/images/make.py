@@ -10,6 +10,7 @@ from textual.pilot import Pilot
 
 from dura_tui.app import DuraApp
 from dura_tui.demo import DemoStore
+from dura_tui.settings.config import Settings
 
 SIZE = (100, 28)
 WIDE = (180, 40)
@@ -65,7 +66,7 @@ async def main() -> None:
     """Let the demo run for a while, then create the images."""
     with DemoStore() as demo:
         await asyncio.sleep(15)
-        app = DuraApp(demo.path, demo=True)
+        app = DuraApp(demo.path, demo=True, settings=Settings(utc=True))
         async with app.run_test(size=SIZE) as pilot:
             await settle(pilot, app)
             for name, keys in (SCENES | WIDE_SCENES).items():

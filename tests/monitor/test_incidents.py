@@ -12,9 +12,9 @@ from dura.cli import main as dura
 from dura.presentation.cells import plain
 from dura.presentation.verdict import alarms, verdict
 from dura.presentation.why import sentence
-from dura.workers import threads
 from monitor import incidents
 from monitor.incidents import HEALTHY, INCIDENTS, Shop
+from support.pools import hurry
 from support.waiting import wait_until
 
 ROUNDS = 10 if "DURA_TEST_SOAK" in os.environ else 2
@@ -22,8 +22,7 @@ ROUNDS = 10 if "DURA_TEST_SOAK" in os.environ else 2
 
 @pytest.fixture
 def shop(engine, path, clock, monkeypatch):
-    monkeypatch.setattr(threads, "_TAKEOVER_SECONDS", 0.02)
-    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.02)
+    hurry(monkeypatch)
     with closing(Shop(engine, path, clock)) as shop:
         shop.start_pool()
         yield shop

@@ -146,7 +146,8 @@ class LocalServer:
                 f"UPDATE state SET value = '{VERSION}'",
                 *(
                     f"DELETE FROM {table}"
-                    for table in {*TABLES, "dura_pools", "task_count_shards", "failure_count_shards"} - {"state"}
+                    for table in {*TABLES, "dura_pools", "task_count_shards", "failure_count_shards"}
+                    - {"state"}
                 ),
                 *(f"SELECT setval('{table}_rowid_seq', 1, {table == 'state'})" for table in TABLES),
                 f"ALTER SCHEMA {schema} RENAME TO spare_{schema}",

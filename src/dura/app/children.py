@@ -48,7 +48,7 @@ class Outcomes(Generic[R]):
         first = self.failures[0]
         count, total = len(self.failures), len(self.failures) + len(self.results)
         raise TaskFailed(
-            f"{count} of the {total} tasks of {name!r} did not complete. The first one: {first}. Requeue them before this task.",
+            f"{count} of the {total} tasks of {name!r} did not complete. The first one: {first}. `dura requeue` on this task tries them again.",
             task_id=first.task_id, kind=first.kind, message=first.message, index=first.index,
         )  # fmt: skip
 

@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable, short_id, size
+from dura.display import folded, printable, short_id, size
 from dura.durations import duration
 from dura.presentation import cells, why
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.error import step_under_way
 from dura.presentation.family import about, branches, whose
+from dura.presentation.periods import periods
 from dura.presentation.steps import abandonment, failure_of_step, mark, outcome, retry_history, retry_wait
 from dura.presentation.table import Column, Table
 from dura.presentation.text import (
@@ -210,7 +211,12 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
     """Steps in order (done, waiting, ahead), the family, attempts with the newest first, data."""
     found = [_section("STEPS")]
     unreached = detail.attempts[-1].unreached if detail.attempts else ()
-    found += [_checkpoint(checkpoint, now, checkpoint.name in unreached) for checkpoint in detail.checkpoints]
+    found += [
+        _checkpoint(
+            step, now, step.name in unreached, (end - start).total_seconds() if start and end else None
+        )
+        for step, (start, end) in zip(detail.checkpoints, periods(detail.checkpoints), strict=True)
+    ]
     waiting = [wait for wait in detail.waits if wait.waiting or wait.question]
     found += [_wait(wait, now) for wait in waiting]
     executing = {step.step_name for step in detail.in_progress}
@@ -282,14 +288,14 @@ def _fact(key: str, label: str, style: str = "") -> Fact:
     return Fact(key, (cell(f"  {label}", style), *[EMPTY] * 4))
 
 
-def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool) -> Fact:
+def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool, seconds: float | None) -> Fact:
     name = printable(checkpoint.name)
     failed, what, (glyph, style) = failure_of_step(checkpoint), outcome(checkpoint), mark(checkpoint)
     shown = (
         ((f"  {glyph} ", style), (name, "" if checkpoint.is_step else FAINT)),
         (("no longer called by the code  ", "yellow"), *what) if unreached else what,
         cell(size(checkpoint.size), FAINT) if checkpoint.is_step else EMPTY,
-        cell(took(checkpoint.seconds, checkpoint.seconds_exact)) if checkpoint.is_step else EMPTY,
+        cell(took(seconds, checkpoint.seconds_exact)) if checkpoint.is_step else EMPTY,
         cell(at(checkpoint.finished_at, now), FAINT),
     )
     key = f"step\0{checkpoint.name}"
@@ -322,12 +328,12 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
             "magenta",
         )
     elif wait.question is not None:
-        what = (("asks ", "magenta"), (printable(wait.question.text), "bold"))
+        what = (("asks ", "magenta"), (folded(wait.question.text), "bold"))
     name = (("  ◐ ", "magenta"), (printable(wait.step_name), ""))
     shown = (name, what, EMPTY, EMPTY, cells.due_countdown(wait.timeout_at, now))
     key, question = f"step\0{wait.step_name}", wait.question
     told = details(question) if question else None
-    title = "" if told is None else f"details of {printable(wait.step_name)}"
+    title = "" if question is None else f"question of {printable(wait.step_name)}"
     return Fact(key, shown, title, told, question=question)
 
 

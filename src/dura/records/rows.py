@@ -349,7 +349,7 @@ class Sleeper:
     resumes: bool = False
     """Whether it has begun, and goes on after its backoff. Otherwise a backoff follows a failed run."""
     next_retry: StepRetry | None = None
-    """The step that it calls again then."""
+    """The step that it calls again then, also after a failed run."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -375,7 +375,7 @@ class LostRun:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class WorkerRow:
-    """A worker that holds leases, or that settled or lost runs within the last hour."""
+    """A worker of a registered pool, or one that holds leases, or that settled or lost runs within the last hour."""
 
     worker_id: str
     presence: str

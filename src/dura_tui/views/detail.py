@@ -12,7 +12,7 @@ from textual.app import ComposeResult
 from textual.containers import Horizontal
 from textual.widgets import Static
 
-from dura.display import printable
+from dura.display import printable, prose_lines
 from dura.presentation.cells import EMPTY, Cell, cell, plain
 from dura.presentation.detail import FACTS, Fact, facts, summary, why_lines
 from dura.presentation.error import failed_attempt
@@ -303,6 +303,8 @@ def _stored(fact: Fact | None) -> list[Cell]:
     found = (
         failure_view(fact.failure) if fact.failure is not None else json_view(fact.json) if fact.json else []
     )
+    if fact.question:
+        found = [*(cell(line, "bold") for line in prose_lines(fact.question.text)), EMPTY, *found]
     if fact.log:
         found += [*([EMPTY, cell("log", "bold cyan")] if found else []), *log_lines(fact.log)]
     return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.display import printable
+from dura.display import folded, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, latest_first, text
 from dura.presentation.text import at
@@ -35,7 +35,8 @@ def _target(entry: AuditRow, context: CellContext) -> Cell:
 def _change(entry: AuditRow, _: CellContext) -> Cell:
     if entry.before is None:
         return cell(printable(entry.after or ""), FAINT)
-    return cell(printable(f"{entry.before} → {entry.after}"))
+    before = folded(entry.before) if entry.action == "answer" else printable(entry.before)
+    return cell(f"{before} → {printable(str(entry.after))}")
 
 
 AUDIT: Final[Table[AuditRow]] = Table(

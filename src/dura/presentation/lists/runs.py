@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.display import of_limit, plural, printable
+from dura.display import folded, of_limit, plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.journal import percent
@@ -180,7 +180,7 @@ def _question_or_event(approval: Approval, _: CellContext) -> Cell:
     if question is None:
         return cell(printable(approval.event_name), "cyan")
     whom = f"  for {printable(question.to)}" if question.to else ""
-    return (("? ", "bold yellow"), (printable(question.text), "bold"), (whom, FAINT))
+    return (("? ", "bold yellow"), (folded(question.text), "bold"), (whom, FAINT))
 
 
 def _want_approvals(limit: int, where: tuple[Condition, ...]) -> Want:

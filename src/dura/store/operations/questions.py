@@ -107,6 +107,7 @@ def answer(
         "at": tx.now,
         "question": asked.question,
         "form": checksum(asked.form),
+        "asked_at": asked.asked_at,
     }
     emit(tx, asked.event_name, encode(payload, "the answer"), by.actor)
     after = json.dumps(value, ensure_ascii=False)

@@ -132,6 +132,8 @@ def _stack(stored: Any) -> tuple[StackFrame, ...]:
         match frame:
             case [str(path), int(line), str(function), str(code), bool(own)]:
                 frames.append(StackFrame(path=path, line=line, function=function, code=code, own=own))
+            case _:
+                pass  # It is damaged.
     return tuple(frames)
 
 

@@ -114,19 +114,25 @@ class RunningTasks:
             return self._times[name]
         times: defaultdict[str, list[float]] = defaultdict(list)
         tasks = self._completed_tasks().get(name, [])[:_TASKS_PER_NAME]
-        steps: defaultdict[str, list[tuple[datetime, str]]] = defaultdict(list)
-        for task_id, step, at in self._tx.rows(
-            "SELECT c.task_id, c.checkpoint_name, c.updated_at FROM json_each(?) pick CROSS JOIN checkpoints c "
-            "ON c.task_id = pick.value LIMIT ?",
+        steps: defaultdict[str, list[tuple[datetime, str, float | None]]] = defaultdict(list)
+        for task_id, step, at, microseconds in self._tx.rows(
+            "SELECT c.task_id, c.checkpoint_name, c.updated_at, c.microseconds FROM json_each(?) pick "
+            "CROSS JOIN checkpoints c ON c.task_id = pick.value LIMIT ?",
             (json.dumps([task_id for task_id, _, _ in tasks]), _TASKS_PER_NAME * _STEPS_PER_TASK),
         ):
             if (finished := moment_of(at)) is not None:
-                steps[task_id].append((finished, step))
+                steps[task_id].append(
+                    (finished, step, microseconds / 1e6 if isinstance(microseconds, int) else None)
+                )
         for task_id, began, ended in tasks:
             if began is not None and ended is not None:
                 previous = began
-                for finished, step in sorted(steps[task_id]) or [(ended, "")]:
-                    times[step].append(max((finished - previous).total_seconds(), 0.0))
+                for finished, step, recorded in sorted(steps[task_id], key=lambda each: each[0]) or [
+                    (ended, "", None)
+                ]:
+                    times[step].append(
+                        max((finished - previous).total_seconds(), 0.0) if recorded is None else recorded
+                    )
                     previous = finished
         self._times[name] = times
         return times
