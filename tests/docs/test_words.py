@@ -18,7 +18,7 @@ OTHER_WORDS = {
     "job": "task",
     "enqueue": "spawn",
     "dequeue": "claim",
-    "acknowledge": "settle",
+    "ack": "settle",
     "memoize": "checkpoint",
     "reaper": "reclaim",
     "zombie": "stale holder",
