@@ -7,6 +7,7 @@ whatever stopped it. Its targets are listed in `dura.audit.targets`, up to 200 t
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -96,13 +97,29 @@ def record_bulk(
     put(tx, StateNamespace.AUDIT, [(bulk.entry, json.dumps(entry))])
 
 
+def record_whole_bulk(tx: Transaction, bulk: BulkAction, task_ids: Sequence[str], *, action: str) -> None:
+    """Write the entry and the targets of a bulk action that has changed these tasks in one transaction."""
+    rows = [
+        (_targets_key(bulk, start), json.dumps(task_ids[start : start + _LISTED]))
+        for start in range(0, len(task_ids), _LISTED)
+    ]
+    put(tx, StateNamespace.AUDIT_TARGETS, rows)
+    record_bulk(tx, bulk, action=action, on_task=True)  # The end takes `on_task` from this entry.
+    record_bulk(tx, bulk, action=action, ended="done")
+
+
 def _kind(action: str, *, on_task: bool) -> dict[str, bool]:
     """The part of an entry that says that it is about tasks. Readers know that of the actions in `ON_TASKS`."""
     return {"on_task": True} if on_task and action not in ON_TASKS else {}
 
 
+def _targets_key(bulk: BulkAction, place: int) -> str:
+    """The key of the row that lists the target at this place, counted from 0."""
+    return f"{bulk.entry}:{place // _LISTED:04}"
+
+
 def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:
-    key = f"{bulk.entry}:{bulk.changed // _LISTED:04}"
+    key = _targets_key(bulk, bulk.changed)
     tx.execute(
         "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, json_array(?), ?) "
         "ON CONFLICT (namespace, key) DO UPDATE SET value = substr(state.value, 1, length(state.value) - 1) || ',' || json_quote(?) || ']', "

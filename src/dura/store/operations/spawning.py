@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from dura.display import plural
 from dura.errors import TaskNotFound
 from dura.records import BulkAction, TaskRef
-from dura.reserved import StateNamespace
-from dura.store.core.audit import Actor, record, record_bulk
+from dura.store.core.audit import Actor, record, record_whole_bulk
 from dura.store.core.connection import Connection
-from dura.store.core.state import put
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.spawn import NewTask, spawn
-
-_LISTED: Final = 200
-"""Tasks in one row of the audit's targets."""
 
 
 class Original(NamedTuple):
@@ -49,14 +43,7 @@ def spawn_audited(tx: Transaction, tasks: Sequence[NewTask], by: Actor) -> list[
     bulk = BulkAction(
         actor=by.actor, reason=by.reason, about=about, total=len(refs), changed=len(created), skipped=len(refs) - len(created),
     )  # fmt: skip
-    parts = [created[start : start + _LISTED] for start in range(0, len(created), _LISTED)]
-    put(
-        tx,
-        StateNamespace.AUDIT_TARGETS,
-        [(f"{bulk.entry}:{n:04}", json.dumps(ids)) for n, ids in enumerate(parts)],
-    )
-    record_bulk(tx, bulk, action="spawn", on_task=True)  # The end takes `on_task` from this entry.
-    record_bulk(tx, bulk, action="spawn", ended="done")
+    record_whole_bulk(tx, bulk, created, action="spawn")
     return refs
 
 
