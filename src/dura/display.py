@@ -42,7 +42,8 @@ def printable_characters(text: str) -> list[str]:
     shown = list(map(_escape, text))
     if not text.isascii():
         for found in re.finditer(_ORDINARY, text):
-            shown[found.start() : found.end()] = found[0]
+            if shown[found.start() - 1] == text[found.start() - 1]:
+                shown[found.start() : found.end()] = found[0]
         if any(mark in text for mark in _DIRECTION_MARKS) and any(map(_is_right_to_left, text)):
             shown = [raw if raw in _DIRECTION_MARKS else each for raw, each in zip(text, shown, strict=True)]
     return shown

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 
 from cli.shop import Shop, stock
 from dura.cli import main as dura_main
@@ -109,7 +109,8 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
             leftover.unlink()
         ends[ended.code] += 1
 
-    fuzz()
+    # Few random words are the name of an application.
+    (example(["no_such_module:app"])(fuzz) if name == "worker" else fuzz)()
     count("command lines of dura", ends.total())
     assert set(ends) > {2}, ends
 

@@ -20,7 +20,7 @@ from dura.store.operations.claim import ClaimRequest
 from dura.workers import threads
 from dura.workers.signals import SignalCounter
 from dura.workers.worker import Worker
-from support.stores import Address, commits, files_beside, lock_out, plain
+from support.stores import Address, commits, files_beside, lock_out, plain, rows
 from support.waiting import wait_until
 from workers.options import options_of
 
@@ -177,6 +177,7 @@ def test_an_idle_pool_beats_its_heartbeat_and_writes_nothing(
     heartbeat = Heartbeat(clock=lambda: float(next(ticks)))
     pool({}, poll_interval=0.02, heartbeat=heartbeat)
     other = DurableEngine(path)
+    wait_until(lambda: rows(path, "SELECT 1 FROM dura_pools"))
     before = commits(other)
     start = next(ticks)
     wait_until(lambda: heartbeat._latest > start + 20)

@@ -179,7 +179,9 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
         view="failures",
         filter=_error_filter(failures),
         tasks=tasks,
-        advice=_REQUEUE,
+        advice="correct the cause, and requeue them to undo the rest"
+        if kind is Kind.UNDO_FAILED
+        else _REQUEUE,
     )
 
 

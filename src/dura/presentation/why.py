@@ -134,7 +134,7 @@ def predicate(reason: Reason, now: datetime) -> Cell:
         case Cause.NOT_TAKEN:
             return cell(f"has been due{since}, but {not_taken(reason)}", "bold red")
         case Cause.CANNOT_RUN:
-            return cell(f"no worker can run: {cannot_run(reason)}", "bold red")
+            return cell(f"cannot be run by any worker: {cannot_run(reason)}", "bold red")
         case Cause.DEADLOCK:
             return cell(f"a deadlock{f', until a timeout in {left}' if left else ''}", "bold red")
         case Cause.KEY | Cause.QUEUE_LIMIT | Cause.WORKERS_BUSY | Cause.LOOP | Cause.CHILDREN | Cause.TASK:

@@ -29,7 +29,7 @@ class Cause(StrEnum):
     QUESTION = "question"
     UNKNOWN = "unknown"
 
-    # These need an operator.
+    # These need an operator, unless another worker takes over.
     PAUSED = "paused"
     HUNG = "hung"
     BLOCKED_LOOP = "blocked_loop"
