@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from dura_tui.demo import DemoStore, history, store
+from support.stores import rows
 from support.waiting import wait_until
 
 
@@ -112,6 +113,12 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
     complaints = Complaints()
     threads, log = set(threading.enumerate()), logging.getLogger("dura")
     with DemoStore() as demo:
+        # A step that ends after the move waits for its store without end. Only the one that hangs in the printer may run.
+        for (queue,) in rows(demo.path, "SELECT DISTINCT queue FROM tasks"):
+            store.app.engine.pause_queue(queue)
+        wait_until(
+            lambda: not rows(demo.path, "SELECT 1 FROM runs WHERE state = 'running' AND queue != 'labels'")
+        )
         moved = Path(demo.path).parent.rename(folder / "moved")
         log.addHandler(complaints)
         wait_until(lambda: len(complaints.messages) > 1)

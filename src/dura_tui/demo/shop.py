@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, Literal, get_args
 
-from dura import Context, Cron, Dura, Limit, Step
+from dura import Context, Cron, Dura, Limit, Step, WorkflowSuspended
 
 app: Final = Dura("shop.db")
 """`DemoStore` lets it use the demo's store."""
@@ -31,6 +31,10 @@ _CHUNK_ROWS: Final = 250
 
 Supplier = Literal["Nordlicht", "Bergmann & Co", "Atelier 9", "Harbour Goods"]
 SUPPLIERS: Final[tuple[Supplier, ...]] = get_args(Supplier)
+
+
+class DemoClosedError(WorkflowSuspended):
+    """The demo is being closed. As no failure of a step, it does not wait to be stored, which a moved store would never allow."""
 
 
 @dataclass
@@ -134,7 +138,7 @@ def send_to_printer(order: str) -> str:
     printer, world.jammed_printer = world.jammed_printer, None
     if printer is not None:
         printer.recv(64)
-        raise ConnectionError("the printer has closed the connection")
+        raise DemoClosedError("the demo was closed")
     work(1.5)
     return f"label of {order}"
 

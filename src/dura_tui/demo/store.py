@@ -19,7 +19,7 @@ from typing import Final, Self
 from dura import DurableEngine, EngineError
 from dura_tui.demo import history, second_server, shop, warehouse
 from dura_tui.demo.feeder import Feeder
-from dura_tui.demo.shop import app, world
+from dura_tui.demo.shop import DemoClosedError, app, world
 
 logger = logging.getLogger("dura.demo")
 
@@ -32,10 +32,6 @@ _SEED: Final = 2026
 
 _PHOTOS: Final = 30
 """They keep all workers busy until the second server has started, and leave it some work."""
-
-
-class DemoClosedError(Exception):
-    """The demo is being closed; what a task is doing need not be finished."""
 
 
 class DemoStore:
