@@ -15,6 +15,7 @@ from dura.presentation.why import sentence
 from monitor import incidents
 from monitor.incidents import HEALTHY, INCIDENTS, Shop
 from support.pools import hurry
+from support.stores import rows
 from support.waiting import wait_until
 
 ROUNDS = 10 if "DURA_TEST_SOAK" in os.environ else 2
@@ -107,3 +108,16 @@ def test_a_failed_family_alarms_until_its_root_is_acknowledged(shop):
     assert sum(problem.tasks for problem in alarms(shop.problems()) if problem.kind == "failed") == 5
     shop.engine.acknowledge_task(root, actor="ann")
     assert alarms(shop.problems()) == []
+
+
+def test_a_child_that_fails_after_its_parent_was_acknowledged_alarms_again(shop):
+    root = shop.spawn("import_strictly")
+    wait_until(lambda: shop.engine.get_task(root).state == "failed")
+    shop.engine.acknowledge_task(root, actor="ann")
+    shop.clock.advance(1)
+    [(child,), _] = rows(
+        shop.path, "SELECT task_id FROM tasks WHERE task_name = 'parse' AND state = 'failed'"
+    )
+    shop.engine.requeue_task(child)
+    shop.settle()
+    assert [(problem.kind, problem.tasks) for problem in shop.problems()] == [("failed", 1)]

@@ -1,7 +1,7 @@
 """Failed tasks that nobody has dealt with.
 
 A failure is dealt with if an operator has acknowledged it, or if the task's parent is responsible for it: the parent still waits
-for its group, or has received the failure and gone on, as after `try_map`. The child of a failed parent shares its fate.
+for its group, or has received the failure and gone on, as after `try_map`. If the parent has failed after it, they share their fate.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 from dura.clock import add_seconds
 from dura.records import OpenFailures
 from dura.reserved import CHILDREN_ENDED
-from dura.states import OutcomeKind, State
+from dura.states import OutcomeKind
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
@@ -27,6 +27,8 @@ _BURST_SECONDS: Final = 300.0
 _MOST: Final = 2_000
 
 _PARENT_STATE: Final = "(SELECT p.state FROM tasks p WHERE p.task_id = t.parent_id)"
+
+_FAILED_WITH_IT: Final = "(SELECT p.task_id FROM tasks p WHERE p.task_id = t.parent_id AND +p.state = 'failed' AND +p.terminal_at >= t.terminal_at)"
 
 _HANDLED: Final = f"""
     t.parent_id IS NOT NULL AND COALESCE({_PARENT_STATE}, 'failed') != 'failed' AND (
@@ -46,7 +48,7 @@ def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
         order = "t.terminal_at IS NOT NULL ORDER BY t.rowid"
     rows = tx.rows(
         with_fragments(f"""
-        SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, {_PARENT_STATE} AS parent_state, {ERROR} AS type, {MESSAGE} AS message
+        SELECT t.task_id, t.task_name, t.terminal_at, {_FAILED_WITH_IT} AS failed_parent, {ERROR} AS type, {MESSAGE} AS message
         FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.last_attempt_run FROM tasks t
               WHERE t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run
               AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
@@ -64,11 +66,11 @@ def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
 
 
 def _without_excused_children(rows: Sequence[Row]) -> list[Row]:
-    """Leave out those whose parents have failed too, and were dealt with. A parent that ended first may be too old to be here."""
+    """Leave out those whose parents have failed after them, and were dealt with."""
     kept = list(rows)
     while True:
         ids = {row["task_id"] for row in kept}
-        rest = [row for row in kept if row["parent_state"] != State.FAILED or row["parent_id"] in ids]
+        rest = [row for row in kept if row["failed_parent"] is None or row["failed_parent"] in ids]
         if len(rest) == len(kept):
             return kept
         kept = rest
