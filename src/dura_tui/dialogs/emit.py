@@ -15,6 +15,7 @@ from textual.suggester import SuggestFromList
 from textual.widget import Widget
 from textual.widgets import Input
 
+from dura.letters import contains
 from dura.presentation.cells import Cell, cell
 from dura.presentation.printing import lines
 from dura.records import AwaitedEvent, EventRow, PayloadTemplate, Snapshot, Waiter, Want
@@ -197,7 +198,7 @@ class EmitDialog(ActionDialog):
         self._from.update(lines([self._payload_label()]))
         if self.selection is not None:
             return
-        names = [name for name in self._awaited if self._event_name.lower() in name.lower()]
+        names = [name for name in self._awaited if contains(name, self._event_name)]
         text = Text(no_wrap=True, overflow="ellipsis")
         if names and names != [self._event_name]:
             text.append("awaited, ↓ chooses: ", "bright_black")

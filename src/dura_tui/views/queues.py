@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from dura.display import printable
+from dura.letters import contains
 from dura.presentation.lists.queues import QUEUES
 from dura.records import QueueRow, TaskQuery
 from dura_tui.views.filtered import FilteredView
@@ -28,8 +29,7 @@ class QueuesView(FilteredView[QueueRow]):
     def draw(self, now: datetime) -> None:
         if self.snapshot is None:
             return
-        part = (self.text or "").lower()
-        found = [row for row in self.snapshot.queues if part in row.queue.lower()]
+        found = [row for row in self.snapshot.queues if contains(row.queue, self.text or "")]
         # By the number of digits: queues that are nearly equal do not change places with every task.
         found.sort(key=lambda row: (-len(str(row.ready)) if row.ready else 0, row.queue))
         self.show_records(self.in_order(found), now)

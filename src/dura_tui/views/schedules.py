@@ -9,6 +9,7 @@ from textual.app import ComposeResult
 
 from dura.display import printable
 from dura.filters import quoted
+from dura.letters import contains
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import ScheduleRow
 from dura.reserved import schedule_key
@@ -40,7 +41,7 @@ class SchedulesView(FilteredView[ScheduleRow]):
 
     def draw(self, now: datetime) -> None:
         if self.snapshot is not None:
-            found = [row for row in self.snapshot.schedules if (self.text or "").lower() in row.name.lower()]
+            found = [row for row in self.snapshot.schedules if contains(row.name, self.text or "")]
             self.show_records(self.in_order(found), now)
             self.draw_caption(len(found))
             self.cursor_moved(self.table)

@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import plural, printable
+from dura.letters import contains
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.workers import (
     PRESENCES,
@@ -43,8 +44,8 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
     def draw(self, now: datetime) -> None:
         if self.snapshot is None:
             return
-        part, context = (self.text or "").lower(), CellContext(self.snapshot, now)
-        found = [worker for worker in self.snapshot.workers if part in worker.worker_id.lower()]
+        part, context = self.text or "", CellContext(self.snapshot, now)
+        found = [worker for worker in self.snapshot.workers if contains(worker.worker_id, part)]
         found.sort(key=_need)
         rows: list[Row[WorkerRow | Lease | LostRun]] = []
         for worker in self.in_order(found):
