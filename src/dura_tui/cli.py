@@ -189,6 +189,8 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
                 print()
             once.print_lists(snapshot, view, alarms.problems)
         sys.stdout.flush()
+        if why := once.why_empty(snapshot, view, options.filter or ""):
+            _say(f"note: {'; '.join(why)}")
         hidden, printed = hidden or snapshot.hidden, True
     if hidden:
         print(f"dura-tui: {MARK} stands for what may be secret; --reveal shows it", file=sys.stderr)

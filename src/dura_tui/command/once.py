@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from dura.filters import parse
+from dura.filters import parse, why_nothing
 from dura.presentation.documents import problem_document, status_document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILURE_GROUPS
@@ -64,6 +64,14 @@ def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
     if want.tasks is not None and sort:
         want = replace(want, tasks=replace(want.tasks, sort=sort))
     return with_verdict(together(want_all(_BESIDE_OVERVIEW, 20), want)) if view == "overview" else want
+
+
+def why_empty(snapshot: Snapshot, view: str | None, line: str) -> tuple[str, ...]:
+    """If a filter that `want_for` has accepted finds nothing: what `why_nothing` says about it."""
+    filtered = VIEW_FILTERS.get(view or "")
+    if filtered is None or _tables(view)[0].records(snapshot):
+        return ()
+    return why_nothing(parse(line, filtered.fields), filtered.fields)
 
 
 def as_document(

@@ -214,7 +214,7 @@ class MainScreen(Screen[None]):
         else:
             if self._has_left_list:
                 text.append("has left the list  ", "bold yellow")
-            text.append(self.view.describe(), "bright_black")
+            text.append(self.view.describe() or self.view.describe_empty(), "bright_black")
         self._status.put(text)
 
     def report(self, outcome: Outcome) -> None:

@@ -146,7 +146,7 @@ VIEW_SPECS: Final = (
                 "parent",
             ),
             _OF_A_TASK,
-            "name:import_* error:timeout -state:failed",
+            "error:timeout acknowledged:no",
         ),
         rank=1,
         always_used=True,

@@ -14,7 +14,7 @@ from textual.app import ComposeResult
 from textual.widgets import Input
 
 from dura.display import printable
-from dura.filters import FIELDS, parse, texts, to_line
+from dura.filters import FIELDS, parse, texts, to_line, why_nothing
 from dura.presentation.cells import FAINT
 from dura.presentation.table import CellContext, Column, Table
 from dura.records import AuditPage, AuditQuery, Condition, Snapshot, TaskPage, TaskQuery, Want
@@ -190,10 +190,16 @@ class FilteredView(View, Generic[Record]):
             nothing = "Nothing matches the filter."
             if self.stopped_early:
                 nothing = f"Nothing found: {self._stopped_text}."
+            elif why := why_nothing(self.where, self.filtered.fields):
+                nothing = f"Nothing found: {printable(why[0])}."
             keys = [self._hidden(0), f"{self._key('back')} clears the filter."]
             self.table.empty = f"{nothing} {'; '.join(filter(None, keys))}"
         super().show(snapshot, now)
         self._box.know_more()
+
+    def describe_empty(self) -> str:
+        is_empty = self.snapshot is not None and not self.table.row_count
+        return "".join(why_nothing(self.where, self.filtered.fields)[1:]) if is_empty else ""
 
     def draw(self, now: datetime) -> None:
         if self.snapshot is not None:

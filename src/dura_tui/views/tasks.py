@@ -6,7 +6,6 @@ from datetime import datetime
 from typing import Final
 
 from dura.display import printable
-from dura.filters import why_nothing
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
 from dura.presentation.parameters import Differences
@@ -62,8 +61,6 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         page = self.page
         if isinstance(page, TaskPage):
             assert self.snapshot is not None
-            if not page.tasks and (why := why_nothing(self.where)):
-                self.table.empty = f"Nothing found: {printable(why[0])}."
             self._differences.compare(page.tasks)
             table = tasks_with(self._differences, _NARROW_NAME if self.size.width < _NARROW else None)
             show_records(self.table, table, page.tasks, CellContext(self.snapshot, now))
@@ -115,7 +112,7 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     def describe(self) -> str:
         task = self.table.record
         if task is None:
-            return "".join(why_nothing(self.where)[1:]) if self.page else ""
+            return ""
         if task.next_retry is not None:
             return f"waits for {plain(retry_wait(task.next_retry))}  task {printable(task.task_id)}"
         key = f"  key {task.idempotency_key}" if task.idempotency_key else ""

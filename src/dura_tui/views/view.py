@@ -192,6 +192,10 @@ class View(Vertical):
         """Whether there is a question, and this operator may answer it."""
         return question is not None and dura_app(self).operator.why_read_only is None
 
+    def describe_empty(self) -> str:
+        """Advice for the status line if a filter has found nothing."""
+        return ""
+
     def describe(self) -> str:
         """What is under the cursor, with its full ids, for the status line."""
         return ""
