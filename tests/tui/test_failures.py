@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from textual.widgets import Static
 
-from dura import DurableEngine
+from dura import Context, DurableEngine, GiveUp
 from dura.actions import perform as performing
 from dura.filters import parse
 from dura.monitor import Monitor
@@ -21,6 +21,7 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.views.failures import _conditions
+from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address, rows
@@ -37,6 +38,7 @@ from tui.harness import (
     text,
     unbroken,
     until,
+    view,
 )
 
 
@@ -124,6 +126,45 @@ def test_the_failed_step_is_the_one_that_the_reason_names(
         page = monitor.snapshot(Want(tasks=TaskQuery(where=where))).tasks
     assert page is not None
     assert [(row.task_id, row.steps_done) for row in page.tasks] == [(task, 1)]
+
+
+@pytest.mark.parametrize(("steps", "place"), [(["flight"], "after flight"), ([], "before any step")])
+def test_an_undo_step_is_not_the_place_of_a_failure(
+    steps: list[str], place: str, path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    def book(ctx: Context) -> None:
+        for step in steps:
+            ctx.step(step, int)
+        ctx.on_failure("refund", lambda: clock.advance(1))
+        raise GiveUp("no room")
+
+    task, _ = stalled.begin(engine, book)
+    assert ("refund",) in rows(path, "SELECT checkpoint_name FROM checkpoints")
+    [group] = groups(path, clock, "step").groups
+    assert (group.key, group.tasks) == (f"book {place}", 1)
+    with Monitor(path, clock=clock) as monitor:
+        page = monitor.snapshot(Want(tasks=TaskQuery(where=tuple(_conditions(group))))).tasks
+    assert page is not None
+    assert [row.task_id for row in page.tasks] == [task]
+
+
+async def test_failures_are_filtered_by_their_end_and_by_acknowledgement(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.acknowledge_task(fail(engine, "SeenError"))
+    fail(engine, "OldError")
+    clock.advance(7200)
+    fail(engine, "NewError")
+    async with running(path, clock) as pilot:
+        await pilot.press("7")
+        for line, keys in {
+            "acknowledged:yes": {"SeenError"},
+            "acknowledged:no": {"OldError", "NewError"},
+            "ended<1h": {"NewError"},
+            "ended>1h acknowledged:no": {"OldError"},
+        }.items():
+            view(pilot).set_filter(line)
+            await until(pilot, lambda keys=keys: set(table(pilot).keys) == keys)
 
 
 def test_steps_that_a_later_attempt_finished_do_not_move_an_earlier_failure(

@@ -117,11 +117,24 @@ class Differences:
             pieces += [(printable(f"{', ' if pieces else ''}{label}"), FAINT), (printable(text), "cyan")]
         return tuple(pieces)
 
+    def suffix(self, task: Listed, beside: str | None = None) -> Cell:
+        """A space and the one parameter that tells most tasks apart, for lists whose other columns need the room.
+
+        It is empty if none differs, or if the text `beside`, which the row shows anyway, has its value.
+        """
+        differing = self.cell(task) if self.tell_apart(task) else ()
+        return ((" ", ""), *differing[:2]) if differing and not is_told_by(beside, differing) else ()
+
 
 @lru_cache(2)
 def differences_in(context: CellContext, records: Callable[[Snapshot], Sequence[Listed]]) -> Differences:
     """The differences among the rows that are being drawn. A cell may call it: they are compared only once."""
     return Differences(records(context.snapshot))
+
+
+def is_told_by(text: str | None, params: Cell) -> bool:
+    """Whether the first value of `Differences.cell` is a word of this text, as `ord_17` is of the key `charge:ord_17`."""
+    return bool(text and params and re.search(rf"(?<![^\W_]){re.escape(params[1][0])}(?![^\W_])", text))
 
 
 def _without_prefix(text: str, prefix: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, TypeVar
 
 R = TypeVar("R")
@@ -72,6 +72,8 @@ class FailureInfo:
     failure_reason: Any
     reason_text: str | None = None
     """The reason as it is stored: JSON text."""
+    params: str | None = field(default=None, compare=False)
+    """In a snapshot of a monitor, as `TaskRow.params`. `recent_failures` does not read them."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -315,6 +315,8 @@ class Lease:
     progress: Progress | None = None
     """What the function has reported; None if it reports nothing."""
     in_progress: tuple[StepInProgress, ...] = ()
+    params: str | None = None
+    """As `TaskRow.params`; None among the leases of a worker."""
 
     @property
     def fails_at_expiry(self) -> bool:
@@ -350,6 +352,8 @@ class Sleeper:
     """Whether it has begun, and goes on after its backoff. Otherwise a backoff follows a failed run."""
     next_retry: StepRetry | None = None
     """The step that it calls again then, also after a failed run."""
+    params: str | None = None
+    """As `TaskRow.params`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from dura.display import printable
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id, text
 from dura.presentation.text import NOTHING, ago, at_least, compact, failure
-from dura.records import FailureGroup, FailureInfo, Want
+from dura.records import FailureGroup, FailureInfo, Snapshot, Want
 
 
 def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
@@ -88,6 +89,20 @@ def _failed_at(failed: FailureInfo, context: CellContext) -> Cell:
     return cell(ago(moment, context.now), FAINT)
 
 
+class _Task(NamedTuple):
+    name: str
+    params: str | None
+
+
+def _tasks(snapshot: Snapshot) -> list[_Task]:
+    return [_Task(failed.task_name, failed.params) for failed in snapshot.failures]
+
+
+def _task(failed: FailureInfo, context: CellContext) -> Cell:
+    task = _Task(failed.task_name, failed.params)
+    return ((printable(task.name), ""), *differences_in(context, _tasks).suffix(task))
+
+
 FAILED_ATTEMPTS: Final[Table[FailureInfo]] = Table(
     title="Latest failed attempts",
     want=lambda limit, _: Want(failures=limit),
@@ -97,7 +112,7 @@ FAILED_ATTEMPTS: Final[Table[FailureInfo]] = Table(
     empty="No attempt has failed.",
     columns=(
         Column("FAILED", 7, _failed_at, right=True),
-        text("TASK", "task_name"),
+        Column("TASK", 0, _task),
         task_id(100),
         attempt(60),
         Column("REASON", 0, lambda row, _: cell(failure(row.reason_text), "red")),

@@ -8,6 +8,7 @@ from dura.display import folded, of_limit, plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.journal import percent
+from dura.presentation.parameters import differences_in
 from dura.presentation.steps import in_progress, retry_wait
 from dura.presentation.table import (
     CellContext,
@@ -31,7 +32,10 @@ def _expires_in(lease: Lease, context: CellContext) -> Cell:
 def _task(lease: Lease, context: CellContext) -> Cell:
     done = ((f"  {percent(lease.progress)}", "cyan"),) if lease.progress is not None else ()
     step = in_progress(lease.in_progress, context.now)
-    return ((printable(lease.name), ""), *done, *((("  ", ""), *step) if step else ()))
+    # The parameter comes last, so that a narrow screen cuts it and not the step.
+    params = differences_in(context, LEASES.records).suffix(lease)
+    gap = ((" ", ""),) if params and (done or step) else ()
+    return ((printable(lease.name), ""), *done, *((("  ", ""), *step) if step else ()), *gap, *params)
 
 
 def _reclaims(lease: Lease, _: CellContext) -> Cell:
@@ -75,7 +79,7 @@ LEASES: Final[Table[Lease]] = Table(
         attempt(90),
         Column(
             "LOST",
-            4,
+            6,
             _reclaims,
             min_width=90,
             right=True,
@@ -90,6 +94,11 @@ LEASES: Final[Table[Lease]] = Table(
 
 def _due_in(sleeper: Sleeper, context: CellContext) -> Cell:
     return cells.due_countdown(sleeper.due_at, context.now)
+
+
+def _sleeping_task(sleeper: Sleeper, context: CellContext) -> Cell:
+    params = differences_in(context, SLEEPING.records).suffix(sleeper, beside=sleeper.event_name)
+    return ((printable(sleeper.name), ""), *params)
 
 
 def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
@@ -136,7 +145,7 @@ SLEEPING: Final[Table[Sleeper]] = Table(
         Column(
             "CAUSE", 10, lambda row, _: cells.cause(row.cause, row.event_name), sort="cause", sort_key="cause"
         ),
-        text("TASK", "name", min_width=50, sort="name"),
+        Column("TASK", 0, _sleeping_task, min_width=50, sort="name", sort_key="name"),
         task_id(100),
         text("QUEUE", "queue", 14, min_width=120, sort="queue"),
         attempt(90),
@@ -183,6 +192,13 @@ def _question_or_event(approval: Approval, _: CellContext) -> Cell:
     return (("? ", "bold yellow"), (folded(question.text), "bold"), (whom, FAINT))
 
 
+def _waiting_task(approval: Approval, context: CellContext) -> Cell:
+    """A question says itself what it is about, and needs the room."""
+    differences = differences_in(context, APPROVALS.records)
+    params = () if approval.question else differences.suffix(approval, beside=approval.event_name)
+    return ((printable(approval.name), ""), *params)
+
+
 def _want_approvals(limit: int, where: tuple[Condition, ...]) -> Want:
     on_tasks = tuple(condition for condition in where if condition.field != "text")
     return Want(approvals=limit, events_like=free_text(where), where=on_tasks)
@@ -207,7 +223,7 @@ APPROVALS: Final[Table[Approval]] = Table(
     columns=(
         Column("EXPIRES IN", 11, expiry_cell, sort="due", sort_key="timeout_at"),
         Column("WAITS FOR", 0, _question_or_event, sort="event", sort_key="event_name"),
-        text("TASK", "name", min_width=62, sort="name"),
+        Column("TASK", 0, _waiting_task, min_width=62, sort="name", sort_key="name"),
         task_id(100),
         text("STEP", "step_name", 14, min_width=90, sort="step"),
         text("QUEUE", "queue", 12, min_width=140, sort="queue"),

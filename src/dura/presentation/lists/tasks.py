@@ -10,7 +10,7 @@ from dura.display import plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.journal import in_list
-from dura.presentation.parameters import Differences, differences_in
+from dura.presentation.parameters import Differences, differences_in, is_told_by
 from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
 from dura.presentation.text import NOTHING, ago, compact, is_limit, is_poll
@@ -94,19 +94,19 @@ def task_cell(task: TaskRow, differences: Differences, *, longest_name: int | No
     Args:
         task: The task.
         differences: Those of the list.
-        longest_name: To how many characters the name is cut if its tasks differ in their parameters.
+        longest_name: To how many characters the name is cut to make room for parameters that differ.
     """
     name, key, differ = (
         printable(task.name),
         printable(task.idempotency_key or ""),
         differences.tell_apart(task),
     )
-    if differ and longest_name and len(name) > longest_name:
-        name = f"{name[: longest_name // 3]}…{name[longest_name // 3 + 1 - longest_name :]}"
     shown_key = cell(f" {key}", FAINT) if key else ()
     params = differences.cell(task) if differ or not key else ()
-    if not params:
+    if not params or is_told_by(key, params):
         return ((name, ""), *shown_key)
+    if differ and longest_name and len(name) > longest_name:
+        name = f"{name[: longest_name // 3]}…{name[longest_name // 3 + 1 - longest_name :]}"
     if len(key) > _SHORT_KEY:
         return ((f"{name} ", ""), *params, *shown_key)
     # The last piece is cut in its middle, which would join parts of two values.

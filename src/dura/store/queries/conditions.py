@@ -45,6 +45,15 @@ ACKNOWLEDGED: Final = "(t.state = 'failed' AND COALESCE(t.acknowledged_run = t.l
 IS_STEP: Final = f"NOT {has_kind(NOT_STEPS)}"
 """Whether a row of `checkpoints` is a finished step."""
 
+IS_UNDO_STEP: Final = """
+    CASE WHEN t.state = 'failed' AND t.ending IS NOT NULL AND json_valid(t.owed) THEN (
+        CASE WHEN json_type(t.owed, '$.steps') = 'array' THEN
+            {step} IN (SELECT u.value FROM json_each(json_extract(t.owed, '$.steps')) u)
+        ELSE FALSE END)
+    ELSE FALSE END
+"""
+"""Whether the task `t` has failed, and has called a step after its error, to undo another."""
+
 STEPS_DONE: Final = f"""(
     (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id)
     - (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id AND kind IS NOT NULL
@@ -92,13 +101,15 @@ _STEP: Final = f"""
               AND (+w.event_name = x.wake_event OR (x.wake_event IN {SEVERAL_EVENTS} AND {IS_STEP_WAIT})) LIMIT 1),
              (SELECT a.step_name FROM step_attempts a WHERE a.task_id = t.task_id AND a.step_name != '' AND a.reason IS NOT NULL
               AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND a.step_name IN (c.checkpoint_name, c.was) LIMIT 1) IS NULL LIMIT 1),
-             (SELECT c.checkpoint_name FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_STEP} AND c.updated_at = (
-                  SELECT MAX(l.updated_at) FROM (SELECT updated_at FROM checkpoints k WHERE k.task_id = t.task_id AND {IS_STEP} LIMIT 200) l)
+             (SELECT c.checkpoint_name FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_STEP}
+              AND NOT {IS_UNDO_STEP.format(step="c.checkpoint_name")} AND c.updated_at = (
+                  SELECT MAX(l.updated_at) FROM (SELECT updated_at FROM checkpoints k WHERE k.task_id = t.task_id AND {IS_STEP}
+                                                 AND NOT {IS_UNDO_STEP.format(step="k.checkpoint_name")} LIMIT 200) l)
               LIMIT 1))
     END
 """  # noqa: S608 - constants
 """The task's current step: the one that it failed in, if the reason names it, or the first declared one that has not finished; without a declaration, the one that it waits in or retries, else
-the one that finished last."""
+the one that finished last, which for a failed task is never an undo step."""
 
 _EVENT: Final = f"""
     (SELECT CASE WHEN x.wake_event IN {SEVERAL_EVENTS} THEN (

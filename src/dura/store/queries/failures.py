@@ -13,7 +13,8 @@ from typing import Any, Final
 from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, SeenTask
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
-from dura.store.queries.conditions import IS_STEP, NAMED_STEP, matches
+from dura.store.queries.conditions import IS_STEP, IS_UNDO_STEP, NAMED_STEP, matches
+from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.read_transaction import (
     OutOfTimeError,
     ReadTransaction,
@@ -33,16 +34,19 @@ NO_TYPE: Final = "no type"
 """The group of attempts whose error has no type."""
 
 
-def failures(tx: ReadTransaction, limit: int) -> tuple[FailureInfo, ...]:
+def failures(tx: ReadTransaction, limit: int, params: ParamsCache) -> tuple[FailureInfo, ...]:
     """Return the latest failed attempts, newest first."""
     rows = failed_attempts(
         tx,
         "r.run_id, r.task_id, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS task_name, r.attempt, "
-        "r.failure_reason AS reason_text",
+        "r.failure_reason AS reason_text, (SELECT t.rowid FROM tasks t WHERE t.task_id = r.task_id) AS seq",
         limit=limit,
         sample=_SAMPLE_1_3_0,
     )
-    return tuple(record(FailureInfo, row, failure_reason=json_of(row["reason_text"])) for row in rows)
+    return tuple(
+        record(FailureInfo, row, failure_reason=json_of(row["reason_text"]), params=text)
+        for row, text in zip(rows, params.of(tx, rows), strict=True)
+    )
 
 
 def failed_tasks(tx: ReadTransaction, key: FailureKey) -> FailedTasks:
@@ -68,10 +72,11 @@ _COLUMNS: Final = f"""
 
 _FINISHED_STEPS: Final = f"""
     (SELECT '[' || group_concat(json_array(CAST(updated_at AS TEXT), CAST(checkpoint_name AS TEXT)), ',') || ']'
-     FROM (SELECT updated_at, checkpoint_name FROM checkpoints c WHERE c.task_id = r.task_id AND {IS_STEP} LIMIT 200) c
+     FROM (SELECT updated_at, checkpoint_name FROM checkpoints c WHERE c.task_id = r.task_id AND {IS_STEP}
+           AND NOT {IS_UNDO_STEP.format(step="c.checkpoint_name")} LIMIT 200) c
      WHERE c.updated_at <= r.failed_at)
 """  # noqa: S608 - constants
-"""Time and name of the steps that had finished when the run `r` failed."""
+"""Time and name of the steps that had finished when the run `r` of the task `t` failed, without undo steps."""
 
 
 def attempts_with_tasks(

@@ -14,6 +14,7 @@ from dura.states import SleepCause
 from dura.store.core.connection import Row
 from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
+from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, progress_of, record
@@ -23,19 +24,25 @@ _PERSISTENT_DEFERRALS: Final = 4
 """After so many, about ten seconds have passed."""
 
 
-def leases(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -> tuple[Lease, ...]:
-    """Return running runs of the tasks that match, the lease that expires first at the top."""
+def leases(
+    tx: ReadTransaction, limit: int, where: Sequence[Condition] = (), params: ParamsCache | None = None
+) -> tuple[Lease, ...]:
+    """Return running runs of the tasks that match, the lease that expires first at the top.
+
+    Their parameters are read only if `params` is given.
+    """
     matching, values = matches(tx, where)
     rows = tx.rows(
         f"""
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, t.max_attempts, r.reclaims, t.max_reclaims,
                r.claim_token, COALESCE(r.claimed_by, '') AS worker_id, r.started_at, r.claim_expires_at AS expires_at,
-               r.deferrals, r.progress, r.activity, MAX(r.started_at, MIN(r.available_at, :now)) AS held_since
+               r.deferrals, r.progress, r.activity, MAX(r.started_at, MIN(r.available_at, :now)) AS held_since, t.rowid AS seq
         FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'running' AND {matching} ORDER BY r.claim_expires_at LIMIT :limit
         """,  # noqa: S608 - the conditions bind their values
         values | {"limit": limit, "now": tx.now},
     )
+    texts = params.of(tx, rows) if params else [None] * len(rows)
     return tuple(
         record(
             Lease,
@@ -43,8 +50,9 @@ def leases(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -> 
             held_exact=_is_first_claim(row),
             progress=progress_of(row["progress"]),
             in_progress=steps_in_progress(row["activity"], row["claim_token"]),
+            params=text,
         )
-        for row in rows
+        for row, text in zip(rows, texts, strict=True)
     )
 
 
@@ -58,13 +66,15 @@ def _is_first_claim(row: Row) -> bool:
     return not row["reclaims"] and not row["deferrals"] and row["held_since"] == row["started_at"]
 
 
-def sleepers(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -> tuple[Sleeper, ...]:
+def sleepers(
+    tx: ReadTransaction, limit: int, where: Sequence[Condition], params: ParamsCache
+) -> tuple[Sleeper, ...]:
     """Return sleeping runs of the tasks that match, the one that is due first at the top, those without a due time last."""
     matching, values = matches(tx, where)
     rows = tx.rows(
         f"""
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, COALESCE(r.sleep_cause, :delay) AS cause,
-               r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit, {RESUMES_AT},
+               r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit, {RESUMES_AT}, t.rowid AS seq,
                t.terminal_at IS NOT NULL OR COALESCE(t.last_attempt_run, '') != r.run_id AS stray,
                (SELECT w.step_name FROM waits w WHERE w.run_id = r.run_id AND +w.event_name = r.wake_event LIMIT 1)
                    AS step_name
@@ -84,8 +94,9 @@ def sleepers(tx: ReadTransaction, limit: int, where: Sequence[Condition] = ()) -
             next_retry=retries.get(row["task_id"]),
             question=asked.get(row["wake_event"]),
             remaining=remaining(tx, row["task_id"], row["wake_event"]),
+            params=text,
         )
-        for row in rows
+        for row, text in zip(rows, params.of(tx, rows), strict=True)
     )
 
 

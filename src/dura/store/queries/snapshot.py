@@ -60,9 +60,9 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         if mark is not None:
             parts["moved"], parts["copy_stage"] = mark.what, mark.stage
     if want.leases:
-        read("leases", leases, want.leases, want.where)
+        read("leases", leases, want.leases, want.where, totals.params)
     if want.sleepers:
-        read("sleepers", sleepers, want.sleepers, want.where)
+        read("sleepers", sleepers, want.sleepers, want.where, totals.params)
     # The reasons of tasks depend on the pools, the workers and the queues.
     reasons = want.holdups or want.task_id is not None
     if want.deferred or reasons:
@@ -89,7 +89,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.template is not None:
         read("template", payload_template, want.template)
     if want.failures:
-        read("failures", failures, want.failures)
+        read("failures", failures, want.failures, totals.params)
     if want.failure_groups is not None:
         read("failure_groups", failure_groups, want.failure_groups, want.where)
     if want.failed_tasks is not None:

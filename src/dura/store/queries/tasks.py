@@ -76,7 +76,7 @@ class StepTotals:
         self._totals: dict[str, int | None] = {}
         self._read_at: datetime | None = None
         self.params = ParamsCache()
-        """The other thing that `task_rows` keeps between snapshots."""
+        """The other thing that lists keep between snapshots."""
 
     def of(self, tx: ReadTransaction, names: set[str]) -> dict[str, int | None]:
         """Return the number of steps by name; None if no task of that name was completed lately."""
