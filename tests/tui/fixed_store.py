@@ -21,6 +21,7 @@ from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN
 from dura.store.lifecycle.transitions import note_progress
+from dura.store.operations import pools
 from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock
@@ -252,8 +253,30 @@ def _ask(night: _Night) -> None:
     ask(night.engine, night.begin("book_trip", "web1:4711:1", queue="people"), "Which hotel?", form)
 
 
-def make(path: Path, *, asks: bool = False, schedules: bool = False, stalls: bool = False) -> None:
-    """Make the store; one in which tasks ask people or are stalled, or that has schedules, only for the pictures of that."""
+def _hold_up(night: _Night) -> None:
+    """A task that waits for the only slot of its queue, and a pool that has registered its tasks."""
+    night.at("03:11:50")
+    night.engine.limit_queue("imports", 1)
+    night.engine.spawn_task(name="import_prices", params={"file": "prices.csv"}, queue="imports")
+    form = {
+        "type": "object",
+        "properties": {"file": {"type": "string"}, "batch": {"type": "integer", "default": 500}},
+        "required": ["file"],
+    }
+    definition = {"queue": "imports", "priority": 0, "about": "Import a list of prices.", "form": form}
+    pool = pools.PoolFacts(
+        pool_id=ids.new_id(), host="batch", pid=77, version="2.0.0", lock_number=None, file=None,
+        workers='["batch:77:1", "batch:77:2"]', concurrency=None, queues='["imports"]',
+        tasks='{"import_catalog": false, "import_prices": false}', schedules="[]",
+        definitions=json.dumps({"import_prices": definition}), started_at="2026-03-02T02:12:00.000000+00:00",
+    )  # fmt: skip
+    night.engine.database.write(lambda tx: pools.register(tx, pool))
+
+
+def make(
+    path: Path, *, asks: bool = False, schedules: bool = False, stalls: bool = False, holds: bool = False
+) -> None:
+    """Make the store; one in which tasks ask people, are stalled or held up, or that has schedules, only for the pictures of that."""
     clock = ManualClock()
     clock.moment = NOW - timedelta(hours=1)
     with _same_every_time(clock):
@@ -261,6 +284,8 @@ def make(path: Path, *, asks: bool = False, schedules: bool = False, stalls: boo
         _play(night := _Night(engine, clock))
         if asks:
             _ask(night)
+        if holds:
+            _hold_up(night)
         if schedules:
             scheduled(engine)
             engine.run_schedule("nightly")

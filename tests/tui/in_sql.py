@@ -72,9 +72,9 @@ FAILED: Final = """
     FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'failed'
 """
 
-BURST: Final = f"""
+BURST: Final = """
     WITH found AS (
-             SELECT *, lag(failed_at) OVER (ORDER BY failed_at) AS earlier FROM ({FAILED}) WHERE error = ?),
+             SELECT *, lag(failed_at) OVER (ORDER BY failed_at) AS earlier FROM ({}) WHERE error = ?),
          burst AS (
              SELECT * FROM found WHERE failed_at >= (
                  SELECT max(failed_at) FROM found WHERE earlier IS NULL OR julianday(failed_at) - julianday(earlier) > 300 / 86400.0))
@@ -82,7 +82,7 @@ BURST: Final = f"""
            (SELECT message FROM burst ORDER BY failed_at DESC, run_id DESC LIMIT 1), (SELECT count(*) FROM found)
     FROM burst
 """
-"""The latest attempts that failed with an error, each less than five minutes after the one before."""
+"""Of the attempts that a query finds, the latest that failed with an error, each less than five minutes after the one before."""
 
 
 def tabs(store: Store) -> str:
@@ -139,32 +139,60 @@ def overview(store: Store) -> Lines:
         ],
         "changes": changes,
         "workers": workers(store, hourly=False)["LiveTable"],
-        "status": problems,
     }
 
 
 def _failing(store: Store) -> tuple[list[str], list[str]]:
-    """The lines about what fails now and what failed earlier, and those about errors that are new."""
-    problems, new, earlier = [], [], ""
-    for error, failed in store.all(f"SELECT error, sum(is_last) FROM ({FAILED}) GROUP BY 1"):
-        [(since, latest, tasks, attempts, names, messages, message, all_attempts)] = store.all(BURST, error)
+    """The lines about what fails now, what failed earlier today and what is retried, and those about errors that are new."""
+    problems, new, earlier, errors = [], [], [], set()
+    for (error,) in store.all(f"SELECT DISTINCT error FROM ({FAILED})"):
+        [(since, _, _, attempts, names, _, _, all_attempts)] = store.all(BURST.format(FAILED), error)
         if attempts == all_attempts:
             new.append(f"{store.ago(since)} first {error} of {names}")
-        lasted, said = (
-            store.ago(since),
-            f"all {error}: {message}" if messages == 1 else f"all {error} ({message})",
+    for (error,) in store.all(f"SELECT DISTINCT error FROM ({_open(store)})"):
+        [(since, latest, tasks, _, names, messages, message, _)] = store.all(
+            BURST.format(_open(store)), error
         )
+        if _is_cut(store):  # Then the counters have the whole burst.
+            [(since, _, tasks, *_)] = store.all(BURST.format(FAILED), error)
+        lasted = store.ago(since)
+        said = f"all {error}: {message}" if messages == 1 else f"all {error} ({message})"
         if latest <= store.before(60):
             lasted = f"{store.ago(since, latest)}, the last {store.ago(latest)} ago"
         if latest <= store.before(900):
-            earlier = f"{plural(failed, 'task')} failed earlier, the last {store.ago(latest)} ago, {error}"
+            since = store.before(0)
         elif tasks == 1:
             problems.append(f"{names}: 1 failed {store.ago(latest)} ago, {error}: {message}")
-        elif tasks:
+        else:
             problems.append(f"{names}: {tasks:,} failed in {lasted}, {said}")
-        elif attempts >= 10:
-            problems.append(f"{names}: {attempts:,} attempts failed in {lasted} and are tried again, {said}")
-    return [*problems, earlier], new
+        if before := store.all(
+            f"SELECT failed_at FROM ({_open(store)}) WHERE error = ? AND failed_at < ?", error, since
+        ):
+            earlier += [at for (at,) in before]
+            errors.add(error)
+    if earlier:
+        problems.append(
+            f"{'at least ' * _is_cut(store)}{len(earlier):,} tasks failed earlier, the last {store.ago(max(earlier))} ago, {', '.join(sorted(errors))}"
+        )
+    retried = f"""
+        SELECT t.task_name AS name, f.error, f.message FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run
+        JOIN runs x ON x.task_id = t.task_id JOIN ({FAILED}) f ON f.run_id = x.run_id WHERE r.sleep_cause = 'backoff'
+    """
+    # The line has the error of any one of them.
+    for name, error, message in store.all(f"SELECT DISTINCT * FROM ({retried})"):
+        tasks = store.one(f"SELECT count(*) FROM ({retried}) WHERE name = ?", name)
+        if tasks >= 10:
+            problems.append(f"{name}: {tasks:,} tasks wait to be tried again, {error}: {message}")
+    return problems, new
+
+
+def _open(store: Store) -> str:
+    """The last attempts of the latest 2,000 tasks that have failed within a day."""
+    return f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at >= '{store.before(86_400)}' ORDER BY failed_at DESC LIMIT 2000"
+
+
+def _is_cut(store: Store) -> bool:
+    return bool(store.one(f"SELECT count(*) = 2000 FROM ({_open(store)})"))
 
 
 PERIODS: Final = {
@@ -436,5 +464,5 @@ def audit(store: Store) -> Lines:
     return {
         "caption": [f"{len(found)} entries"],
         "LiveTable": lines,
-        "status": [f"{at[:19].replace('T', ' ')} {action} {target} by ann, because {reason}"],
+        "status": [f"{at[:19].replace('T', ' ')} UTC {action} {target} by ann, because {reason}"],
     }

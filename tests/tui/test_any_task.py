@@ -8,6 +8,7 @@ import types
 import warnings
 from dataclasses import fields, is_dataclass, replace
 from datetime import UTC, datetime, timedelta
+from enum import Enum
 from functools import cache
 from pathlib import Path
 from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
@@ -155,8 +156,11 @@ def of_hint(name: str, hint: Any) -> st.SearchStrategy[Any]:
         item = get_args(hint)[0]
         if name == "where":
             return st.just(())
-        held = st.lists(of_hint("", item), max_size=3)
+        items = MOMENTS.filter(bool) if item is datetime else of_hint("", item)
+        held = st.lists(items, min_size=int(name == "chain"), max_size=3)
         return held.map(told_apart) if is_dataclass(item) else held.map(tuple)
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        return st.sampled_from(hint)
     if is_dataclass(hint):
         assert isinstance(hint, type)
         return st.just(WAYS[hint]) if hint in WAYS else any_of(hint)

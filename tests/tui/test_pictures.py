@@ -100,7 +100,13 @@ STEPS: Final = (
     Scene("detail-abandoned", "escape 4", "ship_order", "enter", wide=True),
     Scene("requeue-abandoned", "R"),
 )
+POOLS: Final = (
+    Scene("detail-held-up", "4", "import_prices", "enter"),
+    Scene("start-task", "escape o"),
+    Scene("start-task-form", "p r i enter"),
+)
 _TOURS: Final = {
+    "pools": POOLS,
     "steps": STEPS,
     "views": VIEWS,
     "dialogs": DIALOGS,
@@ -215,6 +221,7 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("questions", (200, 50), THEMES[:1]),
         ("steps", (80, 24), THEMES[:1]),
         ("steps", (200, 50), THEMES[:1]),
+        ("pools", (80, 24), THEMES[:1]),
         ("schedules", (80, 24), THEMES[:1]),
         ("schedules", (200, 50), THEMES[:1]),
     ],
@@ -228,6 +235,7 @@ async def test_every_view_and_dialog_looks_as_it_did(
         asks=tour == "questions",
         schedules=tour == "schedules",
         stalls=tour == "steps",
+        holds=tour == "pools",
     )
     walks = {theme: await walk(path, _TOURS[tour], theme, size) for theme in themes}
     pictures = {

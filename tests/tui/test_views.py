@@ -408,7 +408,7 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
 
 
 async def test_help_lists_every_key(path: Address, shop: Shop, clock: ManualClock) -> None:
-    async with running(path, clock, size=(110, 100)) as pilot:
+    async with running(path, clock, size=(110, 70 + len(KEYS))) as pilot:
         await pilot.press("question_mark")
         await says(pilot, *(key.help for key in KEYS), "● ", "running", "sleeps: backoff")
 
