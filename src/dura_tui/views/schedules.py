@@ -46,6 +46,9 @@ class SchedulesView(FilteredView[ScheduleRow]):
             self.draw_caption(len(found))
             self.cursor_moved(self.table)
 
+    def on_resize(self) -> None:
+        self.draw_again()  # The details are wrapped for the width.
+
     def cursor_moved(self, table: LiveTable[ScheduleRow]) -> None:
         about = facts(table.record) if table.record else []
         lines = [message_text(self.size.width, fact, "", most_lines=3) for fact in about]
