@@ -152,14 +152,14 @@ def _failures(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:
     """For example `import_catalog: 3,000 failed in 4m, all KeyError: 'unit_price_net'`."""
-    error, tasks, capped = (
-        printable(failures.latest_error) or "no error was given",
-        failures.tasks,
-        failures.capped,
-    )
-    for group in snapshot.failure_groups.groups if capped and snapshot.failure_groups else ():
-        if group.key == failures.error_type and group.burst.tasks > tasks:
-            tasks, capped = group.burst.tasks, group.burst.capped
+    error = printable(failures.latest_error) or "no error was given"
+    # Of more than were read, the counters know the number.
+    for group in snapshot.failure_groups.groups if failures.capped and snapshot.failure_groups else ():
+        if group.key == failures.error_type and group.burst.tasks > failures.tasks:
+            failures = replace(
+                failures, tasks=group.burst.tasks, capped=group.burst.capped, first_at=group.burst.since
+            )
+    tasks, capped = failures.tasks, failures.capped
     kind, severity, weight = Kind.FAILED, Severity.WARNING, 350 if tasks == 1 else 500 + min(tasks, 300)
     if failures.error_type == "UndoFailed":
         kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
