@@ -41,9 +41,10 @@ class Shop:
         async def block(ctx: AsyncContext, hangs: str = "") -> None:
             call_gateway(hangs)
 
-        @app.task(name="fetch")
-        async def fetch(ctx: AsyncContext) -> None:
-            await ctx.step("get", asyncio.sleep, 0)
+        @app.task(name="nap")
+        async def nap(ctx: AsyncContext, seconds: float, times: int) -> None:
+            for _ in range(times):
+                await asyncio.sleep(seconds)
 
         @app.task(name="approve")
         def approve(ctx: Context) -> None:
@@ -153,7 +154,7 @@ class Shop:
             blocked = any(pool.blocked for pool in seen.pools)
             return all(
                 blocked
-                if lease.name in ("block", "fetch")
+                if lease.name == "block"
                 else lease.progress and lease.progress.at == self.clock()
                 if lease.name == "export"
                 else lease.in_progress and lease.in_progress[0].stack

@@ -91,7 +91,7 @@ def test_a_chain_leads_through_keys_and_children_to_the_line_of_code(shop, path,
     wait_until(lambda: shop.engine.get_task(waiting[-1]).state == "completed")
     assert alarms(shop.problems()) == []
     assert dura(["why", str(path), waiting[-1]]) == 0
-    assert " is completed" in capsys.readouterr().out
+    assert " ago: completed" in capsys.readouterr().out
 
 
 def test_cancelling_the_task_that_the_verdict_names_ends_a_deadlock(shop):
@@ -121,3 +121,54 @@ def test_a_child_that_fails_after_its_parent_was_acknowledged_alarms_again(shop)
     shop.engine.requeue_task(child)
     shop.settle()
     assert [(problem.kind, problem.tasks) for problem in shop.problems()] == [("failed", 1)]
+
+
+def test_a_loop_stays_blocked_after_the_task_that_blocks_it_was_cancelled(shop):
+    blocker = shop.spawn("block", "once")
+    shop.settle(running=1)
+    shop.let_time_pass()
+    shop.engine.cancel_task(blocker, undo=False)
+    [problem] = shop.problems()
+    assert (problem.kind, problem.severity) == ("blocked_loop", "critical")
+    other = shop.spawn("block")
+    shop.settle(running=1)
+    [problem] = shop.problems()
+    assert re.fullmatch(r"the event loop of \S+ is blocked: 20m in incidents.py.*", plain(problem.text))
+    assert shop.why(other)[-1].cause == "blocked_loop"
+
+
+@pytest.mark.parametrize(("seconds", "cause"), [(86_400, "timer"), (500, "hung")])
+def test_a_sleep_of_asyncio_is_no_hang_until_it_should_have_ended(shop, seconds, cause):
+    task_id = shop.spawn("nap", seconds, 9)
+
+    def sleep_is_recorded():
+        shop.clock.advance(10)
+        step = shop.why(task_id)[-1].step
+        return step is not None and step.sleep_seconds == seconds
+
+    wait_until(sleep_is_recorded)
+    shop.clock.advance(1200)
+    # On a busy machine, a loop can seem blocked for a moment after the clock has jumped.
+    wait_until(lambda: shop.why(task_id)[-1].cause == cause)
+    wait_until(lambda: [each.kind for each in alarms(shop.problems())] == ["hung"] * (cause == "hung"))
+    shop.engine.cancel_task(task_id, undo=False)
+
+
+def test_a_queue_stands_still_half_a_minute_after_its_only_worker_got_stuck(engine, path, clock, monkeypatch):
+    hurry(monkeypatch)
+    with closing(Shop(engine, path, clock)) as shop:
+        shop.start_pool(workers=1)
+        shop.spawn("build")
+        shop.settle()
+        task_id = shop.spawn("build", "once")
+        shop.settle(running=1)
+        engine.release_task(task_id, actor="ann")
+        clock.advance(31)
+        assert shop.problems()[0].kind == "not_taken"
+
+
+def test_the_failures_of_children_come_before_those_that_they_cause(shop):
+    root = shop.spawn("parent", ["parent", "import_strictly"])
+    wait_until(lambda: shop.engine.get_task(root).state == "failed")
+    assert first_line(shop).startswith("! parse: 2 failed")
+    assert shop.engine.get_task(root).failure_reason["message"].count("tries them again") == 1

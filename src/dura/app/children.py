@@ -46,9 +46,10 @@ class Outcomes(Generic[R]):
         if not self.failures:
             return self.results
         first = self.failures[0]
+        cause = str(first).removesuffix(" `dura requeue` on this task tries them again.").removesuffix(".")
         count, total = len(self.failures), len(self.failures) + len(self.results)
         raise TaskFailed(
-            f"{count} of the {total} tasks of {name!r} did not complete. The first one: {first}. `dura requeue` on this task tries them again.",
+            f"{count} of the {total} tasks of {name!r} did not complete. The first one: {cause}. `dura requeue` on this task tries them again.",
             task_id=first.task_id, kind=first.kind, message=first.message, index=first.index,
         )  # fmt: skip
 

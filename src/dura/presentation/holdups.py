@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
@@ -12,7 +12,7 @@ from dura.presentation import why
 from dura.presentation.cells import Cell
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.text import ago, countdown, rate, worker_process
-from dura.records import Cause, Holdup, PoolRow, Snapshot
+from dura.records import Cause, Holdup, PoolRow, Snapshot, StackFrame
 
 _LATE_SECONDS: Final = 5.0
 """How long a run may wait for the first worker."""
@@ -105,6 +105,13 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
             (why.usually(end), ""),
         )
         return Severity.CRITICAL if holdup.waiting else Severity.WARNING, text, "leases", by_name
+    if end.cause is Cause.BLOCKED_LOOP and end.note:
+        return (
+            Severity.CRITICAL,
+            blocked_loop(process, end.since, end.stack, now),
+            "workers",
+            text_filter(process),
+        )
     if end.cause is Cause.BLOCKED_LOOP:
         text = (
             name,
@@ -179,6 +186,16 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     unexpected = last is None or last.presence == "gone"
     severity = Severity.CRITICAL if is_late else Severity.WARNING if unexpected else Severity.NOTICE
     return severity, (*head, (f": {need}{fate(last, now)}", "")), "queues", of_queue if end.count else ""
+
+
+def blocked_loop(process: str, since: datetime | None, stack: Sequence[StackFrame], now: datetime) -> Cell:
+    """For a loop that no running task blocks, since the task was cancelled or released meanwhile."""
+    where = ((" in ", ""), *why.where(stack)) if stack else ()
+    return (
+        (f"the event loop of {printable(process)} is blocked", "bold red"),
+        (f": {ago(since, now)}", ""),
+        *where,
+    )
 
 
 def living(snapshot: Snapshot) -> list[PoolRow]:

@@ -14,13 +14,14 @@ from typing import Final
 from dura.display import printable, size
 from dura.durations import duration
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.holdups import MOST_RETRIES, fate, holdup_problems, living
+from dura.presentation.holdups import MOST_RETRIES, blocked_loop, fate, holdup_problems, living
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.steps import tasks_waiting
 from dura.presentation.summary import settled
 from dura.presentation.takeovers import takeovers
-from dura.presentation.text import ago
+from dura.presentation.text import ago, worker_process
 from dura.records import Cause, OpenFailures, Snapshot, Want
+from dura.records.pools import BLOCKED_SECONDS
 
 QUESTIONS: Final = 50
 """How many open questions are read."""
@@ -161,6 +162,8 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
             )
     tasks, capped = failures.tasks, failures.capped
     kind, severity, weight = Kind.FAILED, Severity.WARNING, 350 if tasks == 1 else 500 + min(tasks, 300)
+    if failures.error_type == "TaskFailed":
+        weight = 340  # After the failures of the tasks that have caused it.
     if failures.error_type == "UndoFailed":
         kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
         text: Cell = (("finished steps could not be undone, ", "bold red"), (error, ""))
@@ -258,16 +261,22 @@ def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     is_known = bool(snapshot.pools) and not _has_strangers(snapshot)
     for row in snapshot.schedules:
         kind, advice = Kind.SCHEDULE_UNSERVED, "start a worker of the application that has it"
+        cause = "no running worker has it"
+        if row.name in served:
+            cause, advice = (
+                "its worker does not spawn it",
+                "restart the worker, and check who holds the write lock",
+            )
         if row.paused_at is not None:
             kind, advice = Kind.SCHEDULE_PAUSED, "resume the schedule"
             severity, what = Severity.NOTICE, f"is paused for {ago(row.paused_at, now)}"
         elif seconds_since(row.next_at, snapshot.taken_at) > _OVERDUE_SECONDS:
             severity, what = (
                 Severity.CRITICAL,
-                f"is overdue by {ago(row.next_at, now)}: no running worker has it",
+                f"is overdue by {ago(row.next_at, now)}: {cause}",
             )
         elif is_known and row.name not in served:
-            severity, what = Severity.WARNING, "will not run: no running worker has it"
+            severity, what = Severity.WARNING, f"will not run: {cause}"
         else:
             continue
         yield Problem(
@@ -283,8 +292,28 @@ def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """That the last pool has died, unless a holdup says so; and which workers have just lost runs to others."""
+    """That a loop is blocked or the last pool has died, unless a holdup says so; and which workers have just lost runs to others."""
     causes = {each.end.cause for each in snapshot.holdups}
+    told = {
+        worker_process(each.end.subject) for each in snapshot.holdups if each.end.cause is Cause.BLOCKED_LOOP
+    }
+    for pool in living(snapshot):
+        process, blocked = f"{pool.host}:{pool.pid}", pool.blocked
+        if (
+            blocked
+            and seconds_since(blocked.since, snapshot.taken_at) >= BLOCKED_SECONDS
+            and process not in told
+        ):
+            yield Problem(
+                kind=Kind.BLOCKED_LOOP,
+                severity=Severity.CRITICAL,
+                weight=820,
+                key=f"loop {process}",
+                text=blocked_loop(process, blocked.since, blocked.stack, now),
+                view="workers",
+                filter=text_filter(process),
+                advice="restart its worker",
+            )
     is_told = causes & {Cause.NO_POOL, Cause.WORKER_DIED}
     if _has_no_worker(snapshot) and snapshot.pools[0].presence == "gone" and not is_told:
         yield Problem(

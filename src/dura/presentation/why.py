@@ -24,13 +24,13 @@ _MOVING: Final = frozenset(
 
 _ADVICE: Final = {
     Cause.DEADLOCK: "cancel one task of the circle",
-    Cause.HUNG: "release the task to repeat the step; restart the worker to free its thread",
+    Cause.HUNG: "restart its worker, or release the task if another worker is free",
     Cause.BLOCKED_LOOP: "restart its worker; await the call, or make it a step, which runs on a thread",
     Cause.CRASHES: "cancel the task, and read the log of its worker",
     Cause.WORKER_DIED: "start a worker, or release the task to another one",
     Cause.LEASE_EXPIRED: "start a worker, or restart those that hang",
     Cause.NO_POOL: "start a worker that serves its queue",
-    Cause.NOT_TAKEN: "check the queues and lanes of the workers, or restart them",
+    Cause.NOT_TAKEN: "restart the workers; check their lanes, and who holds the write lock",
     Cause.CANNOT_RUN: "start a worker with code that fits, or cancel the tasks",
     Cause.PAUSED: "resume the queue",
     Cause.QUESTION: "answer the question",
@@ -120,6 +120,8 @@ def predicate(reason: Reason, now: datetime) -> Cell:
         case Cause.PAUSED:
             by = f" by {subject}" if subject else ""
             return cell(f"waits in queue {printable(reason.queue)}, paused{since}{by}", "yellow")
+        case Cause.BLOCKED_LOOP if note:
+            return cell(f"waits for the event loop of {process}, blocked{since} by {note}", "bold red")
         case Cause.BLOCKED_LOOP:
             return cell(f"has blocked the event loop of {process}{since}", "bold red")
         case Cause.CRASHES:
@@ -132,7 +134,7 @@ def predicate(reason: Reason, now: datetime) -> Cell:
         case Cause.NO_POOL:
             return cell(f"is due, but no worker serves queue {printable(reason.queue)}", "bold red")
         case Cause.NOT_TAKEN:
-            return cell(f"has been due{since}, but {not_taken(reason)}", "bold red")
+            return cell(f"has been due{since}: {not_taken(reason)}", "bold red")
         case Cause.CANNOT_RUN:
             return cell(f"cannot be run by any worker: {cannot_run(reason)}", "bold red")
         case Cause.DEADLOCK:
@@ -172,7 +174,7 @@ def usually(reason: Reason) -> str:
 def not_taken(reason: Reason) -> str:
     """That no worker takes tasks, though some could."""
     return (
-        f"none of {plural(reason.count, 'idle worker')} takes them"
+        f"{plural(reason.count, 'worker')} without a task, but none takes them"
         if reason.count
         else "no worker takes them"
     )

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Final
+
+BLOCKED_SECONDS: Final = 5.0
+"""How long an event loop may be blocked before that is a problem."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -32,6 +36,8 @@ class StepInProgress:
     stack: tuple[StackFrame, ...] = ()
     """The outermost call first; empty unless the step takes long, or an operator has asked."""
     stack_at: datetime | None = None
+    sleep_seconds: float | None = None
+    """The length of the `asyncio.sleep` that it was in then."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -15,7 +15,7 @@ from dura.clock import add_seconds
 from dura.current import CurrentClaim, ExecutingStep
 from dura.store.lifecycle.holders import stack_requests
 from dura.workers.journal import note_activity
-from dura.workers.stacks import stack_of
+from dura.workers.stacks import sleep_of, stack_of
 from dura.workers.worker import WorkerOptions
 
 _SLOW_SECONDS: Final = 1.0
@@ -129,6 +129,9 @@ class SlowSteps:
                 if request is not None or stack != step.stored.get("stack"):
                     # The clock of whoever has asked may be ahead.
                     step.stored |= {"stack": stack, "stack_at": max(now, request or "")}
+                    sleeps = sleep_of(claim.async_task if executing is None else executing.async_task)
+                    if sleeps != step.stored.get("sleeps"):
+                        step.stored["sleeps"] = sleeps
         run.answered = request or run.answered
 
     def _stack(self, claim: CurrentClaim, step: ExecutingStep | None) -> list[Any]:

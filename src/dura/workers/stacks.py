@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import linecache
+import math
 import os
 import sys
 from collections.abc import Collection, Iterable, Iterator
@@ -59,6 +60,15 @@ def stack_of(thread: int, task: asyncio.Task[Any] | None, packages: Collection[s
     frames = frames[0 if is_waiting else first :]
     outer = [each for each in frames[:-_INNERMOST] if len(frames) <= _MOST_FRAMES or _is_own(each, packages)]
     return [_stored(each, packages) for each in (outer + frames[-_INNERMOST:])[-_MOST_FRAMES:]]
+
+
+def sleep_of(task: asyncio.Task[Any] | None) -> float | None:
+    """The length in seconds of the `asyncio.sleep` that a task is in; None if it is in none."""
+    frames = [] if task is None else list(_awaiting(task))
+    if not frames or _package(frames[-1]) != "asyncio" or frames[-1].f_code.co_name != "sleep":
+        return None
+    delay = frames[-1].f_locals.get("delay")
+    return delay if isinstance(delay, int | float) and math.isfinite(delay) else None
 
 
 def frames_of(thread: int) -> list[FrameType]:

@@ -15,7 +15,8 @@ from dura.presentation import why as words
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
 from dura.presentation.text import ago
-from dura.records import Want
+from dura.records import Cause, Want
+from dura.states import State
 
 
 def _why_arguments(parser: ArgumentParser) -> None:
@@ -43,8 +44,12 @@ def why(args: Namespace) -> Exit:
     if snapshot.task is None:
         raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
     task, chain, now = snapshot.task.task, snapshot.task.why, snapshot.taken_at
-    ended = f"{printable(task.name)} {short_id(task_id)} is {task.state}, since {ago(task.ended_at, now)} ago"
+    ended = f"{printable(task.name)} {short_id(task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
     text = words.sentence(chain, now) or ((ended, ""),)
+    if task.error and (
+        task.state == State.FAILED or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)
+    ):
+        text = (*text, (f", after {printable(task.error)}", ""))
     advice = words.advice(chain[-1]) if chain else ""
     if args.json:
         facts = {"task_id": task_id, "state": task.state, "text": plain(text), "advice": advice}

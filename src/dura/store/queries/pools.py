@@ -71,6 +71,7 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
             attempts=_integer(step.get("attempts")),
             stack=_stack(step.get("stack")),
             stack_at=moment_of(step.get("stack_at")),
+            sleep_seconds=sleeps if isinstance(sleeps := step.get("sleeps"), int | float) else None,
         )
         for step in map(_object, _list(stored.get("steps")))
     )

@@ -42,6 +42,11 @@ class ReadyTasks:
         self._strangers = [
             each for each in workers if each.presence != "gone" and each.worker_id not in registered
         ]
+        self._active = {
+            each.worker_id
+            for each in workers
+            if each.last_seen and self._age(each.last_seen) < LONG_WAIT_SECONDS
+        }
         self._deferred = {each.name: each for each in deferred}
         self._by_worker: defaultdict[str, list[Reason]] = defaultdict(list)
         self._by_queue: defaultdict[str, list[Reason]] = defaultdict(list)
@@ -95,7 +100,12 @@ class ReadyTasks:
         if rooms and not idle:
             busy = replace(reason, cause=Cause.WORKERS_BUSY, count=sum(slots for slots, _ in rooms))
             return _behind(busy, [each for _, taken in rooms for each in taken])
-        stands = not (row.out_per_minute or row.running) and self._age(row.oldest_due) >= LONG_WAIT_SECONDS
+        ids = [
+            *(worker for pool in pools for worker in pool.worker_ids),
+            *(each.worker_id for each in self._strangers),
+        ]
+        moves = row.running or (row.out_per_minute and not self._active.isdisjoint(ids))
+        stands = not moves and self._age(row.oldest_due) >= LONG_WAIT_SECONDS
         if stands and all(self._age(pool.started_at) >= LATE_SECONDS for pool in pools):
             return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=idle if pools else None))
         return Wait(reason)

@@ -6,10 +6,11 @@ import json
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final
 
 from dura.records import Cause, Lease, PoolRow, Reason
+from dura.records.pools import BLOCKED_SECONDS
 from dura.states import State
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
@@ -28,7 +29,7 @@ _TIMES_THE_USUAL: Final = 3
 _WITHOUT_HISTORY_SECONDS: Final = 300.0
 """When a step hangs of which no finished one is known."""
 
-_BLOCKED_SECONDS: Final = 5.0
+_LONGEST_SLEEP: Final = 1e9
 
 _MANY_CRASHES: Final = 3
 """After how many lost workers a task is suspected of killing them."""
@@ -45,6 +46,7 @@ class RunningTasks:
         self._tx = tx
         self._pool_of = {worker: pool for pool in reversed(pools) for worker in pool.worker_ids}
         self._present = presences(tx, {lease.worker_id for lease in leases})
+        self._task_ids = {lease.task_id for lease in leases}
         self._most_crashes = max((lease.reclaims for lease in leases), default=0)
         self._completed: dict[str, list[tuple[str, datetime | None, datetime | None]]] | None = None
         self._times: dict[str, dict[str, list[float]]] = {}
@@ -74,20 +76,26 @@ class RunningTasks:
         if pool is not None and lease.name in pool.async_names and self.is_blocked(pool):
             assert pool.blocked is not None
             blocked = replace(reason, since=pool.blocked.since, stack=pool.blocked.stack)
-            if pool.blocked.task_id in (None, lease.task_id):
+            if pool.blocked.task_id == lease.task_id:
                 return Wait(replace(blocked, cause=Cause.BLOCKED_LOOP))
+            if pool.blocked.task_id not in self._task_ids:
+                return Wait(replace(blocked, cause=Cause.BLOCKED_LOOP, note="code of no running task"))
             return Wait(replace(blocked, cause=Cause.LOOP), [pool.blocked.task_id or ""])
         return Wait(self._judged(lease, reason))
 
     def is_blocked(self, pool: PoolRow) -> bool:
         """Whether the event loop of a pool has stood still for long."""
-        return pool.blocked is not None and self._age(pool.blocked.since) >= _BLOCKED_SECONDS
+        return pool.blocked is not None and self._age(pool.blocked.since) >= BLOCKED_SECONDS
 
     def _judged(self, lease: Lease, reason: Reason) -> Reason:
         """`HUNG` if the task has shown no progress for unusually long."""
         if self._age(reason.since) < _SLOW_SECONDS:
             return reason
-        name = reason.step.step_name if reason.step else ""
+        step = reason.step
+        if step and step.sleep_seconds and (left := step.sleep_seconds - self._age(step.stack_at)) > 0:
+            until = self._tx.moment + timedelta(seconds=min(left, _LONGEST_SLEEP))
+            return replace(reason, cause=Cause.TIMER, subject=step.step_name, until=until)
+        name = step.step_name if step else ""
         signs = [reason.since, lease.progress.at if lease.progress else None]
         if not name:
             signs.append(self._last_step_at(lease.task_id))
