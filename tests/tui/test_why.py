@@ -23,7 +23,7 @@ async def test_one_key_leads_from_the_first_screen_to_the_line_that_hangs(shop, 
         await pilot.press("enter")
         await says(pilot, "has been in step upload for 20m", "self.unstuck.wait(120)", "enter stack")
         await pilot.press("enter")
-        await says(pilot, "where upload was", "in call_gateway")
+        await says(pilot, "where upload was", 'ctx.step("upload", call_gateway, hangs)')
 
 
 async def test_enter_leads_from_a_task_to_the_end_of_its_chain_and_escape_back(shop, path, clock):
