@@ -189,21 +189,25 @@ def test_a_transaction_is_shown_where_it_does_not_lock_the_whole_store(
 
 
 def test_an_operator_gets_a_fresh_stack_of_a_young_step(
-    live: Dura, gate: Gate, clock: ManualClock, path: Address
+    live: Dura, clock: ManualClock, path: Address
 ) -> None:
+    barrier = threading.Barrier(2, timeout=60)
+
     @live.task
     async def job(ctx: AsyncContext) -> None:
-        gate.arrived.append(None)
-        await ctx.step("wait", gate.opened.wait, 60)
+        await ctx.step("wait", barrier.wait)
 
     job.spawn()
-    with hanging(live, gate):
-        wait_until(lambda: any(thread.name == "dura-step" for thread in threading.enumerate()))
-        for _ in range(2):
-            clock.advance(0.25)
-            rows(path, "UPDATE runs SET stack_wanted_at = ?", live.engine.database.now())
-            [step] = shown(live, lambda steps: steps and steps[0].stack_at == clock())
-            assert own_calls(step) == ["job"]
+    with live.workers(1):
+        wait_until(lambda: barrier.n_waiting)
+        try:
+            for _ in range(2):
+                clock.advance(0.25)
+                rows(path, "UPDATE runs SET stack_wanted_at = ?", live.engine.database.now())
+                [step] = shown(live, lambda steps: steps and steps[0].stack_at == clock())
+                assert own_calls(step) == ["job"]
+        finally:
+            barrier.wait()
 
 
 def test_a_blocked_loop_names_its_task_until_it_runs_again(
