@@ -13,12 +13,8 @@ from dura.presentation.cells import Cell
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.text import ago, countdown, rate, worker_process
 from dura.records import Cause, Holdup, PoolRow, Snapshot, StackFrame
-
-_LATE_SECONDS: Final = 5.0
-"""How long a run may wait for the first worker."""
-
-_LONG_WAIT_SECONDS: Final = 30.0
-"""How long a run may wait for a worker before its queue is said to fall behind."""
+from dura.records.pools import living
+from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 
 _LONG_LINE_SECONDS: Final = 300.0
 """How long a task may wait for a key before the line is mentioned."""
@@ -141,7 +137,7 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         )
         return Severity.CRITICAL, text, "leases", ""
     runs = "its run" if tasks == 1 else f"its {number(tasks)} runs"
-    others_live = any(each.presence != "gone" for each in snapshot.workers) or bool(living(snapshot))
+    others_live = any(each.presence != "gone" for each in snapshot.workers) or bool(living(snapshot.pools))
     when = f"within {countdown(end.until, now)}" if end.until and end.until > now else "now"
     then = (
         f"{runs} can be taken over {when}"
@@ -160,7 +156,7 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
 def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     end, tasks = holdup.end, number(holdup.tasks)
     queue, of_queue = (printable(end.queue), "bold"), text_filter(end.queue)
-    is_late = seconds_since(end.since, now) >= _LATE_SECONDS
+    is_late = seconds_since(end.since, now) >= LATE_SECONDS
     oldest = f"{tasks} waiting, the oldest {ago(end.since, now)}"
     if end.cause is Cause.PAUSED:
         by = f" by {printable(end.subject)}" if end.subject else ""
@@ -196,11 +192,6 @@ def blocked_loop(process: str, since: datetime | None, stack: Sequence[StackFram
         (f": {ago(since, now)}", ""),
         *where,
     )
-
-
-def living(snapshot: Snapshot) -> list[PoolRow]:
-    """The pools that are not known to have ended."""
-    return [pool for pool in snapshot.pools if pool.presence in ("alive", "unknown")]
 
 
 def fate(pool: PoolRow | None, now: datetime) -> str:
@@ -266,11 +257,11 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
     """For example `mail is falling behind: 251 waiting, the oldest 2m 47s, +40/min`."""
     first = holdup.chain[0]
     queue = next((each for each in snapshot.queues if each.queue == first.queue), None)
-    if queue is None or seconds_since(queue.oldest_due, now) < _LONG_WAIT_SECONDS:
+    if queue is None or seconds_since(queue.oldest_due, now) < LONG_WAIT_SECONDS:
         return
     growth, left = queue.in_per_minute - queue.out_per_minute, queue.drain_seconds
     severity, weight = Severity.WARNING, 400
-    is_slow = len(holdup.chain) > 1 and seconds_since(holdup.end.since, now) >= _LONG_WAIT_SECONDS
+    is_slow = len(holdup.chain) > 1 and seconds_since(holdup.end.since, now) >= LONG_WAIT_SECONDS
     if is_slow and not queue.out_per_minute and first.cause is Cause.WORKERS_BUSY:
         how, more = "waits for busy workers", ""
     elif growth > 0:

@@ -14,14 +14,15 @@ from typing import Final
 from dura.display import printable, size
 from dura.durations import duration
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.holdups import MOST_RETRIES, blocked_loop, fate, holdup_problems, living
+from dura.presentation.holdups import MOST_RETRIES, blocked_loop, fate, holdup_problems
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.steps import tasks_waiting
 from dura.presentation.summary import settled
 from dura.presentation.takeovers import takeovers
 from dura.presentation.text import ago, worker_process
 from dura.records import Cause, OpenFailures, Snapshot, Want
-from dura.records.pools import BLOCKED_SECONDS
+from dura.records.pools import BLOCKED_SECONDS, living
+from dura.records.rows import strangers
 
 QUESTIONS: Final = 50
 """How many open questions are read."""
@@ -257,8 +258,8 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A line for each schedule that is paused, or that no worker serves."""
-    served = {name for pool in living(snapshot) for name in pool.schedules}
-    is_known = bool(snapshot.pools) and not _has_strangers(snapshot)
+    served = {name for pool in living(snapshot.pools) for name in pool.schedules}
+    is_known = bool(snapshot.pools) and not strangers(snapshot.workers, snapshot.pools)
     for row in snapshot.schedules:
         kind, advice = Kind.SCHEDULE_UNSERVED, "start a worker of the application that has it"
         cause = "no running worker has it"
@@ -297,7 +298,7 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     told = {
         worker_process(each.end.subject) for each in snapshot.holdups if each.end.cause is Cause.BLOCKED_LOOP
     }
-    for pool in living(snapshot):
+    for pool in living(snapshot.pools):
         process, blocked = f"{pool.host}:{pool.pid}", pool.blocked
         if (
             blocked
@@ -339,13 +340,11 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _has_no_worker(snapshot: Snapshot) -> bool:
-    return bool(snapshot.pools) and not living(snapshot) and not _has_strangers(snapshot)
-
-
-def _has_strangers(snapshot: Snapshot) -> bool:
-    """Whether workers that have not registered may be alive."""
-    registered = {worker for pool in snapshot.pools for worker in pool.worker_ids}
-    return any(each.presence != "gone" and each.worker_id not in registered for each in snapshot.workers)
+    return (
+        bool(snapshot.pools)
+        and not living(snapshot.pools)
+        and not strangers(snapshot.workers, snapshot.pools)
+    )
 
 
 def _retries(snapshot: Snapshot) -> Iterator[Problem]:

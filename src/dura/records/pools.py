@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
@@ -78,6 +79,11 @@ class PoolRow:
     def serves(self, queue: str) -> bool:
         """Whether it takes the tasks of a queue."""
         return self.queues is None or queue in self.queues
+
+
+def living(pools: Iterable[PoolRow]) -> list[PoolRow]:
+    """The pools that are not known to have ended."""
+    return [pool for pool in pools if pool.presence in ("alive", "unknown")]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

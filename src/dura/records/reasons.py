@@ -5,8 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
+from typing import Final
 
 from dura.records.pools import StackFrame, StepInProgress
+
+LATE_SECONDS: Final = 5.0
+"""How long an expired lease may wait for the next claim, and any run for the first worker."""
+
+LONG_WAIT_SECONDS: Final = 30.0
+"""How long a run may wait for a worker before its queue is said to fall behind."""
 
 
 class Cause(StrEnum):

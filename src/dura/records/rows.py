@@ -6,10 +6,11 @@ long one is cut and ends with `…`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from dura.records.pools import StepInProgress
+from dura.records.pools import PoolRow, StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
 from dura.records.reasons import Reason
@@ -402,6 +403,12 @@ class WorkerRow:
     last_seen: datetime | None
     sampled: bool
     """Whether `completed` and `failed` are lower bounds: at most 2,000 rows of each kind are read."""
+
+
+def strangers(workers: Iterable[WorkerRow], pools: Iterable[PoolRow]) -> list[WorkerRow]:
+    """The workers that have not registered, and may be alive."""
+    registered = {worker for pool in pools for worker in pool.worker_ids}
+    return [each for each in workers if each.presence != "gone" and each.worker_id not in registered]
 
 
 # --- events -----------------------------------------------------------------------------------------------------------

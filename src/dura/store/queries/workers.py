@@ -9,6 +9,7 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.records import Lease, LostRun, PoolRow, WorkerRow
+from dura.records.pools import living
 from dura.states import State
 from dura.store.queries.pools import pools
 from dura.store.queries.presence import presences
@@ -81,7 +82,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
 
 def _current(registered: Sequence[PoolRow]) -> Iterator[PoolRow]:
     """The pools that have not ended, and the last one for each choice of queues that none of those has."""
-    running = [pool for pool in registered if pool.presence in ("alive", "unknown")]
+    running = living(registered)
     yield from running
     served = {pool.queues for pool in running}
     for pool in registered:

@@ -6,14 +6,13 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Final
 
 from dura.records import Cause, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
+from dura.records.pools import living
+from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
+from dura.records.rows import strangers
 from dura.store.queries.why.chains import Wait, rank
-from dura.store.queries.why.running import LATE_SECONDS, RunningTasks
-
-LONG_WAIT_SECONDS: Final = 30.0
-"""How long a run may wait for a worker before its queue is said to fall behind."""
+from dura.store.queries.why.running import RunningTasks
 
 
 class ReadyTasks:
@@ -37,11 +36,8 @@ class ReadyTasks:
         self._now, self._running = now, running
         self._queues = {queue.queue: queue for queue in queues}
         self._pools = pools
-        self._living = [pool for pool in pools if pool.presence in ("alive", "unknown")]
-        registered = {worker for pool in pools for worker in pool.worker_ids}
-        self._strangers = [
-            each for each in workers if each.presence != "gone" and each.worker_id not in registered
-        ]
+        self._living = living(pools)
+        self._strangers = strangers(workers, pools)
         self._active = {
             each.worker_id
             for each in workers

@@ -11,14 +11,12 @@ from typing import Final
 
 from dura.records import Cause, Lease, PoolRow, Reason
 from dura.records.pools import BLOCKED_SECONDS
+from dura.records.reasons import LATE_SECONDS
 from dura.states import State
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.why.chains import Wait
-
-LATE_SECONDS: Final = 5.0
-"""How long an expired lease may wait for the next claim, and any run for the first worker."""
 
 _SLOW_SECONDS: Final = 60.0
 """No step hangs before this time."""
