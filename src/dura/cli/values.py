@@ -59,9 +59,14 @@ def age(value: str, *, bare_seconds: bool = False) -> float:
         raise argparse.ArgumentTypeError(str(error)) from error
 
 
+def short_duration(value: str) -> float:
+    """A duration in seconds, where a number without a unit is seconds."""
+    return age(value, bare_seconds=True)
+
+
 def extension(value: str) -> float:
     """How long to extend a lease, in seconds."""
-    seconds = age(value, bare_seconds=True)
+    seconds = short_duration(value)
     if not seconds:
         raise argparse.ArgumentTypeError("it must be longer than 0 seconds")
     return seconds
@@ -69,7 +74,7 @@ def extension(value: str) -> float:
 
 def lock_timeout(value: str) -> float:
     """How long to wait for other writers, in seconds."""
-    seconds = age(value, bare_seconds=True)
+    seconds = short_duration(value)
     if seconds > _LONGEST_LOCK_TIMEOUT:
         raise argparse.ArgumentTypeError(f"{value!r} is longer than 24d, the longest possible wait")
     return seconds

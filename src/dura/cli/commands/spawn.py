@@ -45,10 +45,6 @@ def _priority(value: str) -> int:
         raise ArgumentTypeError(f"{value!r} is not a whole number") from error
 
 
-def _delay(value: str) -> float:
-    return values.age(value, bare_seconds=True)
-
-
 def _shared_arguments(parser: ArgumentParser, default: str) -> None:
     arguments.add(parser, "assignments", "PARAM=VALUE", "a parameter; text needs no quotes", nargs="*")
     given = parser.add_mutually_exclusive_group()
@@ -57,7 +53,9 @@ def _shared_arguments(parser: ArgumentParser, default: str) -> None:
     arguments.add(parser, "--key", "KEY", "idempotency key: if a task has it, no other is spawned")
     arguments.add(parser, "--queue", "QUEUE", f"default: {default}")
     arguments.add(parser, "--priority", "N", f"higher ones start first (default: {default})", _priority)
-    arguments.add(parser, "--delay", "DURATION", "how long before it may start, for example 15m", _delay)
+    arguments.add(
+        parser, "--delay", "DURATION", "how long before it may start, for example 15m", values.short_duration
+    )
     help_text = "do not check the name and the parameters against what pools have registered"
     parser.add_argument("--force", action="store_true", help=help_text)
 

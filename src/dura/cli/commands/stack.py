@@ -27,15 +27,10 @@ from dura.states import State
 _POLL_SECONDS: Final = 0.1
 
 
-def _seconds(value: str) -> float:
-    return values.age(value, bare_seconds=True)
-
-
 def _arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "id", "ID", "a running task: at least 4 characters of its id")
-    arguments.add(
-        parser, "--wait", "DURATION", "how long to wait for the answer (default 5s)", _seconds, default=5.0
-    )
+    help_text = "how long to wait for the answer (default 5s)"
+    arguments.add(parser, "--wait", "DURATION", help_text, values.short_duration, default=5.0)
     arguments.reveal(parser)
     arguments.operator(parser)
 

@@ -8,7 +8,6 @@ import os
 import sys
 import traceback
 from argparse import ArgumentParser, Namespace
-from functools import partial
 from typing import TYPE_CHECKING
 
 from dura.cli import arguments, values
@@ -42,9 +41,7 @@ def _worker_arguments(parser: ArgumentParser) -> None:
     help_text = "processes to spread the workers over, for tasks that compute in Python (default 1)"
     arguments.add(parser, "--processes", "N", help_text, values.count, default=1)
     help_text = "how long running tasks may take to finish after Ctrl-C or SIGTERM (default 10s)"
-    arguments.add(
-        parser, "--grace", "DURATION", help_text, partial(values.age, bare_seconds=True), default=10.0
-    )
+    arguments.add(parser, "--grace", "DURATION", help_text, values.short_duration, default=10.0)
 
 
 @command(
