@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from dura.app.handle import failure_of
 from dura.app.matching import match_items
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from dura.app.task import Task
 
 R = TypeVar("R")
+
+_ADVICE: Final = " `dura requeue` on this task tries them again."
 
 
 class Outcomes(Generic[R]):
@@ -46,10 +48,10 @@ class Outcomes(Generic[R]):
         if not self.failures:
             return self.results
         first = self.failures[0]
-        cause = str(first).removesuffix(" `dura requeue` on this task tries them again.").removesuffix(".")
+        cause = str(first).removesuffix(_ADVICE).removesuffix(".")
         count, total = len(self.failures), len(self.failures) + len(self.results)
         raise TaskFailed(
-            f"{count} of the {total} tasks of {name!r} did not complete. The first one: {cause}. `dura requeue` on this task tries them again.",
+            f"{count} of the {total} tasks of {name!r} did not complete. The first one: {cause}.{_ADVICE}",
             task_id=first.task_id, kind=first.kind, message=first.message, index=first.index,
         )  # fmt: skip
 
