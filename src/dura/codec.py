@@ -75,11 +75,6 @@ def _encode(value: Any, dumped: bool) -> str:
     return text
 
 
-def encode_ascii(value: Any) -> str:
-    """Encode a value as JSON in ASCII, as older rows have it: with escapes for all other characters."""
-    return _ascii_encoder.encode(value)
-
-
 def _fits_utf8(text: str) -> bool:
     try:
         text.encode()
