@@ -2,7 +2,7 @@ r"""Finds text in any letter case, in any script.
 
 Neither database can do that by itself: both fold only ASCII letters, and neither knows that `ö`, `o` with a combining mark and
 JSON's `\u00f6` are the same. So what is searched for becomes a regular expression with all spellings of each letter, in the
-syntax that Python and PostgreSQL share. Whoever runs it must ignore the case of ASCII letters.
+syntax that Python and PostgreSQL share. The match must ignore the case of ASCII letters.
 """
 
 from __future__ import annotations

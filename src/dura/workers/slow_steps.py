@@ -127,7 +127,7 @@ class SlowSteps:
                     return  # The thread has gone on to something else.
                 step.stack_age = next_stack_age(elapsed - began)
                 if request is not None or stack != step.stored.get("stack"):
-                    # The clock of whoever has asked may be ahead.
+                    # The requester's clock may be ahead.
                     step.stored |= {"stack": stack, "stack_at": max(now, request or "")}
                     sleeps = sleep_of(claim.async_task if executing is None else executing.async_task)
                     if sleeps != step.stored.get("sleeps"):

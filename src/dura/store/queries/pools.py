@@ -18,7 +18,7 @@ from dura.store.queries.local_processes import process_presence
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, record
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
-"""Locks are no part of a transaction, and the parts of a snapshot must agree on who is alive."""
+"""Locks can change during a transaction, but all parts of a snapshot must agree on which pools are alive."""
 
 
 def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
