@@ -1,0 +1,1 @@
+"""Integrations with other packages. Each is an extra, and uses only the public names of dura."""
