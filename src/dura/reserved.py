@@ -32,6 +32,8 @@ class StateNamespace(StrEnum):
     """The number of tasks by queue, name and state."""
     HISTORY = "dura.history"
     """Completed tasks and failed attempts that cleanup has removed, by hour."""
+    NOTICES = "dura.notices"
+    """The tasks to spawn when a task of some name fails or asks a question."""
     PAUSED = "dura.paused"
     """Paused queues."""
     REMOVALS = "dura.removals"
@@ -64,6 +66,12 @@ CHILDREN_ENDED: Final = "dura.children:"
 LIMIT_EVENT: Final = "dura.limit:"
 """The prefix of a wait for a place under a limit, whose key follows."""
 
+RATE_EVENT: Final = "dura.rate:"
+"""The prefix of a wait for a turn under a rate limit, whose key follows. Nothing emits it."""
+
+RATE_STEP: Final = "dura.rate"
+"""The step in which a task waits for its own rate limit, before its function begins."""
+
 ANY_EVENT: Final = "dura.any"
 """What a run sleeps on that has several waits, each of which wakes it."""
 
@@ -81,6 +89,7 @@ class WaitKind(StrEnum):
     TASK = "task"
     CHILDREN = "children"
     LIMIT = "limit"
+    RATE = "rate"
     SEVERAL = "several"
 
 
@@ -89,7 +98,7 @@ class WaitTarget(NamedTuple):
 
     kind: WaitKind
     subject: str
-    """The application's event, the id of the question or task, the step that has spawned the children, or the limit's key; else empty."""
+    """The application's event, the id of the question or task, the step that has spawned the children, or the key of the limit or rate; else empty."""
 
 
 _KINDS: Final = {
@@ -99,6 +108,7 @@ _KINDS: Final = {
     ENDED: WaitKind.TASK,
     CHILDREN_ENDED: WaitKind.CHILDREN,
     LIMIT_EVENT: WaitKind.LIMIT,
+    RATE_EVENT: WaitKind.RATE,
     ANY_EVENT: WaitKind.SEVERAL,
     ALL_EVENTS: WaitKind.SEVERAL,
 }
@@ -130,6 +140,12 @@ RESERVED_STEPS: Final = (AWAITED, LIMIT_STEP)
 FAILURE_KEY: Final = "dura.failed"
 GROUP_KEY: Final = "dura.group"
 """The keys in the JSON of two kinds of outcomes. An application's results may have them too."""
+
+NOTICE_OF: Final = "dura.notice_of"
+"""The key in a task's metadata for the id of the task whose failure or question it reports. Tasks that have it cause no notices."""
+
+DEBOUNCE_LOCK: Final = "dura.debounce:"
+"""The prefix of the names by which a server locks the keys of debounced tasks."""
 
 STATE_LOCK: Final = "dura.state:"
 """The prefix of the names by which a server locks namespaces and keys of the state."""
