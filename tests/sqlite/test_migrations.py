@@ -49,6 +49,10 @@ ADDED = {
         *(("runs", "activity"), ("runs", "stack_wanted_at"), ("tasks", "acknowledged_run")),
         *(("checkpoints", "microseconds"), ("step_attempts", "allowed")),
     ),
+    10: (
+        *(("tasks", "meta"), ("checkpoints", "params"), ("waits", "rate")),
+        *(("tasks", "debounce_key"), ("tasks", "debounce_until"), ("tasks", "debounce_spawns")),
+    ),
 }
 """Columns by the version that has added them."""
 
@@ -115,6 +119,9 @@ def take_back(path: Path, version: int) -> None:
             store.execute("DROP INDEX checkpoints_kind")
         if version < 9:
             store.execute("DROP TABLE dura_pools")
+        if version < 10:
+            store.execute("DROP INDEX tasks_debounced")
+            store.execute("DROP TABLE dura_rate_slots")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")
         if version < 8:

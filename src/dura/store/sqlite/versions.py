@@ -82,6 +82,7 @@ _ADDED: Final = {
     6: ("tasks", "parent_id"),
     7: ("checkpoints", "kind"),
     8: ("runs", "activity"),
+    9: ("tasks", "meta"),
 }
 """By version: a table and a column of it that the next version has added."""
 
@@ -133,7 +134,7 @@ def has_application_tables(connection: sqlite3.Connection) -> bool:
     return bool(
         own_tables(connection)
         - views
-        - {*COLUMNS_1_3_0, "failure_counts", "step_attempts", "dura_pools", FENCE_TABLE}
+        - {*COLUMNS_1_3_0, "failure_counts", "step_attempts", "dura_pools", "dura_rate_slots", FENCE_TABLE}
     )
 
 
