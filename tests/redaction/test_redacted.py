@@ -154,6 +154,7 @@ def seen_records() -> dict[str, type]:
         for name, kind in inspect.getmembers(dura.records, inspect.isclass)
         if name
         not in ("ClaimedTask", "Emitted", "Finding", "OpenQuestion", "TaskInfo", "TaskRef", *ASKED, *WORDS)
+        and name not in ("AttemptInfo", "FullTaskInfo")
         and not name.endswith("Query")
     }
 

@@ -8,7 +8,7 @@ from dura.codec import encode
 from dura.errors import GiveUp, StepFailed
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
-from dura.workers.executor import describe, users_part
+from dura.workers.executor import class_of, describe, users_part
 
 
 class UndoFailed(Exception):  # noqa: N818 - named as it is shown
@@ -25,6 +25,9 @@ def failure(task: ClaimedTask, error: BaseException, facts: dict[str, Any], **ho
     if isinstance(error, StepFailed):
         # The error inside the step says more than `StepFailed`.
         reason |= {"type": error.kind, "message": error.message, "step": error.step}
+        del reason["class"]
+        if (cause := error.__cause__) is not None and type(cause).__name__ == error.kind:
+            reason |= class_of(cause)
     elif isinstance(error, UndoFailed):
         reason |= error.facts
     return Settlement.of(

@@ -59,12 +59,14 @@ from dura.records.snapshot import (
 )
 from dura.records.state import ON_TASKS, AuditRow, NamespaceRow, StateRow
 from dura.records.steps import AbandonedStep, CheckpointRow, RetryingTasks, StepRetry, UndoStatus
+from dura.records.task_info import AttemptInfo, FullTaskInfo
 
 __all__ = [
     "ON_TASKS",
     "TASK_SORTS",
     "AbandonedStep",
     "Approval",
+    "AttemptInfo",
     "AttemptRow",
     "AuditPage",
     "AuditQuery",
@@ -89,6 +91,7 @@ __all__ = [
     "FailureKey",
     "Family",
     "Finding",
+    "FullTaskInfo",
     "Holdup",
     "KeyLimit",
     "KnownWords",

@@ -34,6 +34,8 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
 from dura.store.operations.insisting import is_outage
+from dura.store.operations.task_info import is_last_attempt
+from dura.workers import django_connections
 from dura.workers.journal import write_journals
 
 logger = logger_of("dura.workers")
@@ -105,12 +107,14 @@ def run_handler(
         try:
             try:
                 claim.enter(executing, engine.database.stopwatch())
+                django_connections.renew()
                 result = copy_context().run(handler, engine, task)
             finally:
                 claim.leave(executing)
                 if os.getpid() != process:
                     # This copy of the worker would settle its parent's run, and then claim more.
                     _end_child(sys.exc_info()[1])
+                django_connections.renew()
             if claim.ended:
                 _report_swallowed(claim)
                 return None
@@ -126,11 +130,11 @@ def run_handler(
             return _failure(task, {"type": "WorkflowSuspended", "message": message})
         except KeyboardInterrupt as interrupt:
             if threading.current_thread() is not threading.main_thread():
-                return failed(claim, interrupt)
+                return failed(claim, interrupt, may_read=True)
             give_back_runs(engine, [task], GIVE_BACK_SECONDS)
             raise
         except BaseException as error:  # noqa: BLE001 - whatever a handler raises fails its attempt, not the worker
-            return failed(claim, error)
+            return failed(claim, error, may_read=True)
 
 
 def give_back_runs(engine: DurableEngine, tasks: Sequence[ClaimedTask], patience: float) -> None:
@@ -190,8 +194,11 @@ def _report_swallowed(claim: CurrentClaim) -> None:
         )
 
 
-def failed(claim: CurrentClaim, error: BaseException) -> Settlement | None:
-    """The outcome of a run whose handler has raised an exception; None if its claim has ended."""
+def failed(claim: CurrentClaim, error: BaseException, *, may_read: bool = False) -> Settlement | None:
+    """The outcome of a run whose handler has raised an exception; None if its claim has ended.
+
+    A final failure is logged as an error. `may_read`: whether the thread may wait for the store, to learn if the attempt was the last.
+    """
     task = claim.task
     if claim.ended:
         _report_swallowed(claim)
@@ -201,14 +208,22 @@ def failed(claim: CurrentClaim, error: BaseException) -> Settlement | None:
             "%s: task %s was interrupted, and keeps its attempt: %s", task.name, task.task_id, error
         )
         return Settlement.of(task, interrupted=True)
+    # The next attempt could not read or store the value either, and would only repeat the effects of the handler.
+    retryable = not isinstance(error, DamagedValue | NotStorable)
     if isinstance(error, NO_LONGER_HELD):
         logger.info("%s: task %s stopped: %s", task.name, task.task_id, error)
     else:
-        logger.warning(
-            "%s: attempt %d of task %s failed", task.name, task.attempt, task.task_id, exc_info=error
-        )
-    # The next attempt could not read or store the value either, and would only repeat the effects of the handler.
-    return _failure(task, describe(error), retryable=not isinstance(error, DamagedValue | NotStorable))
+        log = logger.error if not retryable or (may_read and _is_last_attempt(claim)) else logger.warning
+        log("%s: attempt %d of task %s failed", task.name, task.attempt, task.task_id, exc_info=error)
+    return _failure(task, describe(error), retryable=retryable)
+
+
+def _is_last_attempt(claim: CurrentClaim) -> bool:
+    database = cast("DurableEngine", claim.engine).database
+    try:
+        return database.read(lambda connection: is_last_attempt(connection, claim.task.task_id))
+    except StoreError:
+        return False
 
 
 def _failure(task: ClaimedTask, reason: dict[str, str], *, retryable: bool = True) -> Settlement:
@@ -229,14 +244,31 @@ def users_part(error: BaseException) -> tuple[type[BaseException], BaseException
 
 
 def describe(error: BaseException) -> dict[str, str]:
-    """Return the reason that an exception gives for a failed attempt: its type, message and traceback, both of bounded length."""
+    """Return the reason that an exception gives for a failed attempt: its type and class, and its message and traceback, both of bounded length."""
     return {
         "type": type(error).__name__,
         "message": _described(lambda: str(error), "message", _LONGEST_MESSAGE),
         "traceback": _described(
             lambda: "".join(traceback.format_exception(*users_part(error))), "traceback", _LONGEST_TRACEBACK
         ),
-    }
+    } | class_of(error)
+
+
+def class_of(error: BaseException) -> dict[str, str]:
+    """The field `class` of a reason: the path by which the exception's class can be imported. Built-in ones need none.
+
+    A class that is defined in a function or in another class is represented by its nearest base class that is not.
+    """
+    kind = next(filter(_is_importable, type(error).__mro__), BaseException)
+    if kind is type(error) and kind.__module__ == "builtins":
+        return {}
+    # In the processes of a pool, the main module has another name.
+    return {"class": f"{kind.__module__.replace('__mp_main__', '__main__')}.{kind.__qualname__}"}
+
+
+def _is_importable(kind: type) -> bool:
+    module = sys.modules.get(str(kind.__module__))
+    return issubclass(kind, BaseException) and getattr(module, "__dict__", {}).get(kind.__qualname__) is kind
 
 
 def _described(describe: Callable[[], str], what: str, longest: int) -> str:

@@ -1,0 +1,159 @@
+"""Renews and closes Django's database connections on the threads that run an application's code.
+
+Django keeps one connection per thread and database, and looks after them only when a request begins or ends. Without this module,
+a connection that the server has closed would fail every later task of its thread, and each thread that ends would leave one open.
+
+Django is never imported here, no function raises, and a connection inside `atomic()` is left alone.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from threading import get_ident
+from typing import Any, Final, ParamSpec, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
+
+from dura.log import logger_of
+
+logger = logger_of("dura.workers")
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_exempt_threads: Final[list[int]] = []
+
+_inherited: Final[list[object]] = []
+"""The driver's connections that this process has from the one that forked it. Closing one would end the parent's session."""
+
+_runs: Final[WeakKeyDictionary[object, WeakSet[Any]]] = WeakKeyDictionary()
+"""By event loop: the asyncio tasks that execute runs."""
+
+_queued: Final[dict[Callable[[], None], Future[None]]] = {}
+"""The latest call of each function on asgiref's thread."""
+
+
+def renew() -> None:
+    """Close this thread's connections that are broken or older than `CONN_MAX_AGE`, as Django does around a request."""
+    if "django.db" in sys.modules:
+        _for_each(lambda connection: connection.close_if_unusable_or_obsolete())
+
+
+def close() -> None:
+    """Close this thread's connections, or return them to Django's pool."""
+    if "django.db" in sys.modules:
+        _for_each(lambda connection: connection.close())
+
+
+def renew_for_async() -> None:
+    """Renew the connections that async code uses, without blocking. The asyncio task of a run calls this before and after it.
+
+    The async ORM and `sync_to_async` use one thread for all runs. While other runs are executing, its connections are only closed if they
+    are broken, since one of those runs may be reading from a cursor. Calls of `asyncio.to_thread` close their connections when they return.
+    """
+    if _handler() is None:
+        return
+    import asyncio
+
+    with suppress(RuntimeError):  # There is no event loop.
+        loop, this = asyncio.get_running_loop(), asyncio.current_task()
+        if loop not in _runs:
+            _runs[loop] = WeakSet()
+            loop.set_default_executor(_ClosingExecutor(thread_name_prefix="asyncio"))
+        if this is not None:
+            _runs[loop].add(this)
+        is_alone = all(run is this or run.done() for runs in list(_runs.values()) for run in runs)
+        _on_asgiref_thread(renew if is_alone else _close_broken)
+
+
+def close_for_async(seconds: float) -> None:
+    """Close the connections of the thread that the async ORM uses, and wait up to `seconds` for that."""
+    if _handler() is not None and (closed := _on_asgiref_thread(close)) is not None:
+        with suppress(TimeoutError):
+            closed.result(seconds)
+
+
+@contextmanager
+def exempting_this_thread() -> Iterator[None]:
+    """Leave this thread's connections alone inside the block. They belong to a test, which runs tasks on its own thread."""
+    _exempt_threads.append(thread := get_ident())
+    try:
+        yield
+    finally:
+        _exempt_threads.remove(thread)
+
+
+class _ClosingExecutor(ThreadPoolExecutor):
+    """Threads that keep no connection between two calls."""
+
+    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+        def call() -> R:
+            try:
+                return fn(*args, **kwargs)
+            finally:
+                close()
+
+        return super().submit(call)
+
+
+def _on_asgiref_thread(function: Callable[[], None]) -> Future[None] | None:
+    """Queue a call in front of all later queries, unless one is still queued. None if the thread does not run."""
+    executor = getattr(
+        getattr(sys.modules.get("asgiref.sync"), "SyncToAsync", None), "single_thread_executor", None
+    )
+    if executor is None or not getattr(executor, "_threads", True):
+        return None
+    queued = _queued.get(function)
+    if queued is None or queued.running() or queued.done():
+        try:
+            queued = _queued[function] = executor.submit(function)
+        except RuntimeError:  # The process is exiting.
+            return None
+    return queued
+
+
+def _close_broken() -> None:
+    _for_each(lambda connection: connection.is_usable() or connection.close())
+
+
+def _for_each(action: Callable[[Any], object]) -> None:
+    if get_ident() in _exempt_threads:
+        return
+    for connection in _open_connections():
+        if connection.in_atomic_block or connection.allow_thread_sharing:
+            continue
+        if connection.connection in _inherited:
+            connection.connection = None
+            continue
+        try:
+            action(connection)
+        except Exception as error:  # noqa: BLE001 - code of the application's database backend
+            logger.warning(
+                "Django's connection %r could not be renewed or closed: %s", connection.alias, error
+            )
+
+
+def _open_connections() -> list[Any]:
+    handler = _handler()
+    try:
+        found = () if handler is None else handler.all(initialized_only=True)
+    except Exception:  # noqa: BLE001 - the application's settings are wrong, so it has no connection
+        return []
+    return [connection for connection in found if connection.connection is not None]
+
+
+def _handler() -> Any:
+    """`django.db.connections`; None unless the program has loaded and configured Django."""
+    handler = getattr(sys.modules.get("django.db"), "connections", None)
+    return handler if handler is not None and sys.modules["django.conf"].settings.configured else None
+
+
+def _note_inherited() -> None:
+    _inherited.extend(connection.connection for connection in _open_connections())
+    _queued.clear()
+
+
+os.register_at_fork(after_in_child=_note_inherited)
