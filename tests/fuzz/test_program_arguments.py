@@ -32,8 +32,8 @@ from support.counts import Count
 
 LOOKING: Final = {command.name for command in COMMANDS.values() if command.group is Group.SHOW}
 
-NOT_DRAWN: Final = {"--serve", "--rules", "--check"}
-"""The first never ends and would listen on any host, the second ends like `--help`, and the third has its own exit codes."""
+NOT_DRAWN: Final = {"--serve", "--rules", "--check", "--reload"}
+"""The first and the last never end, the second ends like `--help`, and the third has its own exit codes."""
 
 TUI_CODES: Final = {0: "done", 1: "the file, or the output", 2: "the command line"}
 

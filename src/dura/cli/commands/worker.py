@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import logging
 import os
 import sys
 import traceback
 from argparse import ArgumentParser, Namespace
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dura.cli import arguments, values
@@ -42,6 +44,8 @@ def _worker_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "--processes", "N", help_text, values.count, default=1)
     help_text = "how long running tasks may take to finish after Ctrl-C or SIGTERM (default 10s)"
     arguments.add(parser, "--grace", "DURATION", help_text, values.short_duration, default=10.0)
+    help_text = "restart the workers when Python files change; for development"
+    parser.add_argument("--reload", action="store_true", help=help_text)
 
 
 @command(
@@ -59,15 +63,17 @@ def _worker_arguments(parser: ArgumentParser) -> None:
 )
 def worker(args: Namespace) -> Exit:
     """Run workers for the tasks of an application, until Ctrl-C or SIGTERM."""
-    app = _find_app(args.app)
-    if not logging.getLogger().handlers:
-        logging.basicConfig(
-            stream=sys.stderr,
-            level=logging.INFO,
-            format="%(asctime)s %(levelname)s %(message)s",
-            datefmt="%H:%M:%S",
-        )
-        logging.getLogger("dura.workers").setLevel(logging.WARNING)
+    module_name, _, variable = args.app.partition(":")
+    if module_name.endswith(".py"):
+        module_name = os.path.normpath(module_name).removesuffix(".py").replace(os.sep, ".")
+    sys.path.insert(0, os.getcwd())
+    if args.reload:
+        return _reload(args, module_name)
+    app = _find_app(module_name, variable)
+    # The other processes import this module first, as this one did, and find the application there.
+    app.module = module_name
+    app.task_modules = {module_name: None, **app.task_modules}
+    _set_up_logging()
     tasks = ", ".join(app.tasks)
     note(
         f"{plural(args.workers, 'worker')} on {app.engine.db_path} for {tasks or 'no tasks'}. Ctrl-C stops them."
@@ -79,14 +85,52 @@ def worker(args: Namespace) -> Exit:
     return Exit.DONE
 
 
-def _find_app(name: str) -> Dura:
-    """Import `module:app`, or the only application of `module`. The working folder comes first."""
+def _reload(args: Namespace, module_name: str) -> Exit:
+    """Run this command without `--reload` in a process that is restarted when files change."""
+    from dura.workers import run_reloading
+
+    # With -P, files of the working folder do not replace the modules that dura itself imports.
+    line = [sys.executable, "-P", "-m", "dura", "worker", f"--grace={args.grace:f}s"]
+    line += [f"--{name}={getattr(args, name)}" for name in ("workers", "concurrency", "processes")]
+    line += [*(f"--queue={queue}" for queue in args.queue or ()), "--", args.app]
+    folders = _source_folders(module_name)
+    _set_up_logging()
+    note(f"Watching the Python files in {', '.join(map(str, folders))}.")
+    try:
+        code = run_reloading(line, folders, grace=args.grace)
+    except ImportError as error:
+        raise CommandFailed(str(error), Exit.USAGE) from None
+    if code:
+        raise SystemExit(code)
+    return Exit.DONE
+
+
+def _source_folders(module_name: str) -> list[Path]:
+    """Return the working folder, and the module's top package if that is elsewhere. It imports nothing."""
+    here, found = Path.cwd(), []
+    with suppress(ImportError, ValueError):
+        if spec := importlib.util.find_spec(module_name.partition(".")[0]):
+            found = list(spec.submodule_search_locations or [os.path.dirname(spec.origin or "")])
+    others = [Path(folder).resolve() for folder in found if os.path.isdir(folder)]
+    return [here, *(folder for folder in others if not folder.is_relative_to(here))]
+
+
+def _set_up_logging() -> None:
+    """Log to standard error, unless the application has set up logging."""
+    if not logging.getLogger().handlers:
+        logging.basicConfig(
+            stream=sys.stderr,
+            level=logging.INFO,
+            format="%(asctime)s %(levelname)s %(message)s",
+            datefmt="%H:%M:%S",
+        )
+        logging.getLogger("dura.workers").setLevel(logging.WARNING)
+
+
+def _find_app(module_name: str, variable: str) -> Dura:
+    """Import a module, and return its application of that name; without a name, its only one."""
     from dura.app.application import Dura
 
-    module_name, _, variable = name.partition(":")
-    if module_name.endswith(".py"):
-        module_name = module_name.removesuffix(".py").replace(os.sep, ".")
-    sys.path.insert(0, os.getcwd())
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:

@@ -1,0 +1,213 @@
+"""Restarting a program of workers when Python files change, for development.
+
+The reloader imports none of the program, so no error in it can end the reloader. The program runs in a session of its own: Ctrl-C
+reaches only the reloader, which passes it on. If both got it, the program would count two signals, and not drain.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import time
+from collections.abc import Generator, Sequence
+from contextlib import closing, suppress
+from importlib.util import cache_from_source
+from pathlib import Path
+from typing import Final
+
+from dura.checks import check_iterable, check_seconds
+from dura.errors import InvalidValue, PoolFailed, shown
+from dura.log import logger_of
+from dura.workers.pool import SHUTDOWN_GRACE_SECONDS
+from dura.workers.signals import SignalCounter
+
+logger = logger_of("dura.workers")
+
+_CHECK_SECONDS: Final = 0.1
+"""How often the reloader checks for signals, and whether the program runs."""
+
+_EXIT_SECONDS: Final = 15.0
+"""How long the program may take after its grace period, before it is killed. A pool kills its own processes earlier."""
+
+_FAILED_WATCHES: Final = 20
+"""How many times in a row watching may fail, before the reloader does."""
+
+_IGNORED: Final = {"__pycache__", "site-packages", "node_modules"}
+
+_GUARD: Final = 'read -r _; kill -s TERM "$0"'
+"""A shell script that stops the program when its input ends. It reads a pipe that closes when the reloader dies."""
+
+
+def run_reloading(
+    command: Sequence[str], paths: Sequence[str | Path], *, grace: float = SHUTDOWN_GRACE_SECONDS
+) -> int:
+    """Run a program of workers, and restart it whenever Python files change, until SIGINT or SIGTERM. Needs the main thread.
+
+    The program gets SIGTERM, and the next one starts when it has ended. One that ends by itself starts again at the next change.
+
+    Args:
+        command: The program and its arguments.
+        paths: The folders to watch, with those below them. Hidden files and installed packages in them are ignored.
+        grace: The program's grace period, in seconds. It is killed if it has not ended 15 seconds after that.
+
+    Returns:
+        The exit code of the latest program; 128 plus the signal's number if one has ended it.
+
+    Raises:
+        ImportError: `watchfiles` is not installed.
+        InvalidValue: The command is no list of words, or a path is no folder.
+        OSError: The command cannot be started.
+        PoolFailed: The folders cannot be watched.
+    """
+    words = list(check_iterable(command, "command"))
+    if not words:
+        raise InvalidValue("command is empty. Give the program and its arguments.")
+    folders = [Path(path).resolve() for path in check_iterable(paths, "paths")]
+    if not folders or not all(folder.is_dir() for folder in folders):
+        raise InvalidValue(f"paths must be one or more folders that exist, not {shown(paths)}")
+    patience = check_seconds(grace, "grace") + _EXIT_SECONDS
+    signals = SignalCounter()
+    with signals.catching(), closing(_changes(folders)) as changes:
+        next(changes)  # The watching starts here, so that the program misses no change.
+        while True:
+            program = _Program(words)
+            try:
+                changed = _next_change(changes, program, signals)
+            finally:
+                code = program.stop(signals, patience)
+            # The next program sees what has changed meanwhile, so that needs no further restart.
+            while not signals.count and (more := next(changes)):
+                changed |= more
+            _remove_bytecode(changed)
+            if signals.count:
+                return code
+
+
+class _Program:
+    """One process of the command, and the guard that stops it if the reloader is killed."""
+
+    def __init__(self, command: list[str]) -> None:
+        from subprocess import PIPE, Popen  # Only here, since every pool imports this module.
+
+        self._process = Popen(command, start_new_session=True)
+        try:
+            self._guard = Popen(
+                ["/bin/sh", "-c", _GUARD, str(self._process.pid)], stdin=PIPE, start_new_session=True
+            )
+        except OSError:
+            self._process.kill()
+            self._process.wait()
+            raise
+
+    def exit_code(self) -> int | None:
+        """Return the exit code as a shell would; None while the program runs."""
+        code = self._process.poll()
+        if code is None:
+            return None
+        if self._guard.returncode is None:
+            # At once, since another process may get the program's id.
+            self._guard.kill()
+            self._guard.communicate()
+        return code if code >= 0 else 128 - code
+
+    def stop(self, signals: SignalCounter, patience: float) -> int:
+        """Drain the program, and return its exit code. Only the reloader's second signal is the program's second one."""
+        deadline, sent = time.monotonic() + patience, 0
+        while (code := self.exit_code()) is None:
+            if time.monotonic() > deadline:
+                logger.warning("the workers have not ended in time, and are killed")
+                os.killpg(self._process.pid, signal.SIGKILL)
+                self._process.wait()
+            elif sent < max(signals.count, 1):
+                self._process.send_signal(signals.latest or signal.SIGTERM)
+                sent += 1
+            time.sleep(_CHECK_SECONDS)
+        return code
+
+
+def _changes(roots: list[Path]) -> Generator[set[Path], None, None]:
+    """Yield the Python files that have changed, several times a second; usually none."""
+    try:
+        from watchfiles import Change, watch
+    except ImportError as error:
+        raise ImportError(
+            "reloading needs watchfiles: run `pip install watchfiles`, or install dura with its extra: "
+            "pip install '.[reload]' in a checkout"
+        ) from error
+    logging.getLogger("watchfiles").setLevel(logging.WARNING)  # It would log every write to a store.
+    folders, files = _scan(roots)
+    failures = 0
+    while True:
+        # Not recursively: that would spend the system's watches on virtual environments, and end at a folder that cannot be read.
+        # Without a filter: `watch` would yield nothing for as long as other files change, such as those of a busy store.
+        batches = watch(
+            *folders,
+            recursive=False,
+            watch_filter=None,
+            rust_timeout=int(_CHECK_SECONDS * 1000),
+            yield_on_timeout=True,
+        )
+        watched, before = folders, files
+        try:
+            for number, batch in enumerate(batches):
+                names = {name for _, name in batch}
+                of_folders = any(name in watched or os.path.isdir(name) for name in names)
+                # The first scan finds what has changed while nothing was watched.
+                if number == 0 or of_folders or any(name.endswith(".py") for name in names):
+                    folders, files = _scan(roots)
+                yield {Path(name) for name, _ in before.items() ^ files.items()}
+                before, failures = files, 0
+                if folders != watched or any(
+                    change == Change.added and name in watched for change, name in batch
+                ):
+                    break
+        except (OSError, RuntimeError) as error:
+            # A folder may just have been removed, or a file been given a name that is not UTF-8.
+            folders, failures = _scan(roots)[0], failures + 1
+            if failures == _FAILED_WATCHES:
+                raise PoolFailed(
+                    f"{', '.join(map(str, roots))} cannot be watched: {error}. If the system has run out of watches, "
+                    "set WATCHFILES_FORCE_POLLING=1."
+                ) from error
+        finally:
+            batches.close()
+
+
+def _scan(roots: list[Path]) -> tuple[set[str], dict[str, tuple[int, int]]]:
+    """Return the folders that can be read and are not ignored, and the time of change and size of their Python files."""
+    folders, files = set(), {}
+    for root in roots:
+        for folder, below, names in os.walk(root):
+            folders.add(folder)
+            below[:] = [name for name in below if not name.startswith(".") and name not in _IGNORED]
+            for name in names:
+                if name.endswith(".py") and not name.startswith("."):
+                    with suppress(OSError):
+                        status = os.stat(file := os.path.join(folder, name))
+                        files[file] = (status.st_ctime_ns, status.st_size)
+    return folders, files
+
+
+def _next_change(
+    changes: Generator[set[Path], None, None], program: _Program, signals: SignalCounter
+) -> set[Path]:
+    """Wait until files change, and return them; none if a signal comes first."""
+    running = True
+    while not signals.count:
+        if changed := next(changes):
+            logger.warning("%s has changed; the workers restart", min(changed))
+            return changed
+        if running and (code := program.exit_code()) is not None:
+            running = False
+            logger.warning(
+                "the workers have ended with exit code %d; they start again when a file changes", code
+            )
+    return set()
+
+
+def _remove_bytecode(files: set[Path]) -> None:
+    """Make Python read the files again. It takes one as unchanged if it has the same size and is from the same second."""
+    for file in files:
+        with suppress(OSError):
+            os.unlink(cache_from_source(str(file)))

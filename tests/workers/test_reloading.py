@@ -1,0 +1,207 @@
+"""`dura worker` with `--reload`, and what its processes import."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from dura import DurableEngine, InvalidValue
+from dura.cli import main
+from dura.workers import reloading, run_reloading
+from support.waiting import wait_until
+
+SHOP = """
+import os, pathlib, time
+from dura import Dura
+
+app = Dura("shop.db")
+
+@app.task
+def version(until: str = ".") -> None:
+    print("begun", flush=True)
+    while not pathlib.Path(until).exists():
+        time.sleep(0.01)
+    print("ran version 1", flush=True)
+"""
+
+
+class Worker:
+    """The command in a process group of its own, as a shell starts it."""
+
+    def __init__(self, folder: Path, *arguments: str) -> None:
+        self.folder = folder
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "dura", "worker", *arguments],
+            cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
+        )  # fmt: skip
+        os.set_blocking(self.process.stdout.fileno(), False)
+        self.output, self._read = "", 0
+
+    def says(self, text: str) -> None:
+        """Wait for a text after the one that was last waited for."""
+
+        def said() -> bool:
+            self.output += (self.process.stdout.read() or b"").decode()
+            return text in self.output[self._read :]
+
+        wait_until(said)
+        self._read = self.output.index(text, self._read) + len(text)
+
+    def spawn(self, **params: str) -> None:
+        with closing(DurableEngine(self.folder / "shop.db")) as engine:
+            engine.spawn_task(name="version", params=params)
+
+    def end(self) -> int:
+        """Wait until no process has the output open, so that none is left. Returns the exit code."""
+        os.set_blocking(self.process.stdout.fileno(), True)
+        self.output += self.process.communicate(timeout=60)[0].decode()
+        return self.process.returncode
+
+
+@contextmanager
+def worker_in(folder: Path, *arguments: str) -> Iterator[Worker]:
+    worker = Worker(folder, *arguments)
+    try:
+        yield worker
+    finally:
+        if not worker.process.stdout.closed:
+            worker.process.terminate()
+            worker.end()
+        sys.stdout.write(worker.output)
+
+
+def save(file: Path, text: str) -> None:
+    """Replace a file as editors do, always with the same time, so that Python cannot tell the versions apart."""
+    draft = file.with_suffix(".draft")
+    draft.write_text(text)
+    os.utime(draft, (1e9, 1e9))
+    draft.replace(file)
+
+
+def test_workers_drain_and_restart_with_the_new_code_and_survive_errors(tmp_path: Path) -> None:
+    shop = tmp_path / "shop.py"
+    shop.write_text("import absent")
+    with worker_in(tmp_path, "shop:app", "--reload", "--workers", "3", "--grace", "1m") as worker:
+        worker.says("exit code 2")
+        save(shop, SHOP)
+        worker.says("3 workers on")
+        worker.spawn(until="first")
+        worker.says("begun")
+
+        save(shop, SHOP.replace("version 1", "version 2"))
+        worker.says("the workers restart")
+        (tmp_path / "first").touch()
+        worker.says("3 workers on")
+        worker.spawn()
+        worker.says("ran version 2")
+
+        save(shop, "def (")
+        worker.says("SyntaxError")
+        worker.says("exit code 2")
+        save(shop, SHOP.replace("version 1", "version 3"))
+        worker.spawn(until="second")
+        worker.says("begun")
+        os.killpg(worker.process.pid, signal.SIGINT)
+        (tmp_path / "second").touch()
+        assert worker.end() == 0
+    assert [line[-1] for line in worker.output.splitlines() if line.startswith("ran")] == ["1", "2", "3"]
+    assert "changes detected" not in worker.output
+
+
+def test_processes_import_the_named_module_first_and_end_with_a_killed_reloader(tmp_path: Path) -> None:
+    (tmp_path / "tasks.py").write_text(
+        "import os\n"
+        "from dura import Dura\n"
+        "set_up = os.environ.get('SET_UP') == str(os.getpid())\n"
+        "def make_app():\n"
+        "    app = Dura('shop.db')\n"
+        "    app.task(version)\n"
+        "    return app\n"
+        "def version():\n"
+        "    print(f'set up: {set_up}', flush=True)\n"
+    )
+    (tmp_path / "shop.py").write_text(
+        "import os\nos.environ['SET_UP'] = str(os.getpid())\nimport tasks\napp = tasks.make_app()\n"
+    )
+    with worker_in(tmp_path, "./shop.py", "--reload", "--processes", "2") as worker:
+        worker.spawn()
+        worker.says("set up: ")
+        worker.process.kill()
+        worker.end()
+    assert "set up: True" in worker.output
+
+
+def test_a_second_signal_ends_the_drain(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(SHOP)
+    with worker_in(tmp_path, "shop", "--reload", "--grace", "1h") as worker:
+        worker.spawn(until="never")
+        worker.says("begun")
+        # Again and again, since a process that gets two signals at once sees only one.
+        wait_until(lambda: worker.process.terminate() or worker.process.poll() is not None)
+        assert worker.end() in (128 + signal.SIGTERM, -signal.SIGTERM)
+
+
+def test_a_program_that_ignores_the_signal_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reloading, "_EXIT_SECONDS", 0.0)
+    script = "trap '' TERM; kill -s TERM $PPID; sleep 600"
+    assert run_reloading(["sh", "-c", script], [tmp_path], grace=0.1) == 128 + signal.SIGKILL
+
+
+def test_only_the_projects_own_python_files_count(tmp_path: Path) -> None:
+    project, outside = tmp_path / ".hidden" / "project", tmp_path / "package"
+    ignored = [
+        "shop.db",
+        "shop.db-wal",
+        ".#shop.py",
+        ".venv/a.py",
+        "env/site-packages/a.py",
+        "__pycache__/a.pyc",
+    ]
+    for name in ignored:
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+    (project / "unreadable").mkdir(mode=0)
+    outside.mkdir()
+    (outside / "moved.py").touch()
+    changes, seen = reloading._changes([project]), set()
+    next(changes)
+    for name in ignored:
+        (project / name).touch()
+    outside.rename(project / "package")
+    wait_until(lambda: seen.update(next(changes)) or seen)
+    assert seen == {project / "package" / "moved.py"}
+    for name in ("first.py", "second.py"):
+        (file := project / "package" / name).touch()
+        wait_until(lambda file=file: file in next(changes))
+    changes.close()
+    (project / "unreadable").rmdir()
+
+
+def test_reloading_without_watchfiles_says_what_to_install(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(sys.modules, "watchfiles", None)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr("dura.cli.commands.worker._set_up_logging", lambda: None)
+    assert main(["worker", "shop", "--reload"]) == 2
+    assert "pip install watchfiles" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.parametrize(
+    ("command", "paths", "says"),
+    [
+        ("true", ["."], "command"),
+        ([], ["."], "command"),
+        (["true"], ".", "paths"),
+        (["true"], ["absent"], "paths"),
+    ],
+)
+def test_wrong_arguments_are_refused(command: list[str], paths: list[str], says: str) -> None:
+    with pytest.raises(InvalidValue, match=says):
+        run_reloading(command, paths)
