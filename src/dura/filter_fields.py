@@ -32,6 +32,8 @@ class Kind(Enum):
     """Compared with an age, or with a date and time."""
     FLAG = "flag"
     """`yes` or `no`."""
+    ENTRY = "entry"
+    """`KEY=VALUE`. The whole value must match, or its beginning if `*` follows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,7 @@ FIELDS: Final[Mapping[str, Field]] = {
     "worker": Field(Kind.WHOLE, "the worker that runs it, or ran it last; * matches anything"),
     "event": Field(Kind.PART, "part of the name of the event that it waits for"),
     "parent": Field(Kind.PART, "part of the id of the task that has spawned it"),
+    "meta": Field(Kind.ENTRY, "an entry of its metadata: meta:tenant=acme, meta:tenant=*"),
     "audit": Field(Kind.WHOLE, "key of an audit entry: the tasks that this action on many changed"),
     "acknowledged": Field(Kind.FLAG, "yes or no: whether an operator has acknowledged that it failed"),
     "actor": Field(Kind.PART, "part of who acted"),
@@ -88,7 +91,7 @@ _OTHER_NAMES: Final = {
 
 
 def fits(name: str, value: str) -> bool:
-    """Whether this is a value that tells its field from text: a time, a count, a state, yes or no."""
+    """Whether this is a value that tells its field from text: a time, a count, a state, an entry, yes or no."""
     match FIELDS[name].kind:
         case Kind.AGE | Kind.TIME:
             return is_age(value) or re.match(DATE, value) is not None
@@ -96,6 +99,8 @@ def fits(name: str, value: str) -> bool:
             return value.isdecimal()
         case Kind.STATE:
             return value.lower() in list(State)
+        case Kind.ENTRY:
+            return "=" in value or value.startswith('"')
         case kind:
             return kind is Kind.FLAG and value.lower() in _FLAGS
 
@@ -126,6 +131,7 @@ def usage(name: str) -> str:
         Kind.TIME: f"< or >, as in {name}<1h",
         Kind.COUNT: f">, < or :, as in {name}>2",
         Kind.STATE: f"a colon, as in {name}:failed",
+        Kind.ENTRY: f"a key and a value, as in {name}:tenant=acme",
         Kind.FLAG: f"yes or no, as in {name}:no",
     }.get(FIELDS[name].kind, f"a colon, as in {name}:VALUE")
 
@@ -134,6 +140,12 @@ def _flag(text: str) -> str:
     if text.lower() not in _FLAGS:
         raise ValueError(f"{text!r} is neither yes nor no")
     return _FLAGS[text.lower()]
+
+
+def _entry(text: str) -> str:
+    if "=" not in text:
+        raise ValueError(f"{text!r} is not KEY=VALUE")
+    return text
 
 
 def _state(text: str) -> str:
@@ -172,7 +184,11 @@ def _moment(text: str) -> datetime:
         raise ValueError(f"{text!r} is outside the calendar") from None
 
 
-WORD_READERS: Final[Mapping[Kind, Callable[[str], str]]] = {Kind.STATE: _state, Kind.FLAG: _flag}
+WORD_READERS: Final[Mapping[Kind, Callable[[str], str]]] = {
+    Kind.STATE: _state,
+    Kind.FLAG: _flag,
+    Kind.ENTRY: _entry,
+}
 NUMBER_READERS: Final[Mapping[Kind, Callable[[str], float | datetime]]] = {
     Kind.AGE: _seconds,
     Kind.COUNT: _count,

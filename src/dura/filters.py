@@ -156,7 +156,7 @@ _MOMENT: Final = re.compile(
 """How far a date with its time and zone goes. `parse_moment` reads it."""
 _AGO: Final = re.compile(r" +ago(?!\S)")
 
-_LATER_FIELDS: Final = ("ended", "acknowledged")
+_LATER_FIELDS: Final = ("ended", "acknowledged", "meta")
 """Earlier releases searched for `acknowledged:17` as text. So these names begin a term only if what follows may be one."""
 
 

@@ -51,7 +51,7 @@ COMMON_LISTS = (
 )
 
 EVERY_FIELD = parse(
-    "name:j*,x queue:default -state:cancelled id:a key:b error:c step:d,e* age>0 attempts>=1 worker:w* event:e text"
+    "name:j*,x queue:default -state:cancelled id:a key:b error:c step:d,e* age>0 attempts>=1 worker:w* event:e meta:a=b text"
 )
 
 OTHER_LISTS = tuple(

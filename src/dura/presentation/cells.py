@@ -12,7 +12,7 @@ from itertools import groupby
 from typing import Final
 
 from dura.display import of_limit, printable
-from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, is_limit
+from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, is_limit, is_rate
 from dura.records import Lease, TaskRow
 from dura.states import SleepCause, State
 
@@ -45,6 +45,8 @@ CAUSE_GLYPHS: Final[dict[str, str]] = {
     SleepCause.SLEEP: "◐",
     SleepCause.DEFERRED: "?",
 }
+LIMITED: Final = "‖"
+"""The glyph of a wait for a limit or a rate."""
 
 PRESENCE: Final = {
     "alive": ("● alive", "green"),
@@ -71,10 +73,14 @@ def state(name: str) -> Cell:
     return cell(f"{GLYPHS.get(name, '·')} {printable(name)}", STYLES.get(name, ""))
 
 
-def cause(name: str | None, event: str | None = None) -> Cell:
+def cause(name: str | None, event: str | None = None, *, debounced: bool = False) -> Cell:
     """Why a run sleeps, by glyph and word, for example `↻ backoff`."""
     if is_limit(event):
-        return cell("‖ limit", "magenta")
+        return cell(f"{LIMITED} limit", "magenta")
+    if is_rate(event):
+        return cell(f"{LIMITED} rate", "magenta")
+    if debounced:
+        return cell(f"{CAUSE_GLYPHS[SleepCause.DELAY]} debounce", "magenta")
     if name is None:
         return cell(f"{GLYPHS[State.SLEEPING]} asleep", "magenta")
     return cell(

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from dura.display import folded, printable, short_id, size
+from dura.display import folded, plural, printable, short_id, size
 from dura.durations import duration
-from dura.presentation import cells, why
+from dura.presentation import cells, pacing, why
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.error import step_under_way
 from dura.presentation.family import about, branches, whose
@@ -27,6 +27,7 @@ from dura.presentation.text import (
     failure,
     is_limit,
     is_poll,
+    is_rate,
     is_timer,
     json_line,
     stored_size,
@@ -52,6 +53,7 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
+from dura.reserved import RATE_STEP
 from dura.retry import MOST_CRASHES
 from dura.states import OutcomeKind, State
 
@@ -108,11 +110,14 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
         if task.wake_event and task.sleep_cause == "event":
             asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
             event = (("for ", FAINT), (awaited(task.wake_event, asked), "cyan"))
+        elif task.wake_event and is_rate(task.wake_event):
+            event = (("for ", FAINT), (awaited(task.wake_event), "cyan"))
         elif task.next_retry is not None:
             event = retry_wait(task.next_retry)
         elif task.sleep_cause == "deferred" and detail.attempts and detail.attempts[-1].unfit:
             event = cell(unfit(detail.attempts[-1].unfit), "yellow")
-        return (*cells.cause(task.sleep_cause), (" ", ""), *due, *event)
+        debounced = pacing.gathering(task.debounce, task.sleep_cause) is not None
+        return (*cells.cause(task.sleep_cause, task.wake_event, debounced=debounced), (" ", ""), *due, *event)
     if task.state == State.PENDING:
         if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
             return cell(f"its queue is at its limit of {limit.concurrency}")
@@ -154,6 +159,8 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
         pieces += [(f"   {what} ", FAINT), (duration((task.ended_at - last.started_at).total_seconds()), "")]
     if task.idempotency_key:
         pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
+    if task.debounce is not None:
+        pieces += [("   debounced ", FAINT), (plural(task.debounce.spawns, "spawn"), "")]
     return (*pieces, *_limit(detail.limit))
 
 
@@ -198,7 +205,7 @@ class Fact:
     question: Question | None = None
     """What can be answered there."""
     relative: TaskRow | None = None
-    """The parent or descendant that the line is about."""
+    """The parent, descendant or reported task that the line is about."""
     children_of: str = ""
     """The task whose children the line stands for."""
     leads_to: str = ""
@@ -217,7 +224,9 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
         )
         for step, (start, end) in zip(detail.checkpoints, periods(detail.checkpoints), strict=True)
     ]
-    waiting = [wait for wait in detail.waits if wait.waiting or wait.question]
+    waiting = [
+        wait for wait in detail.waits if (wait.waiting or wait.question) and wait.step_name != RATE_STEP
+    ]
     found += [_wait(wait, now) for wait in waiting]
     executing = {step.step_name for step in detail.in_progress}
     found += [_in_progress(step, now) for step in detail.in_progress]
@@ -327,6 +336,8 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
             "polls until it has an answer" if is_poll(wait.event_name) else "sleeps on its own timer",
             "magenta",
         )
+    elif wait.rate is not None:
+        what = (("waits for rate limit ", "magenta"), *pacing.rate_limit(wait.rate))
     elif wait.question is not None:
         what = (("asks ", "magenta"), (folded(wait.question.text), "bold"))
     name = (("  ◐ ", "magenta"), (printable(wait.step_name), ""))
@@ -339,6 +350,10 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
 
 def _relatives(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     parent, family = detail.parent, detail.family
+    if (reported := detail.reported) is not None and (parent is None or parent.task_id != reported.task_id):
+        yield _section("NOTICE OF")
+        error = reported.error if reported.state == State.FAILED else None
+        yield _relative(reported, "", cell(printable(error or reported.state), "red" if error else ""), now)
     if parent is not None:
         yield _section("PARENT")
         waits = f", waits for {what_remains(parent.remaining)}" if parent.remaining else ""
@@ -406,6 +421,7 @@ def _data(detail: TaskDetail) -> Iterator[Fact]:
     for name, value in (
         ("params", detail.params),
         ("result", detail.result),
+        ("meta", detail.meta),
         ("retry", detail.retry),
         ("max reclaims", limit),
     ):

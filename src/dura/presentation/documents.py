@@ -48,7 +48,7 @@ _STORED: Final[dict[type, frozenset[str]]] = {
     Question: frozenset({"details", "form"}),
     Sleeper: frozenset({"params"}),
     StateRow: frozenset({"value"}),
-    TaskDetail: frozenset({"params", "result", "retry"}),
+    TaskDetail: frozenset({"params", "result", "retry", "meta"}),
     TaskRow: frozenset({"params"}),
 }
 """Fields that hold JSON text from the store."""

@@ -9,19 +9,23 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.parameters import Differences
 from dura.presentation.text import at_least, bar, children, what_remains
-from dura.records import Descendant, Family, TaskDetail
+from dura.records import Descendant, Family, TaskDetail, TaskRow
 from dura.states import TERMINAL, State
 
 
 def whose(detail: TaskDetail) -> Cell:
-    """Which task has spawned this one, and how that has ended, if it has."""
-    parent, parent_id = detail.parent, detail.task.parent_id
-    if parent_id is None:
-        return EMPTY
-    if parent is None:
-        return cell(f"   child of {short_id(parent_id)} (removed)", FAINT)
-    end = cell(f" ({parent.state})", cells.STYLES[parent.state]) if parent.state in TERMINAL else EMPTY
-    return (("   child of ", FAINT), (printable(parent.name), ""), (f" {short_id(parent_id)}", FAINT), *end)
+    """Which task has spawned this one, or which one it is a notice of, and how that has ended, if it has."""
+    if detail.task.parent_id is not None:
+        return _other_task("child of", detail.task.parent_id, detail.parent)
+    return EMPTY if detail.notice_of is None else _other_task("notice of", detail.notice_of, detail.reported)
+
+
+def _other_task(relation: str, task_id: str, task: TaskRow | None) -> Cell:
+    shown_id = printable(short_id(task_id))
+    if task is None:
+        return cell(f"   {relation} {shown_id} (removed)", FAINT)
+    end = cell(f" ({task.state})", cells.STYLES[task.state]) if task.state in TERMINAL else EMPTY
+    return ((f"   {relation} ", FAINT), (printable(task.name), ""), (f" {shown_id}", FAINT), *end)
 
 
 def family_progress(family: Family | None) -> Cell:

@@ -8,7 +8,7 @@ from typing import Final
 
 from dura.display import number, plural, printable
 from dura.durations import duration
-from dura.presentation import why
+from dura.presentation import pacing, why
 from dura.presentation.cells import Cell
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.text import ago, countdown, rate, worker_process
@@ -50,6 +50,8 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                     yield problem
         elif holdup.chain[0].cause is Cause.RETRY:
             yield from _retrying(holdup)
+        elif holdup.chain[0].cause is Cause.RATE:
+            yield _too_late(holdup)
         else:
             yield from _backlog(holdup, snapshot, now)
 
@@ -208,7 +210,7 @@ def _line(holdup: Holdup, now: datetime) -> Iterator[Problem]:
     if seconds_since(holdup.waiting_since, now) < _LONG_LINE_SECONDS:
         return
     count = holdup.tasks + holdup.waiting
-    moves = end.cause in (Cause.RUNNING, Cause.READY) and not holdup.growing
+    moves = end.cause in (Cause.RUNNING, Cause.READY, Cause.RATE) and not holdup.growing
     piles_up = count >= _LONG_LINE and not moves
     yield Problem(
         kind=Kind.KEY_BACKLOG,
@@ -251,6 +253,25 @@ def _retrying(holdup: Holdup) -> Iterator[Problem]:
             tasks=holdup.tasks,
             advice="correct the cause, then wake them",
         )
+
+
+def _too_late(holdup: Holdup) -> Problem:
+    """For example `12 will miss their deadline, waiting for rate limit crm:acme (100 per 1m)`."""
+    end = holdup.end
+    assert end.rate is not None
+    many = f"{bound(holdup.tasks, capped=holdup.capped)} will miss {'its' if holdup.tasks == 1 else 'their'} deadline"
+    return Problem(
+        kind=Kind.RATE_DEADLINE,
+        severity=Severity.WARNING,
+        weight=540,
+        key=f"rate {end.subject}",
+        text=((many, "yellow"), (", waiting for rate limit ", ""), *pacing.rate_limit(end.rate)),
+        view="sleeping",
+        filter=field_filter("name", end.name),
+        task_id=end.task_id,
+        tasks=holdup.tasks,
+        advice=why.advice(end),
+    )
 
 
 def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Problem]:

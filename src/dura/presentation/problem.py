@@ -39,6 +39,7 @@ class Kind(StrEnum):
     PAUSED = "paused"
     KEY_BACKLOG = "key_backlog"
     BACKLOG = "backlog"
+    RATE_DEADLINE = "rate_deadline"
     SCHEDULE_PAUSED = "schedule_paused"
     SCHEDULE_UNSERVED = "schedule_unserved"
     FAILED = "failed"

@@ -35,6 +35,7 @@ _AWAITED: Final = {
     WaitKind.TASK: "the end of task {}",
     WaitKind.CHILDREN: "the children of {}",
     WaitKind.LIMIT: "a slot of {}",
+    WaitKind.RATE: "its turn under {}",
     WaitKind.SEVERAL: "several things",
 }
 
@@ -192,6 +193,11 @@ def details(question: Question) -> str | None:
 def is_limit(event: str | None) -> bool:
     """Whether a run that sleeps on this event waits for a place under its limit."""
     return event is not None and wait_target(event).kind is WaitKind.LIMIT
+
+
+def is_rate(event: str | None) -> bool:
+    """Whether a run that sleeps on this event waits for its turn under a rate limit."""
+    return event is not None and wait_target(event).kind is WaitKind.RATE
 
 
 def is_timer(event: str) -> bool:

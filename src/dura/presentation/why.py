@@ -9,6 +9,7 @@ from typing import Final
 
 from dura.display import number, plural, printable, short_id
 from dura.durations import duration
+from dura.presentation import pacing
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.text import ago, countdown, worker_process
 from dura.records import Cause, Reason, StackFrame
@@ -35,6 +36,7 @@ _ADVICE: Final = {
     Cause.PAUSED: "resume the queue",
     Cause.QUESTION: "answer the question",
     Cause.EVENT: "emit the event",
+    Cause.DEBOUNCE: "wake the task to start it now",
 }
 
 
@@ -74,6 +76,8 @@ def who(reason: Reason) -> Cell:
 
 def advice(reason: Reason) -> str:
     """The action that helps against the end of a chain; empty if there is only waiting."""
+    if reason.rate is not None and reason.rate.missed_deadline is not None:
+        return "raise the rate, spawn fewer tasks at once, or give them a later deadline"
     return _ADVICE.get(reason.cause, "")
 
 
@@ -110,6 +114,13 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             return cell("is due, and waits for the next free worker")
         case Cause.TIMER:
             return cell(f"sleeps{f' in step {subject}' if subject else ''} for another {left or '0s'}")
+        case Cause.RATE if reason.rate is not None:
+            return pacing.waits_for_turn(reason.rate, now)
+        case Cause.RATE:
+            return (("waits for rate limit ", ""), (subject, "cyan"), (at_most, ""))
+        case Cause.DEBOUNCE:
+            assert reason.debounce is not None
+            return pacing.is_debounced(reason.debounce, reason.until, now)
         case Cause.RETRY:
             what = f"calls step {subject} again" if subject else "is tried again"
             return cell(f"{what} in {left or '0s'}{f', after {note}' if note else ''}")

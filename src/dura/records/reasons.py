@@ -7,6 +7,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
+from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import StackFrame, StepInProgress
 
 LATE_SECONDS: Final = 5.0
@@ -31,6 +32,8 @@ class Cause(StrEnum):
     RUNNING = "running"
     READY = "ready"
     TIMER = "timer"
+    RATE = "rate"
+    DEBOUNCE = "debounce"
     RETRY = "retry"
     EVENT = "event"
     QUESTION = "question"
@@ -71,6 +74,8 @@ class Reason:
     """Where it hangs, the outermost call first."""
     usual_seconds: float | None = None
     """How long the step took in completed tasks of the same name."""
+    rate: RateWait | None = None
+    debounce: Debouncing | None = None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

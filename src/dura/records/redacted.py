@@ -147,6 +147,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     StepRetry: {"reason": _text},
     TaskDetail: {
         "params": _json,
+        "meta": _json,
         "result": lambda rules, detail, value: rules.json(value, (detail.task.name,), bare=True),
     },
     TaskRow: {"params": _json, "error": _text},

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
+from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import PoolRow, StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
@@ -115,6 +116,7 @@ class TaskRow:
     params: str | None = None
     """JSON text. Of more than 2,000 characters, the beginning, with long values moved to the end. None if the parameters of the
     list are so large that there was no time; a later snapshot has them."""
+    debounce: Debouncing | None = None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -201,6 +203,7 @@ class Waiter:
     """What it asks, if it waits for an answer that can still be given."""
     remaining: Remaining | None = None
     """What is left, if it waits for several things."""
+    rate: RateWait | None = None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -278,6 +281,12 @@ class TaskDetail:
     in_progress: tuple[StepInProgress, ...] = ()
     why: tuple[Reason, ...] = ()
     """Why it is not finished, then why the task that it waits for is not, and so on. Empty if it has ended."""
+    meta: str | None = None
+    """JSON text; None if it has no metadata."""
+    notice_of: str | None = None
+    """The id of the task whose failure or question it reports, as a notice or a descendant of one."""
+    reported: TaskRow | None = None
+    """That task; None if cleanup has removed it."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -355,6 +364,8 @@ class Sleeper:
     """The step that it calls again then, also after a failed run."""
     params: str | None = None
     """As `TaskRow.params`."""
+    rate: RateWait | None = None
+    debounce: Debouncing | None = None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -22,14 +22,14 @@ from rich.text import Text
 from dura.display import plural, printable
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
-from dura.presentation import cells
+from dura.presentation import cells, pacing
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.detail import summary
 from dura.presentation.journal import added, latest_log, log_lines, progress_line
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.presentation.printing import to_text
 from dura.presentation.steps import failure_of_step, outcome, retry_wait
-from dura.presentation.text import at, awaited, failure, took, who_lost, whole_duration
+from dura.presentation.text import at, awaited, failure, is_rate, took, who_lost, whole_duration
 from dura.records import AttemptRow, Progress, TaskDetail, Want
 from dura.shown_time import is_local, show_local, time_of_day
 from dura.states import TERMINAL, State
@@ -176,13 +176,16 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
         asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
         on: Cell = (
             ((f" on {awaited(task.wake_event, asked, task.remaining)}", "cyan"),)
-            if task.sleep_cause == "event" and task.wake_event
+            if task.wake_event and (task.sleep_cause == "event" or is_rate(task.wake_event))
             else ()
         )
         if task.next_retry is not None:
             on = ((" for ", ""), *retry_wait(task.next_retry))
+        if debounce := pacing.gathering(task.debounce, task.sleep_cause):
+            on = ((" after ", ""), *pacing.spawns(debounce))
+        cause = cells.cause(task.sleep_cause, task.wake_event, debounced=debounce is not None)
         key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at)
-        yield Happening(key, now, (*cells.cause(task.sleep_cause, task.wake_event), *on, (due, "")))
+        yield Happening(key, now, (*cause, *on, (due, "")))
 
 
 def _attempts(attempts: tuple[AttemptRow, ...]) -> Iterator[Happening]:

@@ -63,7 +63,7 @@ class ViewSpec:
         return self.name.capitalize()
 
 
-_RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts", "parent")
+_RUN_FIELDS: Final = ("name", "queue", "id", "key", "error", "step", "age", "attempts", "parent", "meta")
 _OF_A_TASK: Final = "part of a name, id, key or parameter"
 
 VIEW_SPECS: Final = (
@@ -144,6 +144,7 @@ VIEW_SPECS: Final = (
                 "acknowledged",
                 "attempts",
                 "parent",
+                "meta",
             ),
             _OF_A_TASK,
             "error:timeout acknowledged:no",

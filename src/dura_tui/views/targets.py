@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import singledispatch
 from typing import Any
 
-from dura.presentation.text import is_limit, json_line
+from dura.presentation.text import is_limit, is_rate, json_line
 from dura.records import (
     Approval,
     AwaitedEvent,
@@ -34,6 +34,10 @@ def _emitted(event: str | None) -> str | None:
     return None if event is None or event.startswith(RESERVED) else event
 
 
+def _cause(stored: str | None, event: str | None) -> str | None:
+    return "limit" if is_limit(event) else "rate" if is_rate(event) else stored
+
+
 @target_of.register
 def _task(row: TaskRow) -> Target:
     return Target(
@@ -42,7 +46,7 @@ def _task(row: TaskRow) -> Target:
         claim_token=row.claim_token,
         name=row.name,
         state=row.state,
-        sleep_cause="limit" if is_limit(row.wake_event) else row.sleep_cause,
+        sleep_cause=_cause(row.sleep_cause, row.wake_event),
         event_name=_emitted(row.wake_event),
         waiting_run_id=row.run_id if _emitted(row.wake_event) else None,
         expires_at=row.due_at if row.state == State.RUNNING else None,
@@ -71,7 +75,7 @@ def _sleeper(row: Sleeper) -> Target:
         run_id=row.run_id,
         name=row.name,
         state=State.SLEEPING,
-        sleep_cause="limit" if is_limit(row.event_name) else row.cause,
+        sleep_cause=_cause(row.cause, row.event_name),
         event_name=event,
         waiting_run_id=row.run_id if event else None,
         question=row.question,

@@ -210,7 +210,8 @@ def _waits(detail: TaskDetail, now: datetime) -> list[Track]:
     since = max((c.finished_at for c in detail.checkpoints if c.finished_at is not None), default=None)
     attempt = detail.attempts[-1] if detail.attempts else None
     starts = [moment for moment in (since, attempt.started_at if attempt else None) if moment is not None]
-    start = max(starts, default=now)
+    # A task that waits for its own rate limit has not started.
+    start = max(starts, default=detail.task.enqueued_at or now)
     waits = [_wait(wait, start, now) for wait in detail.waits if wait.waiting or wait.question]
     return waits + [_retry(retry, now) for retry in detail.retries]
 
@@ -225,10 +226,13 @@ def _retry(retry: StepRetry, now: datetime) -> Track:
 def _wait(wait: Waiter, start: datetime, now: datetime) -> Track:
     start = min((wait.question and wait.question.asked_at) or start, now)
     glyph = cells.CAUSE_GLYPHS[SleepCause.SLEEP if is_timer(wait.event_name) else SleepCause.EVENT]
+    name = printable(wait.step_name)
+    if wait.rate is not None:
+        glyph, name = cells.LIMITED, printable(wait.rate.step_name or "its rate limit")
     left = cells.due_countdown(wait.timeout_at, now) if wait.timeout_at else cell("no end", FAINT)
     return Track(
         f"step\0{wait.step_name}",
-        ((f"{glyph} ", "magenta"), (printable(wait.step_name), "")),
+        ((f"{glyph} ", "magenta"), (name, "")),
         (Span(start, now, *_WAITING),),
         left,
         wait.timeout_at,

@@ -128,7 +128,7 @@ def _task_arguments(parser: ArgumentParser) -> None:
     name="task",
     group=Group.SHOW,
     summary="everything about one task",
-    about="Progress, steps, attempts, failures with their tracebacks, log, parameters and result of one task.",
+    about="Progress, steps, attempts, failures with their tracebacks, log, parameters, result and metadata of one task.",
     takes="ID",
     arguments=_task_arguments,
     examples=("dura task orders.db 7f3a9c12", "dura task orders.db 7f3a9c12 --failures 5 --log 100"),
@@ -184,7 +184,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
         )
         for line in lines[-log:]:
             page.line(("  ", ""), *line)
-    for title, value in (("Parameters", found.params), ("Result", found.result)):
+    for title, value in (("Parameters", found.params), ("Result", found.result), ("Metadata", found.meta)):
         if value is not None:
             page.heading(title)
             page.block(value_lines(value))

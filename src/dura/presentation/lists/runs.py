@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dura.display import folded, of_limit, plural, printable
-from dura.presentation import cells
+from dura.presentation import cells, pacing
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.journal import percent
 from dura.presentation.parameters import differences_in
@@ -101,6 +101,11 @@ def _sleeping_task(sleeper: Sleeper, context: CellContext) -> Cell:
     return ((printable(sleeper.name), ""), *params)
 
 
+def _cause(sleeper: Sleeper, _: CellContext) -> Cell:
+    debounced = pacing.gathering(sleeper.debounce, sleeper.cause) is not None
+    return cells.cause(sleeper.cause, sleeper.event_name, debounced=debounced)
+
+
 def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
     """What ends a sleep, in words."""
     paused = (("its queue is paused; ", "yellow"),) if sleeper.queue in context.paused_queues else ()
@@ -113,6 +118,11 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
     # `ctx.wait_for_event` names its step like the event.
     named = sleeper.step_name not in (None, "", sleeper.event_name) and not is_limit(sleeper.event_name)
     step = f"  step {printable(sleeper.step_name or '')}" if named else ""
+    if sleeper.rate is not None:
+        late = cell("too late: ", "yellow") if sleeper.rate.missed_deadline else EMPTY
+        return (*late, *pacing.rate_limit(sleeper.rate), (step, FAINT))
+    if debounce := pacing.gathering(sleeper.debounce, sleeper.cause):
+        return pacing.spawns(debounce)
     if sleeper.cause == "event":
         return (
             (awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"),
@@ -142,9 +152,7 @@ SLEEPING: Final[Table[Sleeper]] = Table(
     empty="Nothing sleeps: no delay, backoff, wait or sleep is pending.",
     columns=(
         Column("DUE IN", 12, _due_in, sort="due", sort_key="due_at"),
-        Column(
-            "CAUSE", 10, lambda row, _: cells.cause(row.cause, row.event_name), sort="cause", sort_key="cause"
-        ),
+        Column("CAUSE", 10, _cause, sort="cause", sort_key="cause"),
         Column("TASK", 0, _sleeping_task, min_width=50, sort="name", sort_key="name"),
         task_id(100),
         text("QUEUE", "queue", 14, min_width=120, sort="queue"),

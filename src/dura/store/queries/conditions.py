@@ -7,16 +7,18 @@ before a column has the same purpose: SQLite uses no index for `+w.event_name = 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from string import hexdigits
 from typing import Any, Final
 
 from dura.clock import add_seconds, to_text
+from dura.codec import encode
 from dura.errors import InvalidValue
 from dura.ids import ID_LENGTH, SHORT_ID_LENGTH, pasted_id
 from dura.records import Condition, KnownWords
 from dura.records.steps import NOT_STEPS
-from dura.reserved import RESERVED, RESERVED_END, StateNamespace
+from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
 from dura.store.lifecycle.outcomes import FAILURES, has_kind
 from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
@@ -97,7 +99,7 @@ _STEP: Final = f"""
                  SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.checkpoint_name = s.value AND {IS_STEP}) LIMIT 1)
          ELSE COALESCE(
              (SELECT w.step_name FROM waits w CROSS JOIN runs x ON x.run_id = w.run_id
-              WHERE w.run_id = t.last_attempt_run AND +x.state = 'sleeping'
+              WHERE w.run_id = t.last_attempt_run AND +x.state = 'sleeping' AND w.step_name != '{RATE_STEP}'
               AND (+w.event_name = x.wake_event OR (x.wake_event IN {SEVERAL_EVENTS} AND {IS_STEP_WAIT})) LIMIT 1),
              (SELECT a.step_name FROM step_attempts a WHERE a.task_id = t.task_id AND a.step_name != '' AND a.reason IS NOT NULL
               AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND a.step_name IN (c.checkpoint_name, c.was) LIMIT 1) IS NULL LIMIT 1),
@@ -203,6 +205,8 @@ def _alike(name: str, value: str, error: str, bind: Binder) -> str:
         return ACKNOWLEDGED if value == "yes" else f"(t.state = 'failed' AND NOT {ACKNOWLEDGED})"
     if name == "audit":
         return _CHANGED_BY.format(entry=bind(pasted_id(value)))
+    if name == "meta":
+        return _in_meta(value, bind)
     if name in _COMPARED_WHOLE:
         if "*" in value:
             return f"{_COMPARED_WHOLE[name]} GLOB {bind(glob(value))}"
@@ -213,6 +217,16 @@ def _alike(name: str, value: str, error: str, bind: Binder) -> str:
         value = "*".join(map(pasted_id, value.split("*")))
     found_by = contains(error if name == "error" else _SEARCHED[name], value, bind, wildcard=True)
     return f"({found_by} OR t.last_attempt_run = {bind(value)})" if name == "id" else found_by
+
+
+def _in_meta(text: str, bind: Binder) -> str:
+    """Find `KEY=VALUE` in the JSON text, since a server cannot follow a path to a key with dots."""
+    key, is_entry, value = text.partition("=")
+    if not is_entry:
+        raise InvalidValue(f"meta must be KEY=VALUE, not {text!r}")
+    entry, end = {key: value.removesuffix("*")}, -2 if value.endswith("*") else -1
+    spellings = dict.fromkeys((encode(entry, "the search text"), json.dumps(entry)))
+    return f"({' OR '.join(f'instr(t.meta, {bind(each[1:end])}) > 0' for each in spellings)})"
 
 
 def _free_text(text: str, bind: Binder) -> str:

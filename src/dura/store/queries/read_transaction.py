@@ -18,7 +18,7 @@ from typing import Any, Final, TypeGuard, TypeVar, get_type_hints
 
 from dura.bounds import with_deep_stack
 from dura.clock import moment_or_never, to_text
-from dura.records import Progress, StoreServer
+from dura.records import Lease, Progress, StoreServer
 from dura.store.core.connection import Row, Values
 
 PART_SECONDS: Final = 0.5
@@ -78,6 +78,8 @@ class ReadTransaction(ABC):
         self.truncated = False
         """Whether the current part holds less than there is."""
         self.truncated_parts: list[str] = []
+        self.leases: tuple[Lease, ...] | None = None
+        """What `all_leases` has read."""
         self._part_seconds = part_seconds
         self._deadline = time.monotonic() + part_seconds
 

@@ -8,17 +8,22 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
-from dura.reserved import SLEEP_EVENT
+from dura.records.pacing import RateWait
+from dura.reserved import RATE_EVENT, RATE_STEP, SLEEP_EVENT
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
 from dura.store.core.connection import Row
 from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
 from dura.store.queries.list_params import ParamsCache
+from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, progress_of, record
 from dura.store.queries.steps import RESUMES_AT, failed_steps, next_retries
+
+MOST_LEASES: Final = 2_000
+"""How many `all_leases` reads."""
 
 _PERSISTENT_DEFERRALS: Final = 4
 """After so many, about ten seconds have passed."""
@@ -56,6 +61,15 @@ def leases(
     )
 
 
+def all_leases(tx: ReadTransaction) -> tuple[Lease, ...]:
+    """Return up to `MOST_LEASES` running runs. The parts of a snapshot share them, unless the time was over while they were read."""
+    if tx.leases is not None:
+        return tx.leases
+    found = leases(tx, MOST_LEASES)
+    tx.leases = None if tx.truncated else found
+    return found
+
+
 def next_expiry(tx: ReadTransaction) -> datetime | None:
     """Return when the next lease expires; None if there is none."""
     row = tx.first("SELECT MIN(claim_expires_at) FROM runs WHERE state = 'running'")
@@ -74,7 +88,7 @@ def sleepers(
     rows = tx.rows(
         f"""
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, COALESCE(r.sleep_cause, :delay) AS cause,
-               r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit, {RESUMES_AT}, t.rowid AS seq,
+               r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit, {RESUMES_AT}, t.rowid AS seq, {DEBOUNCE},
                t.terminal_at IS NOT NULL OR COALESCE(t.last_attempt_run, '') != r.run_id AS stray,
                (SELECT w.step_name FROM waits w WHERE w.run_id = r.run_id AND +w.event_name = r.wake_event LIMIT 1)
                    AS step_name
@@ -85,10 +99,14 @@ def sleepers(
     )
     retries = next_retries(tx, rows) | failed_steps(tx, rows)
     asked = questions_of(tx, [row["wake_event"] for row in rows])
+    rates = _rates(tx, rows)
     return tuple(
         record(
             Sleeper,
             row,
+            step_name=None if row["step_name"] in (None, RATE_STEP) else str(row["step_name"]),
+            rate=rates.get(row["run_id"]),
+            debounce=debounce_in(row),
             event_name=awaited_event(row),
             resumes=row["resumes_at"] is not None,
             next_retry=retries.get(row["task_id"]),
@@ -98,6 +116,18 @@ def sleepers(
         )
         for row, text in zip(rows, params.of(tx, rows), strict=True)
     )
+
+
+def _rates(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, RateWait | None]:
+    """Return by run the rate that it sleeps for."""
+    rows = tx.rows_for_each(
+        f"""
+        SELECT w.run_id, w.event_name, w.step_name, {RATE}
+        FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE w.task_id = ? AND w.step_name = ?
+        """,  # noqa: S608 - a constant
+        [(run["task_id"], run["step_name"]) for run in runs if str(run["wake_event"]).startswith(RATE_EVENT)],
+    )
+    return {row["run_id"]: rate_in(row) for row in rows}
 
 
 def deferred_tasks(tx: ReadTransaction) -> tuple[DeferredTasks, ...]:

@@ -17,6 +17,7 @@ from dura.records import (
     Waiter,
 )
 from dura.records.steps import NOT_STEPS
+from dura.reserved import NOTICE_OF
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
@@ -25,6 +26,7 @@ from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
 from dura.store.queries.limits import key_limit
+from dura.store.queries.pacing import RATE, rate_in
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
@@ -32,6 +34,7 @@ from dura.store.queries.queues import restrictions
 from dura.store.queries.read_transaction import (
     ReadTransaction,
     declared_steps,
+    json_of,
     moment_of,
     progress_of,
     record,
@@ -64,15 +67,18 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
     row = tx.first(
         f"""
         SELECT rowid AS seq, substr(params, 1, ?) AS params, substr(completed_payload, 1, ?) AS result, steps,
-               retry_strategy AS retry, max_reclaims, limit_key, {has_children} AS has_children
+               retry_strategy AS retry, max_reclaims, limit_key, substr(meta, 1, ?) AS meta, {has_children} AS has_children
         FROM tasks WHERE task_id = ?
         """,  # noqa: S608 - constants
-        (_DETAIL_VALUE_LIMIT + 1, _DETAIL_VALUE_LIMIT + 1, task_id),
+        (*[_DETAIL_VALUE_LIMIT + 1] * 3, task_id),
     )
     tasks = task_rows(tx, [row["seq"]], totals) if row else ()
     if not row or not tasks:
         return None
     parents = chosen_tasks(tx, [tasks[0].parent_id], totals) if tasks[0].parent_id else ()
+    meta = json_of(row["meta"])
+    notice_of = str(meta[NOTICE_OF]) if isinstance(meta, dict) and NOTICE_OF in meta else None
+    reported = chosen_tasks(tx, [notice_of], totals) if notice_of else ()
     attempts, waits = _attempts(tx, tasks[0]), _waits(tx, task_id)
     paused, queue_limits, _ = restrictions(tx)
     limit = None
@@ -97,6 +103,9 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         worker_gone=_worker_gone(tx, attempts),
         parent=parents[0] if parents else None,
         family=_family(tx, task_id, totals) if row["has_children"] else None,
+        meta=None if row["meta"] is None else shortened(str(row["meta"]), _DETAIL_VALUE_LIMIT),
+        notice_of=notice_of,
+        reported=reported[0] if reported else None,
     )
 
 
@@ -219,7 +228,7 @@ def _checkpoints(
 def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
     rows = tx.rows(
         f"""
-        SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at, w.asked_at,
+        SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at, w.asked_at, {RATE},
                {PARKED} AND w.unreached IS NULL AS waiting,
                CASE WHEN (w.timeout_at IS NULL OR w.timeout_at >= ?)
                     AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name) THEN w.question END AS question
@@ -233,6 +242,7 @@ def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
             Waiter,
             row,
             question=question_in(row),
+            rate=rate_in(row),
             remaining=families.remaining(tx, task_id, row["event_name"]),
         )
         for row in rows

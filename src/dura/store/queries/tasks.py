@@ -25,6 +25,7 @@ from dura.store.lifecycle.lookup import OLDEST_LIVE
 from dura.store.queries import families
 from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
 from dura.store.queries.list_params import ParamsCache
+from dura.store.queries.pacing import DEBOUNCE, debounce_in
 from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
@@ -57,7 +58,7 @@ _ROWS: Final = f"""
                CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value WHERE {IS_STEP})
            ELSE {STEPS_DONE} END AS steps_done,
            t.parent_id, t.ending, t.undoes, r.progress, {RESUMES_AT}, CAST({LATEST_FAILURE} AS TEXT) AS reason,
-           {ACKNOWLEDGED} AS acknowledged
+           {ACKNOWLEDGED} AS acknowledged, {DEBOUNCE}
     FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
@@ -137,6 +138,7 @@ def _task_row(
         next_retry=retry,
         undo=_undo(row),
         params=params,
+        debounce=debounce_in(row),
         progress=progress_of(row["progress"]) if runs else None,
     )
 

@@ -15,10 +15,10 @@ from dura.store.queries.pools import pools
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import attempts_failed_by, tasks_ended_by
-from dura.store.queries.runs import leases, lost_runs
+from dura.store.queries.runs import MOST_LEASES, all_leases, lost_runs
 
 _SAMPLE: Final = 2_000
-"""Maximum number of completed tasks, failed attempts, leases and lost runs that are read."""
+"""Maximum number of completed tasks, failed attempts and lost runs that are read."""
 
 _HOLDING: Final = 5
 """Maximum number of leases that are shown of one worker."""
@@ -29,7 +29,7 @@ _WORKER_OF_TASK: Final = "(SELECT r.claimed_by FROM runs r WHERE r.run_id = t.la
 def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
     """Return workers by id, with the tasks that they completed and the attempts that failed in the last hour."""
     since = add_seconds(tx.now, -3_600)
-    held = leases(tx, _SAMPLE)
+    held = all_leases(tx)
     completed, more_completed = tasks_ended_by(
         tx, _WORKER_OF_TASK, State.COMPLETED, since=since, limit=_SAMPLE
     )
@@ -60,7 +60,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
 
     present = presences(tx, seen)
     sampled = tx.truncated or more_completed or more_failed or len(lost) == _SAMPLE
-    leases_capped = tx.truncated or len(held) == _SAMPLE
+    leases_capped = tx.truncated or len(held) == MOST_LEASES
     return tuple(
         WorkerRow(
             worker_id=worker_id,

@@ -14,7 +14,15 @@ from typing import Final
 from dura.records import Cause, Reason
 
 _MOVES: Final = (Cause.RUNNING, Cause.READY)
-_CAN_COME: Final = (Cause.TIMER, Cause.RETRY, Cause.EVENT, Cause.QUESTION, Cause.UNKNOWN)
+_CAN_COME: Final = (
+    Cause.RATE,
+    Cause.DEBOUNCE,
+    Cause.TIMER,
+    Cause.RETRY,
+    Cause.EVENT,
+    Cause.QUESTION,
+    Cause.UNKNOWN,
+)
 TROUBLE: Final = (
     Cause.WORKER_DIED, Cause.PAUSED, Cause.LEASE_EXPIRED, Cause.CRASHES, Cause.HUNG, Cause.BLOCKED_LOOP, Cause.NOT_TAKEN,
     Cause.CANNOT_RUN, Cause.NO_POOL, Cause.DEADLOCK,

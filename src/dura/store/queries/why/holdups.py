@@ -6,7 +6,7 @@ the line for a key stands for all of it. A task that waits for a time, an event 
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -17,7 +17,8 @@ from dura.reserved import CHILDREN_ENDED, ENDED, LIMIT_EVENT
 from dura.states import State
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.pacing import RATE, rate_in, with_line
+from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, moment_of
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain
 from dura.store.queries.why.live_tasks import LiveTasks
 
@@ -26,6 +27,7 @@ _MOST_IN_LINE: Final = 10_000
 _MOST_PARENTS: Final = 300
 """Tasks that wait for their children, and as many that wait for another task."""
 _MOST_SLEEPERS: Final = 1_000
+_MOST_WAITS: Final = 1_000
 
 _CHILDREN_OF_ONE: Final = 200
 _CHILDREN_OF_EACH: Final = 4
@@ -67,11 +69,14 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
     """Return the chain of a task; empty if it has ended."""
     live = around.live_tasks(tx, _CHILDREN_OF_ONE)
     live.read([task_id])
-    return chain(live.nodes, task_id) if task_id in live.nodes else ()
+    if task_id not in live.nodes:
+        return ()
+    *links, end = chain(live.nodes, task_id)
+    return (*links, end if end.rate is None else replace(end, rate=with_line(tx, end.rate)))
 
 
 def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
-    """Return the ends that need an operator, the lines for keys and queues that lead to other ends, and tasks that wait to retry."""
+    """Return the ends that need an operator, the lines that lead to other ends, and tasks that wait to retry or will miss their turn."""
     live = around.live_tasks(tx, _CHILDREN_OF_EACH)
     due = dict(_add_due(live, around))
     lines = _lines(tx, live)
@@ -93,9 +98,9 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
             if name in lines and reasons[-1].cause not in TROUBLE:
                 holdup = replace(holdup, growing=_has_grown(tx, reasons))
             groups[key] = _merged(groups[key], holdup) if key in groups else holdup
-    retries = _retries(tx)
+    sleepers = [*_retries(tx), *_too_late(tx)]
     tx.truncated |= live.is_partial
-    return (*(each for each in groups.values() if each.tasks or each.waiting), *retries)
+    return (*(each for each in groups.values() if each.tasks or each.waiting), *sleepers)
 
 
 def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]:
@@ -235,3 +240,33 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
         capped = len(rows) == _MOST_SLEEPERS
         found.append(Holdup(chain=(end,), tasks=sizes[name], waiting=0, waiting_since=None, capped=capped))
     return found
+
+
+def _too_late(tx: ReadTransaction) -> list[Holdup]:
+    """The tasks under each rate limit whose turn comes after their deadline, among the latest waits: those are the last in their lines."""
+    rows = tx.rows(
+        f"""
+        SELECT t.task_id, t.task_name, t.queue, w.event_name, w.step_name, {RATE}
+        FROM (SELECT task_id, event_name, step_name, timeout_at, rate, unreached FROM waits WHERE rowid < ? ORDER BY rowid DESC LIMIT ?) w
+        CROSS JOIN tasks t ON t.task_id = w.task_id WHERE w.rate IS NOT NULL AND w.unreached IS NULL
+        """,  # noqa: S608 - a constant
+        (LAST_ROWID, _MOST_WAITS),
+    )
+    late: defaultdict[str, dict[str, Reason]] = defaultdict(dict)
+    for row in rows:
+        if row["missed_deadline"] is not None and (rate := rate_in(row)) and rate.missed_deadline:
+            task_id, name, queue = map(str, row[:3])
+            late[rate.key][task_id] = Reason(
+                cause=Cause.RATE, task_id=task_id, name=name, queue=queue, subject=rate.key, until=rate.missed_deadline, rate=rate
+            )  # fmt: skip
+    if not late:
+        return []
+    capped = (
+        tx.count("SELECT count(*) FROM (SELECT 1 FROM waits LIMIT ?) w", (_MOST_WAITS + 1,)) > _MOST_WAITS
+    )
+    return [
+        _holdup(
+            (min(tasks.values(), key=lambda each: (each.until, each.task_id)),), len(tasks), capped=capped
+        )
+        for tasks in late.values()
+    ]

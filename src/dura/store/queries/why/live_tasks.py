@@ -13,15 +13,15 @@ from dura.reserved import ALL_EVENTS, LIMIT_STEP, WaitKind, wait_target
 from dura.states import SleepCause, State
 from dura.store.core.connection import Row
 from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
 from dura.store.queries.questions import question_in
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
-from dura.store.queries.runs import leases
+from dura.store.queries.runs import MOST_LEASES, all_leases, leases
 from dura.store.queries.steps import RESUMES_AT, next_retries
 from dura.store.queries.why.chains import Node, Wait, decide
 from dura.store.queries.why.ready import ReadyTasks
 from dura.store.queries.why.running import RunningTasks
 
-_MOST_RUNNING: Final = 2_000
 _MOST_TASKS: Final = 4_000
 """How many other tasks are read."""
 _MOST_LINKS: Final = 100
@@ -34,16 +34,20 @@ _UNREAD: Final = ""
 
 _TASKS: Final = f"""
     SELECT t.task_id, t.task_name, t.queue, t.parent_id, t.parent_step, t.limit_count, t.enqueue_at,
-           r.state, r.sleep_cause, r.wake_event, r.available_at, r.unfit, {RESUMES_AT}
+           r.state, r.sleep_cause, r.wake_event, r.available_at, r.unfit, {RESUMES_AT}, {DEBOUNCE}
     FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value CROSS JOIN runs r ON r.run_id = t.last_attempt_run
     WHERE t.terminal_at IS NULL
 """  # noqa: S608 - constants
 
-_WAITS: Final = f"SELECT * FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL LIMIT ?"  # noqa: S608 - constants
+_WAITS: Final = f"""
+    SELECT w.task_id, w.step_name, w.event_name, w.timeout_at, w.question, w.asked_at, {RATE}
+    FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE w.task_id = ? AND {IS_STEP_WAIT} AND w.unreached IS NULL LIMIT ?
+"""  # noqa: S608 - constants
 
 _CAUSES: Final = {
     WaitKind.EVENT: Cause.EVENT, WaitKind.SLEEP: Cause.TIMER, WaitKind.POLL: Cause.TIMER, WaitKind.ANSWER: Cause.QUESTION,
-    WaitKind.TASK: Cause.TASK, WaitKind.CHILDREN: Cause.CHILDREN, WaitKind.LIMIT: Cause.KEY, WaitKind.SEVERAL: Cause.UNKNOWN,
+    WaitKind.TASK: Cause.TASK, WaitKind.CHILDREN: Cause.CHILDREN, WaitKind.LIMIT: Cause.KEY, WaitKind.RATE: Cause.RATE,
+    WaitKind.SEVERAL: Cause.UNKNOWN,
 }  # fmt: skip
 
 
@@ -70,8 +74,8 @@ class LiveTasks:
         deferred: Sequence[DeferredTasks],
     ) -> None:
         self._tx, self._children = tx, children
-        held = leases(tx, _MOST_RUNNING)
-        self.is_partial = len(held) == _MOST_RUNNING
+        held = all_leases(tx)
+        self.is_partial = len(held) == MOST_LEASES
         """Whether a limit has kept tasks from being read."""
         self._running = RunningTasks(tx, held, pools)
         waits = [(lease, self._running.wait_of(lease)) for lease in held]
@@ -145,6 +149,10 @@ class LiveTasks:
         if row["sleep_cause"] == SleepCause.BACKOFF:
             step, note = retry or ("", "")
             return Node([Wait(replace(reason, cause=Cause.RETRY, subject=step, note=note))])
+        if row["sleep_cause"] == SleepCause.DELAY and (debounce := debounce_in(row)) and debounce.key:
+            return Node(
+                [Wait(replace(reason, cause=Cause.DEBOUNCE, subject=debounce.key, debounce=debounce))]
+            )
         if event is None:
             return Node([Wait(reason)])
         several = wait_target(str(event)).kind is WaitKind.SEVERAL
@@ -153,6 +161,8 @@ class LiveTasks:
             for wait in waits
             if wait["step_name"] != LIMIT_STEP and (several or wait["event_name"] == event)
         ]
+        # Of several turns under rate limits, the first wakes it.
+        own.sort(key=lambda wait: str(wait["turn_at"]) if wait["rate"] else "")
         found_waits = [self._wait(row, reason, str(wait["event_name"]), wait) for wait in own]
         if len(waits) == _MOST_WAITS:
             found_waits.append(Wait(replace(reason, cause=Cause.UNKNOWN)))
@@ -170,6 +180,8 @@ class LiveTasks:
             return Wait(
                 replace(reason, since=moment_of(task["enqueue_at"]), count=count), self._holders_of(subject)
             )
+        if kind is WaitKind.RATE:
+            return Wait(replace(reason, rate=None if wait is None else rate_in(wait)))
         if wait is not None and kind is not WaitKind.EVENT:
             reason = replace(reason, subject=str(wait["step_name"]))
         if wait is not None and (question := question_in(wait)) is not None:

@@ -1,0 +1,68 @@
+"""Rate limits and debouncing in words."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from dura.display import number, plural, printable
+from dura.durations import exact_duration
+from dura.presentation.cells import EMPTY, FAINT, Cell
+from dura.presentation.text import countdown
+from dura.records.pacing import Debouncing, RateWait
+from dura.states import SleepCause
+
+
+def rate_limit(rate: RateWait) -> Cell:
+    """For example `crm:acme (100 per 1m)`."""
+    key = (printable(rate.key), "cyan")
+    if rate.count is None or rate.per_seconds is None:
+        return (key,)
+    cost = f", cost {number(rate.cost)}" if rate.cost not in (None, 1) else ""
+    return (key, (f" ({number(rate.count)} per {exact_duration(rate.per_seconds)}{cost})", FAINT))
+
+
+def waits_for_turn(rate: RateWait, now: datetime) -> Cell:
+    """For example `waits in step fetch for rate limit crm:acme (100 per 1m), with 40 others; its turn is in 42s`."""
+    step = ((" in step ", ""), (printable(rate.step_name), "bold")) if rate.step_name else EMPTY
+    others = (rate.waiting or 1) - 1
+    line = f", with {'at least ' if rate.waiting_capped else ''}{plural(others, 'other')}" if others else ""
+    late = f", but its deadline is {_when(rate.missed_deadline, now)}" if rate.missed_deadline else ""
+    return (
+        ("waits", ""),
+        *step,
+        (" for rate limit ", ""),
+        *rate_limit(rate),
+        (f"{line}; its turn is {_when(rate.turn_at, now)}", ""),
+        (late, "yellow"),
+    )
+
+
+def gathering(debounce: Debouncing | None, sleep_cause: str | None) -> Debouncing | None:
+    """A task's debouncing, if that is why it sleeps."""
+    return debounce if debounce and debounce.key is not None and sleep_cause == SleepCause.DELAY else None
+
+
+def spawns(debounce: Debouncing) -> Cell:
+    """For example `41 spawns of index:home`."""
+    key = ((" of ", ""), (printable(debounce.key), "cyan")) if debounce.key is not None else EMPTY
+    return ((plural(debounce.spawns, "spawn"), ""), *key)
+
+
+def is_debounced(debounce: Debouncing, start: datetime | None, now: datetime) -> Cell:
+    """For example `is debounced: it stands for 41 spawns of index:home, and starts in 12s, or after further spawns in 4m at the latest`."""
+    latest = debounce.latest_start
+    if latest is None:
+        then = ", or later after further spawns"
+    elif start is not None and latest <= start:
+        then = ", even after further spawns"
+    else:
+        then = f", or after further spawns {_when(latest, now)} at the latest"
+    return (
+        ("is debounced: it stands for ", ""),
+        *spawns(debounce),
+        (f", and starts {_when(start, now)}{then}", ""),
+    )
+
+
+def _when(moment: datetime | None, now: datetime) -> str:
+    return "not known" if moment is None else f"in {countdown(moment, now)}" if moment > now else "now"

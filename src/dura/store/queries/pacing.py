@@ -1,0 +1,68 @@
+"""Waits for rate limits, and tasks that are debounced."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from dura.records.pacing import Debouncing, RateWait
+from dura.reserved import RATE_EVENT, RATE_STEP, WaitKind, wait_target
+from dura.store.core.connection import Row
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+
+_MOST_COUNTED: Final = 10_000
+_LONGEST_PERIOD: Final = 1e15
+"""A longer one is damaged. NaN is not shorter either."""
+
+RATE: Final = """
+    w.rate, w.timeout_at AS turn_at,
+    CASE WHEN t.ending IS NULL AND t.deadline_at <= w.timeout_at THEN t.deadline_at END AS missed_deadline
+"""
+"""The columns that `rate_in` needs of the wait `w` and its task `t`, besides `event_name` and `step_name`."""
+
+DEBOUNCE: Final = """
+    CASE WHEN t.first_started_at IS NULL AND t.terminal_at IS NULL AND t.attempts = 1 THEN t.debounce_key END AS debounce_key,
+    t.debounce_spawns, t.debounce_until
+"""
+"""The columns that `debounce_in` needs of the task `t`."""
+
+
+def rate_in(row: Row) -> RateWait | None:
+    """Return the rate that a wait is for; None if it is for something else."""
+    kind, key = wait_target(str(row["event_name"]))
+    if kind is not WaitKind.RATE:
+        return None
+    stored = json_of(row["rate"])
+    count, per, cost = (
+        stored.get(name) if isinstance(stored, dict) else None for name in ("count", "per", "cost")
+    )
+    return RateWait(
+        key=key,
+        count=_whole(count),
+        per_seconds=float(per) if isinstance(per, int | float) and 0 < per < _LONGEST_PERIOD else None,
+        cost=_whole(cost),
+        step_name=None if row["step_name"] in (None, RATE_STEP) else str(row["step_name"]),
+        turn_at=moment_of(row["turn_at"]),
+        missed_deadline=moment_of(row["missed_deadline"]),
+    )
+
+
+def with_line(tx: ReadTransaction, rate: RateWait) -> RateWait:
+    """Add how many wait under the same key."""
+    waiting = tx.count(
+        "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w",
+        (f"{RATE_EVENT}{rate.key}", _MOST_COUNTED),
+    )
+    return replace(rate, waiting=waiting or None, waiting_capped=waiting == _MOST_COUNTED)
+
+
+def debounce_in(row: Row) -> Debouncing | None:
+    """Return how a task has gathered spawns; None if it is not debounced."""
+    if (spawns := _whole(row["debounce_spawns"])) is None:
+        return None
+    key = None if row["debounce_key"] is None else str(row["debounce_key"])
+    return Debouncing(key=key, spawns=spawns, latest_start=moment_of(row["debounce_until"]))
+
+
+def _whole(value: Any) -> int | None:
+    return value if isinstance(value, int) else None
