@@ -53,14 +53,26 @@ _LAZY: Final = {
     "app.children": ("Outcomes",),
     "app.context": ("Context",),
     "app.handle": ("Handle",),
-    "app.limit": ("Limit",),
+    "app.hooks": ("Hooks", "Spawning", "StepInfo"),
+    "app.limit": ("Debounce", "Limit", "Rate"),
+    "app.notices": ("Notice",),
     "app.questions": ("Question",),
     "app.steps": ("Step",),
     "app.transactions": ("Transaction",),
     "engine": ("DurableEngine",),
     "health": ("Heartbeat",),
     "monitor": ("Monitor",),
-    "records": ("ClaimedTask", "Emitted", "FailureInfo", "Finding", "OpenQuestion", "TaskInfo", "TaskRef"),
+    "records": (
+        "AttemptInfo",
+        "ClaimedTask",
+        "Emitted",
+        "FailureInfo",
+        "Finding",
+        "FullTaskInfo",
+        "OpenQuestion",
+        "TaskInfo",
+        "TaskRef",
+    ),
     "retry": ("RetryStrategy",),
     "timing": ("Cron", "Every"),
     "values.registering": ("register_type",),
@@ -75,14 +87,26 @@ if TYPE_CHECKING:
     from dura.app.context import Context
     from dura.app.handle import Handle
     from dura.app.handler import current_context
-    from dura.app.limit import Limit
+    from dura.app.hooks import Hooks, Spawning, StepInfo
+    from dura.app.limit import Debounce, Limit, Rate
+    from dura.app.notices import Notice
     from dura.app.questions import Question
     from dura.app.steps import Step
     from dura.app.transactions import Transaction
     from dura.engine import DurableEngine
     from dura.health import Heartbeat
     from dura.monitor import Monitor
-    from dura.records import ClaimedTask, Emitted, FailureInfo, Finding, OpenQuestion, TaskInfo, TaskRef
+    from dura.records import (
+        AttemptInfo,
+        ClaimedTask,
+        Emitted,
+        FailureInfo,
+        Finding,
+        FullTaskInfo,
+        OpenQuestion,
+        TaskInfo,
+        TaskRef,
+    )
     from dura.retry import RetryStrategy
     from dura.timing import Cron, Every
     from dura.values.registering import register_type
@@ -99,12 +123,14 @@ __all__ = [
     "ActionRefused",
     "AlreadyAnswered",
     "AsyncContext",
+    "AttemptInfo",
     "ClaimedTask",
     "CommitUnknown",
     "Context",
     "Cron",
     "DamagedValue",
     "DeadlineExceeded",
+    "Debounce",
     "Dura",
     "DurableEngine",
     "Emitted",
@@ -113,9 +139,11 @@ __all__ = [
     "Every",
     "FailureInfo",
     "Finding",
+    "FullTaskInfo",
     "GiveUp",
     "Handle",
     "Heartbeat",
+    "Hooks",
     "InvalidFilter",
     "InvalidRunState",
     "InvalidValue",
@@ -125,15 +153,19 @@ __all__ = [
     "Monitor",
     "NotADuraStore",
     "NotStorable",
+    "Notice",
     "OpenQuestion",
     "Outcomes",
     "PoolFailed",
     "Question",
+    "Rate",
     "RetryAfter",
     "RetryStrategy",
+    "Spawning",
     "Step",
     "StepConflict",
     "StepFailed",
+    "StepInfo",
     "StepTimeout",
     "StoreBusy",
     "StoreError",

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
 import sys
-import threading
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractContextManager
 from functools import partial
 from importlib import import_module
 from os import fspath
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 from weakref import finalize
 
 from dura.address import without_password
@@ -20,43 +20,46 @@ from dura.app.definition import Definition, WaitsForTasks
 from dura.app.endings import Endings
 from dura.app.handle import Handle
 from dura.app.handler import Handler
+from dura.app.hooks import HookLists
+from dura.app.notices import Notice, rule_for
+from dura.app.retry_policy import GiveUpOn
+from dura.app.serving import Serving
 from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, main_module_of
 from dura.app.transactions import Transaction, Writer, begin
-from dura.checks import check_integer, check_name, check_optional_name, seconds_of
+from dura.checks import check_integer, check_name, check_optional_name
 from dura.durations import Duration
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
 from dura.locks import Lock
-from dura.log import logger_of
-from dura.records import OpenQuestion
+from dura.records import FullTaskInfo, OpenQuestion
+from dura.retry import RetryStrategy
 from dura.store.core.backend import lent_connection
-from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
+from dura.store.lifecycle import notices
+from dura.store.operations.task_info import full_info
 from dura.values import as_payload
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
-    from dura.app.limit import Limit
-    from dura.health import Heartbeat
+    from dura.app.limit import Debounce, Limit, Rate
     from dura.store.operations import schedules
     from dura.timing import Cron, Every
     from dura.workers.worker import WorkerOptions
 
+F = ParamSpec("F")
+H = TypeVar("H")
 P = ParamSpec("P")
 R = TypeVar("R")
-
-logger = logger_of("dura.app")
-
-GRACE_SECONDS: Final = 10.0
-"""How long workers may take to finish what they have begun, by default."""
-
-CONCURRENCY: Final = 100
-"""How many async tasks of a pool run at the same time by default."""
 
 
 def open_store(app: Dura) -> DurableEngine:
     """Open the store of an application. `dura.testing` replaces this function."""
     return DurableEngine(app.path, adopt=app.adopt)
+
+
+def write_on(app: Dura, connection: object) -> Callable[[Callable[..., Any]], Any]:
+    """How `Dura.using` writes in the transaction of a connection. `dura.testing` replaces this function."""
+    return partial(app.engine.database.write_on, connection)
 
 
 class _Decorator(Protocol):
@@ -76,7 +79,7 @@ class _Decorator(Protocol):
     def __call__(self, fn: Callable[P, R], /) -> Task[P, P, R]: ...
 
 
-class Dura:
+class Dura(Serving):
     """The tasks of a program, and the store that they are kept in.
 
     Args:
@@ -99,6 +102,9 @@ class Dura:
         self.name = check_optional_name(name, "name") or _import_name(self.module)
         self.schedules: dict[str, schedules.Definition] = {}
         """By their names."""
+        self.hooks = HookLists()
+        self._notices: dict[str, dict[str, Any]] = {}
+        """What to spawn, by the kinds of notices."""
         self._lock = Lock()
         self._engine: DurableEngine | None = None
         self._endings: WaitsForTasks | None = None
@@ -150,7 +156,7 @@ class Dura:
         """
         before = lent_connection.set(connection)
         try:
-            return Writer(self, partial(self.engine.database.write_on, connection))
+            return Writer(self, write_on(self, connection))
         finally:
             lent_connection.reset(before)
 
@@ -177,6 +183,10 @@ class Dura:
         deadline: Duration | None = None,
         was: str | None = None,
         limit: Limit | None = None,
+        rate: Rate | None = None,
+        debounce: Debounce | None = None,
+        retry: RetryStrategy | None = None,
+        give_up_on: GiveUpOn = (),
     ) -> _Decorator: ...
     def task(  # type: ignore[misc]  # mypy misreads the last overload
         self,
@@ -190,6 +200,10 @@ class Dura:
         deadline: Duration | None = None,
         was: str | None = None,
         limit: Limit | None = None,
+        rate: Rate | None = None,
+        debounce: Debounce | None = None,
+        retry: RetryStrategy | None = None,
+        give_up_on: GiveUpOn = (),
     ) -> Any:
         """Make a function a task: `@app.task`, `@app.task(queue="mail")`, or `send = app.task(send_mail)`.
 
@@ -205,6 +219,10 @@ class Dura:
             deadline: How long after its creation a task fails if it has not ended.
             was: The task's former name, so that tasks which were spawned under it go on.
             limit: How many tasks with the same key may have begun and not ended.
+            rate: How many tasks with the same key may begin within a period. Each attempt counts, unless it resumes after steps.
+            debounce: Lets one task stand for a burst of spawns, with the latest arguments.
+            retry: The pauses between its `attempts`. By default they grow from a second to five minutes.
+            give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
         """
         options = TaskOptions(queue=queue, priority=priority, deadline=deadline)
         module = main_module_of(1)
@@ -217,6 +235,10 @@ class Dura:
                 attempts=attempts,
                 was=check_optional_name(was, "was"),
                 limit=limit,
+                rate=rate,
+                debounce=debounce,
+                retry=retry,
+                give_up_on=give_up_on,
                 deadline=deadline,
                 queue=queue,
                 priority=priority,
@@ -250,6 +272,41 @@ class Dura:
             raise InvalidValue(
                 f"the queue {name!r} has two limits: {before} and {concurrency}. Call app.queue once for each queue."
             )
+
+    def hook(self, hooks: H, /) -> H:
+        """Run code around spawns, runs and steps, and after tasks have ended. Returns its argument.
+
+        Args:
+            hooks: An object with some methods of `Hooks`. Those that are added first surround the others.
+        """
+        self.hooks.add(hooks)
+        return hooks
+
+    def on_failure(self, task: Task[F, [Notice], R], /) -> Task[F, [Notice], R]:
+        """Spawn this task whenever another one of the application fails for good, in the same transaction. It is also a decorator.
+
+        Neither it nor its children cause further notices. Workers write the rule to the store when they start.
+        """
+        return self._notify("failure", task)
+
+    def on_question(self, task: Task[F, [Notice], R], /) -> Task[F, [Notice], R]:
+        """Spawn this task whenever another one of the application asks a question, in the same transaction. See `on_failure`."""
+        return self._notify("question", task)
+
+    def _notify(self, kind: notices.NoticeKind, task: Task[F, [Notice], R]) -> Task[F, [Notice], R]:
+        rule = rule_for(self, kind, task)
+        if (before := self._notices.setdefault(kind, rule)) != rule:
+            raise InvalidValue(
+                f"on_{kind} has two tasks: {before['name']} and {task.name}. Name one, and let it spawn the other."
+            )
+        return task
+
+    def register_rules(self) -> None:
+        """Write to the store which notices its tasks cause, if that has changed. `workers` and `run` do this by themselves."""
+        rule = json.dumps(self._notices, sort_keys=True) if self._notices else None
+        rules, database = dict.fromkeys(self.tasks, rule), self.engine.database
+        if changed := database.read(partial(notices.changed_rules, rules=rules)):
+            database.write(partial(notices.store_rules, rules=changed))
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers of all tasks, for `run_workers`, which can also have others."""
@@ -315,91 +372,8 @@ class Dura:
 
         return partial(Scheduler(self.engine, self.name, self.schedules).run_beside, pool)
 
-    # --- workers ------------------------------------------------------------------------------------------------------
-
-    @contextmanager
-    def workers(
-        self,
-        count: int = 4,
-        *,
-        concurrency: int = CONCURRENCY,
-        queues: Sequence[str] | None = None,
-        heartbeat: Heartbeat | None = None,
-        grace: Duration = GRACE_SECONDS,
-    ) -> Iterator[None]:
-        """Run workers in the background while the block runs, for example in a web application or in a test.
-
-        At the end, they finish what they have begun, within the grace period.
-
-        Args:
-            count: How many tasks run at the same time, each on a thread.
-            concurrency: How many async tasks run at the same time, in addition.
-            queues: Only take tasks of these queues; by default of any.
-            heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop.
-        """
-        from dura.workers.pool import prepare_pool
-
-        stop, failure = threading.Event(), []
-        options = self._options(stop_event=stop, concurrency=concurrency, queues=queues, heartbeat=heartbeat)
-        run = prepare_pool(options, count, handle_signals=False, shutdown_grace_secs=_grace_seconds(grace))
-        run = self._with_scheduler(run)
-
-        def work() -> None:
-            try:
-                run()
-            except BaseException as error:
-                failure.append(error)
-                logger.exception("the workers of %s have stopped", without_password(self.path))
-
-        thread = threading.Thread(target=work, name="dura-workers", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            stop.set()
-            thread.join()
-        if failure:
-            raise failure[0]
-
-    def run(
-        self,
-        workers: int = 4,
-        *,
-        concurrency: int = CONCURRENCY,
-        queues: Sequence[str] | None = None,
-        processes: int = 1,
-        lease: Duration = DEFAULT_LEASE_SECONDS,
-        heartbeat: Heartbeat | None = None,
-        grace: Duration = GRACE_SECONDS,
-    ) -> None:
-        """Run workers until Ctrl-C or SIGTERM, which let them finish what they have begun.
-
-        After the grace period it returns, and threads that tasks have left do not keep the process from exiting.
-
-        Args:
-            workers: How many tasks run at the same time, each on a thread.
-            concurrency: How many async tasks run at the same time, in addition.
-            queues: Only take tasks of these queues; by default of any.
-            processes: The number of processes to spread the workers over, for tasks that compute in Python.
-            lease: How long a task stays with a worker that can no longer be reached.
-            heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop.
-        """
-        from dura.workers.pool import prepare_pool
-
-        options = self._options(
-            concurrency=concurrency,
-            queues=queues,
-            claim_timeout_secs=seconds_of(lease, "lease"),
-            heartbeat=heartbeat,
-        )
-        run = prepare_pool(options, workers, processes=processes, shutdown_grace_secs=_grace_seconds(grace))
-        run = self._with_scheduler(run)
-        run()
-
     def _options(self, **options: Any) -> WorkerOptions:
-        """Options of workers for all tasks. The limits of queues are stored before the first worker claims."""
+        """Options of workers for all tasks. The limits of queues and the rules for notices are stored before the first worker claims."""
         from dura.workers.worker import WorkerOptions
 
         if not self.tasks:
@@ -409,9 +383,18 @@ class Dura:
         )
         for queue, concurrency in self.queue_limits.items():
             self.engine.limit_queue(queue, concurrency)
+        self.register_rules()
         return checked
 
     # --- from outside of tasks ----------------------------------------------------------------------------------------
+
+    def info(self, task_id: str) -> FullTaskInfo:
+        """The name, arguments, metadata, times and attempts of any task in the store.
+
+        Raises:
+            TaskNotFound: It does not exist, or cleanup has removed it.
+        """
+        return self.engine.database.read(partial(full_info, task_id=check_name(task_id, "task_id")))
 
     def emit(self, event: str, payload: Any = None) -> None:
         """Emit an event, which wakes the tasks that wait for it. Later calls with the same name change nothing.
@@ -466,12 +449,6 @@ def import_handler(module: str, path: str, task_modules: tuple[str, ...], name: 
     raise InvalidValue(
         f"module {module} has no Dura({without_password(path)!r}) with a task {name!r} at its top level"
     )
-
-
-def _grace_seconds(grace: Duration) -> float:
-    if (seconds := seconds_of(grace, "grace")) < 0:
-        raise InvalidValue(f"grace must be 0 or more, not {shown(grace)}")
-    return seconds
 
 
 def _import_name(module: str) -> str:

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from inspect import iscoroutine, iscoroutinefunction
 from typing import Any, TypeVar
@@ -18,6 +18,7 @@ from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.operations.events import Wait
+from dura.workers import django_connections
 from dura.workers.async_runs import Call
 
 R = TypeVar("R")
@@ -56,11 +57,11 @@ class AsyncAttempt(Attempt):
         return outcome or await self._store(self.next_poll)
 
     async def _call_function(self) -> Stored | None:
-        seconds, began = self.step.timeout, time.monotonic()
+        seconds, began, variables = self.step.timeout, time.monotonic(), None
         if _is_async(self.step.fn):
             result = self.call()
         else:
-            work = _on_thread(self.call)
+            work = _on_thread(self.call, variables := copy_context())
             await asyncio.wait({work}, timeout=seconds)
             if (
                 seconds is not None
@@ -72,7 +73,25 @@ class AsyncAttempt(Attempt):
             result = await work
         if result is None or isinstance(result, Stored):
             return result
+        if self.hooks is None:
+            return await self._await(result, began)
+        # The hooks are still open. If an ordinary function has returned the awaitable, they were entered in its variables.
+        for variable, value in (variables or {}).items():
+            variable.set(value)
+        close: Callable[..., None] = self.hooks.close
+        if variables is not None:
+            close = partial(variables.run, close)
+        try:
+            return await self._await(result, began)
+        except BaseException as error:
+            close(error)
+            raise
+        finally:
+            close(None)
+
+    async def _await(self, result: Awaitable[Any], began: float) -> Stored | None:
         current_attempt.set(self)
+        seconds = self.step.timeout
         outcome, limit = None, asyncio.timeout(seconds and seconds - (time.monotonic() - began))
         try:
             if self._interrupted and iscoroutine(result):
@@ -104,11 +123,10 @@ def _is_async(fn: Callable[..., Any]) -> bool:
     return iscoroutinefunction(fn) or iscoroutinefunction(type(fn).__call__)
 
 
-def _on_thread(function: Callable[[], Any]) -> asyncio.Future[Any]:
+def _on_thread(function: Callable[[], Any], context: Context) -> asyncio.Future[Any]:
     """Call a function on a thread of its own, which does not keep the process from ending if it hangs."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Any] = loop.create_future()
-    context = copy_context()
 
     def finish(set_outcome: Callable[[Any], None], outcome: Any) -> None:
         if not future.done():
@@ -124,6 +142,7 @@ def _on_thread(function: Callable[[], Any]) -> asyncio.Future[Any]:
                 # The event loop does not take it, or would end.
                 error = RuntimeError(f"it raised {error!r}")
             outcome = future.set_exception, error
+        django_connections.close()
         with suppress(RuntimeError):  # The loop is closed.
             loop.call_soon_threadsafe(finish, *outcome)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
@@ -121,7 +122,7 @@ class AsyncContext(BaseContext):
         **kwargs: P.kwargs,
     ) -> R:
         """A step whose changes are committed with its result. The function is an ordinary one, and runs on a thread."""
-        return await self._step(as_step(self._run, self._read_step(step, fn, args, kwargs)))  # type: ignore[no-any-return]
+        return await self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]
 
     async def sleep(self, name: str, duration: Duration | datetime) -> None:
         """Let the task sleep, for any time or until a datetime, without occupying a worker. The end is set when the task first gets here."""
@@ -276,7 +277,9 @@ class AsyncContext(BaseContext):
         if step not in run.memory.history.outcomes and not run.may_run(step):
             await calls.skipped(step)
             return run.placeholder(step)  # type: ignore[no-any-return]
-        group = await calls.first(lambda: Children(run, step, task, items, run.recorded(step)))
+        group = await calls.first(
+            partial(copy_context().run, lambda: Children(run, step, task, items, run.recorded(step)))
+        )
         return await calls.first(partial(group.outcomes, await calls.wait("step", group.wait)))
 
     @overload

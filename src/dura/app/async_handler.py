@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 
 from dura.app.async_context import AsyncContext
 from dura.app.async_run import AsyncRun
+from dura.app.ended import report_after_settling
 from dura.app.handler import Handler
 from dura.app.retrying import decisive, function_failed
 from dura.app.run import Stop, TaskRun
@@ -45,14 +46,20 @@ class AsyncHandler(Handler):
         store, notes = RunStore(engine, claim), claim.notes
         run = TaskRun(self.definition, store) if notes.fresh else await call(TaskRun, self.definition, store)
         loop = AsyncRun(run, call)
+        context, hooks = AsyncContext(run, loop.calls), self.definition.app.hooks
+        run.context = context if hooks else None
         try:
-            arguments = await call(self._prepare, run) if self._lacks_rules(claim) else self._prepare(run)
-            function = self._bind(AsyncContext(run, loop.calls), run, *arguments)
+            writes = self._lacks_rules(claim) or self.definition.rate is not None
+            arguments = await call(self._prepare, run) if writes else self._prepare(run)
+            function = self._bind(context, run, *arguments)
             if not run.replaying:
                 if notes.deadline_at:
                     notes.expire = loop.expire
-                return await self._work_on(loop, function)
-            await _undo(loop, function)
+                settlement = await self._work_on(loop, function)
+                report_after_settling(run)
+                return settlement
+            with self._hooks(run):
+                await _undo(loop, function)
         except Stop:
             pass
         except asyncio.CancelledError:
@@ -61,17 +68,18 @@ class AsyncHandler(Handler):
             raise
         finally:
             notes.expire = claim.once = None
-        return None if claim.ended else await call(run.outcome)
+        return None if claim.ended and not hooks.ended else await call(self._outcome, run)
 
     async def _work_on(self, loop: AsyncRun, function: Callable[[], Awaitable[Any]]) -> Settlement:
         run, task = loop.run, loop.run.claim.task
         try:
-            result = await loop.execute(function)
-            result = (
-                self._complete(run, result)
-                if run.claim.notes.fresh
-                else await loop.call(self._complete, run, result)
-            )
+            with self._hooks(run):
+                result = await loop.execute(function)
+                result = (
+                    self._complete(run, result)
+                    if run.claim.notes.fresh
+                    else await loop.call(self._complete, run, result)
+                )
             return Settlement.of(task, result=encode(result, f"the result of run {task.run_id}"))
         except Exception as error:  # noqa: BLE001 - whatever the function raises fails its attempt
             await loop.call(function_failed, run, error, self.definition.attempts)

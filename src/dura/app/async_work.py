@@ -21,9 +21,9 @@ from dura.app.retrying import Retry, pending_retry
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
-from dura.reserved import POLL_EVENT, SLEEP_EVENT
+from dura.reserved import SLEEP_EVENT
 from dura.store.lifecycle.outcomes import CANCELLED, TIMED_OUT, Stored
-from dura.store.operations.events import Look, Wait
+from dura.store.operations.events import Look, Wait, ends_by_time
 from dura.store.operations.history import Entry
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer
@@ -268,7 +268,7 @@ class Work:
                 self.unstored.pop(name, None)
                 outcomes[name] = outcome
             elif call is not None:
-                self.new[name], self._stays_until = call, None  # A poll asks again.
+                self.new[name], self._stays_until = call, None  # A poll asks again, or a step has its turn.
         await self._report(outcomes)
         return bool(found.outcomes)
 
@@ -277,7 +277,7 @@ class Work:
         run = self._run
         failed = next((retry.failed for _, retry in self.retrying.values() if retry.failed), None)
         waits = [call.wait for call in self.waiting.values() if call.wait is not None]
-        has_events = any(each.event not in (SLEEP_EVENT, POLL_EVENT) for each in waits)
+        has_events = not all(ends_by_time(each.event) for each in waits)
         if failed or self.new or not waits:
             if await self.look():
                 return 0.0

@@ -11,6 +11,8 @@ from contextvars import ContextVar
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final
 
+from dura.app.hooks import Around, StepInfo
+from dura.app.rate_limiting import admit_step
 from dura.app.retrying import forgive
 from dura.app.run import Stop, TaskRun
 from dura.app.spawns import Spawns
@@ -50,6 +52,7 @@ class Attempt:
         "began",
         "error",
         "has_returned",
+        "hooks",
         "is_abandoned",
         "is_poll",
         "is_stored",
@@ -73,6 +76,8 @@ class Attempt:
         """The outcome and the result, if that need not be decoded again."""
         self.error: BaseException | None = None
         """What the function has raised."""
+        self.hooks: Around | None = None
+        """Those that are open around the function."""
         self._lock = Lock()
         self._spawns: Spawns | None = None
         self._polled_at = ""
@@ -91,19 +96,27 @@ class Attempt:
         before = self.run.memory.history.attempts.get(self.step.first_name)
         return 1 if before is None else before.failures + 1, self.step.attempts
 
+    def info(self) -> StepInfo:
+        """The call, as hooks and libraries see it."""
+        attempt, attempts = self.count()
+        return StepInfo(name=self.step.name, attempt=attempt, attempts=attempts)
+
     def can_begin(self) -> bool:
         """Whether the function can be called without `prepare`."""
         run, step = self.run, self.step
-        return run.store.is_live() and step.poll is None and step.name not in run.memory.history.waits
+        may_wait = step.poll is not None or step.demand is not None or step.name in run.memory.history.waits
+        return not may_wait and run.store.is_live()
 
     def prepare(self) -> Stored | Wait | None:
-        """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll that is not due."""
+        """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll or for a rate."""
         run, step = self.run, self.step
         found = run.holding(run.store.find_step, step.name)
         if found is None and step.poll is not None:
             self._polled_at, next_at = run.holding(run.store.last_poll, step.name)
             if run.engine.database.now() < next_at:
                 return run.wanted(step.name, POLL_EVENT, **step.poll, polled_at=self._polled_at)
+        if found is None and step.demand is not None:
+            return admit_step(run, step.name, step.demand)
         return found
 
     def next_poll(self) -> Wait:
@@ -123,12 +136,21 @@ class Attempt:
         run.claim.steps[step.name] = self
         reset = current_attempt.set(self)
         try:
+            if hooks := run.definition.app.hooks.stepping:
+                self.hooks = Around()
+                self.hooks.open(hooks, run.context, self.info())
             result = step.fn(*step.args, **step.kwargs)
             if run.loop is not None and isinstance(result, Awaitable) and not self.is_abandoned:
                 is_over = False
                 return result
             return (outcome := self.outcome_of(result))
+        except BaseException as error:
+            if self.hooks is not None:
+                self.hooks.close(error)
+            raise
         finally:
+            if is_over and self.hooks is not None:
+                self.hooks.close(None)
             current_attempt.reset(reset)
             if is_over:
                 self.note_return(outcome)
@@ -206,4 +228,6 @@ def attempt_in(run: TaskRun) -> Attempt | None:
 
 def keyed(run: TaskRun, new: NewTask) -> NewTask:
     """See `Spawns.keyed`."""
+    if new.meta is None and run.claim.notes.meta:
+        new = new._replace(meta=run.claim.notes.meta)  # It is spawned through the engine, without hooks.
     return (attempt_in(run) or run).spawns.keyed(new)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from types import MappingProxyType
 from typing import Any, Final
 
 from dura.app.attempt import attempt_in
+from dura.app.hooks import StepInfo
+from dura.app.metadata import meta_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
@@ -52,6 +55,32 @@ class BaseContext:
     def task_id(self) -> str:
         """The task's id. It stays the same when the task restarts, so give other services a `step_key` instead."""
         return self._run.task_id
+
+    @property
+    def name(self) -> str:
+        """The task's name."""
+        return self._run.definition.name
+
+    @property
+    def queue(self) -> str:
+        """The task's queue."""
+        return self._run.claim.task.queue
+
+    @property
+    def meta(self) -> Mapping[str, str]:
+        """The task's metadata, which the tasks that it spawns inherit."""
+        return MappingProxyType(meta_in(self._run.claim.notes.meta))
+
+    @property
+    def locals(self) -> dict[Any, Any]:
+        """For hooks and libraries: a dict that lasts for this run, and is not stored."""
+        return self._run.locals
+
+    @property
+    def current_step(self) -> StepInfo | None:
+        """The step whose function the calling code belongs to; None between the steps."""
+        attempt = attempt_in(self._run)
+        return None if attempt is None else attempt.info()
 
     @property
     def attempt(self) -> int:
@@ -111,8 +140,14 @@ class BaseContext:
         return run.key_names[name]
 
     def _read_step(
-        self, step: str | Step, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        step: str | Step,
+        fn: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        first: tuple[Any, ...] = (),
     ) -> StepCall:
+        """`first` stands for the arguments that the function gets in front of `args`."""
         if not isinstance(step, Step):
             name = self._name(step)
             return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs)
@@ -122,7 +157,8 @@ class BaseContext:
         else:
             codec = returns(fn) if step.returns is NO_TYPE else codec_of(step.returns)
         first_name = name if was is None else self._first_name(name, was)
-        return StepCall(name, was, first_name, step, timeout_of(step.timeout), codec, fn, args, kwargs)
+        timeout, demand = timeout_of(step.timeout), step.demand(fn, (*first, *args), kwargs)
+        return StepCall(name, was, first_name, step, timeout, codec, fn, args, kwargs, demand=demand)
 
     def _read_poll(
         self,

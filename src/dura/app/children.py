@@ -66,22 +66,21 @@ class Children(Generic[R]):
         self._items = list(items)
         self._positions: Sequence[int] = range(len(self._items))
         """For each item, the position of its task in the group."""
-        try:
-            self._group, rest = (
-                run.holding(self._begin) if stored is None else run.holding(self._resume, stored)
-            )
-        except Unfit as error:
-            raise run.leave_to_others(error) from error
-        for start in range(0, len(rest), BATCH):
-            run.holding(run.store.continue_group, self._group, rest[start : start + BATCH])
+        with task.hooks(run) as self._hooks:
+            try:
+                self._group, rest = (
+                    run.holding(self._begin) if stored is None else run.holding(self._resume, stored)
+                )
+            except Unfit as error:
+                raise run.leave_to_others(error) from error
+            for start in range(0, len(rest), BATCH):
+                run.holding(run.store.continue_group, self._group, rest[start : start + BATCH])
         self.wait = run.wanted(f"result of {step}", self._group.event, None)
         """For the end of all of them."""
 
     def _begin(self) -> tuple[Group, list[NewTask]]:
         run, step = self._run, self._step
-        new = [self._task.new((item,), {}) for item in self._items]
-        if any(each.idempotency_key is not None for each in new):
-            raise InvalidValue(f"{step!r} spawns many tasks, and a key names one. Leave out options(key=...)")
+        new = self._new_tasks(self._items)
         stored = run.store.begin_group(step, len(new), new[:BATCH])
         run.memory.finished[step] = stored.kind
         return Group.read(run.task_id, step, stored), new[BATCH:]
@@ -105,7 +104,20 @@ class Children(Generic[R]):
         pairs |= {index: position for position, index in enumerate(rest, len(earlier))}
         self._positions = [pairs[index] for index in range(len(items))]
         # A run that only finds out what to undo spawns nothing.
-        return group, [] if run.replaying else [self._task.new((items[index],), {}) for index in rest]
+        return group, [] if run.replaying else self._new_tasks([items[index] for index in rest])
+
+    def _new_tasks(self, items: Sequence[Any]) -> list[NewTask]:
+        step, new = self._step, [self._task.new((item,), {}) for item in items]
+        if not new:
+            return new
+        if new[0].idempotency_key is not None:
+            raise InvalidValue(f"{step!r} spawns many tasks, and a key names one. Leave out options(key=...)")
+        if new[0].debounce_key is not None:
+            raise InvalidValue(
+                f"{step!r} needs a task for each item, but {self._task.name} is debounced. Spawn it in a loop instead."
+            )
+        meta = self._hooks.begin(new[0], len(new)).meta
+        return new if meta == new[0].meta else [each._replace(meta=meta) for each in new]
 
     def outcomes(self, end: Stored) -> Outcomes[R]:
         """What has become of the tasks. `end` is the outcome of `wait`."""

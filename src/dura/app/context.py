@@ -90,7 +90,7 @@ class Context(BaseContext):
         return self._result(step, stored, cause, default)
 
     def _attempt(self, attempt: Attempt) -> Stored | Wait:
-        """Call a step's function. Returns the stored outcome or the wait of a poll."""
+        """Call a step's function. Returns the stored outcome, or the wait of a poll or for a rate."""
         run, step = self._run, attempt.step
         run.threads.enter(attempt)
         try:
@@ -130,7 +130,7 @@ class Context(BaseContext):
 
         It holds SQLite's only write lock while the function runs. Otherwise it is like `step`, but cannot have a timeout.
         """
-        return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs)))  # type: ignore[no-any-return]
+        return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]
 
     def on_failure(self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Call a function if the task fails or is cancelled, for example to give back money.

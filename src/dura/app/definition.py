@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import cached_property
 from os.path import realpath
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dura.address import is_server
-from dura.app.limit import Limit, check_limit, key_of
+from dura.app.hooks import HookLists
+from dura.app.key_format import check_parameters, formatted, shape_of
+from dura.app.limit import Debounce, Limit, Rate
+from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.app.steps import ATTEMPTS
 from dura.checks import check_integer, check_name
 from dura.durations import Duration
 from dura.errors import InvalidValue, shown
+from dura.retry import RetryStrategy
 from dura.values import Codec, Parameters, parameters, returns
 from dura.values.annotations import signature_of, text_of
 
@@ -36,6 +40,7 @@ class Application(Protocol):
 
     path: str
     queue_limits: dict[str, int | None]
+    hooks: HookLists
 
     @property
     def engine(self) -> DurableEngine:
@@ -61,6 +66,10 @@ class Definition:
         attempts: int = ATTEMPTS,
         was: str | None = None,
         limit: Limit | None = None,
+        rate: Rate | None = None,
+        debounce: Debounce | None = None,
+        retry: RetryStrategy | None = None,
+        give_up_on: GiveUpOn = (),
         deadline: Duration | None = None,
         queue: str = "default",
         priority: int = 0,
@@ -78,9 +87,15 @@ class Definition:
         self.takes_context = _takes_context(fn, is_async=self.is_async)
         self.deadline = deadline
         self.queue, self.priority = queue, priority
-        self.limit = limit
-        if limit is not None:
-            check_limit(limit, self, others)
+        check_policy(retry, give_up_on)
+        self.retry, self.give_up_on = retry, give_up_on
+        self.limit, self.rate, self.debounce = limit, rate, debounce
+        self._check_key(limit, Limit, f'Limit("{self.name}", 10)')
+        self._check_key(rate, Rate, f'Rate("{self.name}", 10, per=1)')
+        self._check_key(debounce, Debounce, f'Debounce("{self.name}", 10)')
+        if limit is not None or rate is not None:
+            for other in others:
+                self._check_shared_keys(other)
 
     def is_in(self, engine: DurableEngine) -> bool:
         """Whether its tasks are kept in this store, through whichever engine."""
@@ -91,9 +106,12 @@ class Definition:
 
     def limit_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
         """The key of its limit for these arguments; None if it has no limit."""
-        if self.limit is None:
-            return None
-        return key_of(self.limit, self, args, kwargs)
+        return None if self.limit is None else self.key_of(self.limit, args, kwargs)
+
+    def key_of(self, option: Limit | Rate | Debounce, args: Sequence[Any], kwargs: dict[str, Any]) -> str:
+        """The key of one of its options for these arguments."""
+        what = type(option).__name__.lower()
+        return formatted(option.key, what, self.name, self.parameters.signature, args, kwargs)
 
     @cached_property
     def parameters(self) -> Parameters:
@@ -104,6 +122,37 @@ class Definition:
     def returns(self) -> Codec:
         """The type of its result."""
         return returns(self.fn)
+
+    def _check_key(self, option: Limit | Rate | Debounce | None, kind: type, example: str) -> None:
+        if option is None:
+            return
+        what = kind.__name__.lower()
+        if not isinstance(option, kind):
+            raise InvalidValue(
+                f"the {what} of {self.name} must be a {kind.__name__}, such as {example}, not {type(option).__name__}"
+            )
+        known = list(signature_of(self.fn).parameters)[self.takes_context :]
+        check_parameters(option.key, what, self.name, known)
+
+    def _check_shared_keys(self, other: Definition) -> None:
+        """Refuse other numbers for keys that another task has too."""
+        limit, theirs = self.limit, other.limit
+        if limit and theirs and theirs.count != limit.count and shape_of(theirs.key) == shape_of(limit.key):
+            raise InvalidValue(
+                f"{other.name} allows {theirs.count} of {theirs.key!r} at a time, but {self.name} allows "
+                f"{limit.count} of {limit.key!r}. Tasks share these keys: give them the same count, or different keys."
+            )
+        rate, their_rate = self.rate, other.rate
+        if (
+            rate
+            and their_rate
+            and rate.demand("") != their_rate.demand("")
+            and shape_of(rate.key) == shape_of(their_rate.key)
+        ):
+            raise InvalidValue(
+                f"{other.name} has {their_rate}, but {self.name} has {rate}. Tasks share these keys: give them the same "
+                "numbers, or different keys."
+            )
 
 
 def _check_function(fn: Callable[..., Any], name: str | None) -> None:

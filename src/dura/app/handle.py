@@ -17,10 +17,12 @@ from dura.checks import timeout_of
 from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of
+from dura.records import FullTaskInfo
 from dura.reserved import ENDED
 from dura.states import TERMINAL
 from dura.store.lifecycle.lookup import task_end
 from dura.store.lifecycle.outcomes import Stored, task_in
+from dura.store.operations.task_info import full_info
 
 R = TypeVar("R")
 
@@ -115,6 +117,14 @@ class Handle(Generic[R]):
         """The task's state: `pending`, `running`, `sleeping`, `completed`, `failed` or `cancelled`."""
         return self._definition.app.engine.get_task(self.task_id).state
 
+    def info(self) -> FullTaskInfo:
+        """The task's name, arguments, metadata, times and attempts.
+
+        Raises:
+            TaskNotFound: It does not exist, or cleanup has removed it.
+        """
+        return self._definition.app.engine.database.read(partial(full_info, task_id=self.task_id))
+
     def cancel(self, *, children: bool = True) -> None:
         """Cancel the task, and its children unless `children` is False. If it has registered steps with `on_failure`, they run first."""
         self._definition.app.engine.cancel_task(self.task_id, children=children)
@@ -124,6 +134,12 @@ class Handle(Generic[R]):
         import asyncio
 
         return await asyncio.to_thread(self.status)
+
+    async def ainfo(self) -> FullTaskInfo:
+        """`info`, for async code."""
+        import asyncio
+
+        return await asyncio.to_thread(self.info)
 
     async def acancel(self, *, children: bool = True) -> None:
         """`cancel`, for async code."""

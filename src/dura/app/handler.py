@@ -12,6 +12,9 @@ from dura.app.attempt import keyed
 from dura.app.context import Context
 from dura.app.definition import Definition
 from dura.app.description import describe_task
+from dura.app.ended import report_after_settling, report_end
+from dura.app.hooks import Around
+from dura.app.rate_limiting import admit_task
 from dura.app.retrying import function_failed
 from dura.app.run import Stop, TaskRun, current_run
 from dura.app.run_store import RunStore
@@ -24,6 +27,7 @@ from dura.engine import DurableEngine
 from dura.errors import InvalidValue, StepFailed, Unfit
 from dura.records import ClaimedTask
 from dura.retry import MOST_CRASHES
+from dura.store.core.settlement import Settlement
 from dura.store.operations.definitions import Rules, fill_in
 
 if TYPE_CHECKING:
@@ -70,23 +74,46 @@ class Handler:
         assert claim is not None, "a handler has a claim"
         run = TaskRun(self.definition, RunStore(engine, claim))
         context = Context(run)
+        run.context = context if self.definition.app.hooks else None
         try:
             function = self._bind(context, run, *self._prepare(run))
             if run.replaying:
-                _undo(run, context, function)
+                with self._hooks(run):
+                    _undo(run, context, function)
             else:
                 if claim.notes.deadline_at:
                     claim.notes.expire = partial(end_at_deadline, run)
-                return self._work(run, function)
+                result = self._work(run, function)
+                report_after_settling(run)
+                return result
         except Stop:
             run.threads.wait()
         finally:
             claim.notes.expire = claim.once = None
-        return run.outcome()
+        return self._outcome(run)
+
+    def _outcome(self, run: TaskRun) -> Settlement | None:
+        """What becomes of a run that has stopped."""
+        if (settlement := run.outcome()) is None:
+            report_end(run)
+        else:
+            report_after_settling(run)
+        return settlement
+
+    def _hooks(self, run: TaskRun) -> Around:
+        """Enter the hooks around a run. They must not keep a task from undoing its steps."""
+        hooks = Around()
+        try:
+            hooks.open(self.definition.app.hooks.running, run.context, may_fail=not run.replaying)
+        except BaseException as error:
+            hooks.close(error)
+            raise
+        return hooks
 
     def _work(self, run: TaskRun, function: Callable[[], Any]) -> Any:
         try:
-            return self._complete(run, function())
+            with self._hooks(run):
+                return self._complete(run, function())
         except BaseException as error:
             if not run.is_failure(error):
                 raise
@@ -104,7 +131,7 @@ class Handler:
         )
 
     def _prepare(self, run: TaskRun) -> tuple[list[Any], dict[str, Any]]:
-        """Read the arguments, and fill in what the task lacks of its definition.
+        """Read the arguments, fill in what the task lacks of its definition, and wait for its rate.
 
         Raises:
             Stop: The function must not be called.
@@ -113,6 +140,7 @@ class Handler:
         try:
             args, kwargs = task.parameters.load(run.claim.task.params)
             limit_key = task.limit_key(tuple(args), kwargs) if notes.by_name else None
+            demand = None if task.rate is None else task.rate.demand(task.key_of(task.rate, args, kwargs))
         except (Unfit, InvalidValue) as error:
             raise run.leave_to_others(error) from error
         if self._lacks_rules(run.claim):
@@ -133,6 +161,8 @@ class Handler:
                 raise run.stop()
         if notes.deadline_at and not run.replaying:
             run.check_deadline()
+        if demand is not None and not run.replaying:
+            admit_task(run, demand)
         return args, kwargs
 
     def _bind(

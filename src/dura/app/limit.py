@@ -1,30 +1,23 @@
-"""A limit that tasks with the same key share."""
+"""What tasks and steps with the same key share: a limit, a rate, or one start."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from string import Formatter
-from typing import Any, Protocol
+from dataclasses import dataclass, field
+from typing import Final
 
-from dura.checks import check_integer, check_name
-from dura.errors import InvalidValue
-from dura.values import Parameters
-from dura.values.annotations import signature_of
+from dura.app.key_format import check_format
+from dura.checks import check_integer, seconds_of
+from dura.durations import Duration
+from dura.errors import InvalidValue, shown
+from dura.store.operations.rates import Demand
 
+_LONGEST_SECONDS: Final = 366 * 86_400.0
 
-class Definition(Protocol):
-    """What a limit needs of its task."""
+_MOST_CALLS: Final = 10**12
+"""In one period. The sum of all costs has to fit into 64 bits."""
 
-    name: str
-    fn: Callable[..., Any]
-    takes_context: bool
-    limit: Limit | None
-
-    @property
-    def parameters(self) -> Parameters:
-        """Of the function, without the context."""
+_QUIET_PERIODS: Final = 10
+"""How many of its quiet periods a debounced task waits at most, by default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,54 +34,69 @@ class Limit:
     count: int = 1
 
     def __post_init__(self) -> None:
-        check_name(self.key, "a limit's key")
+        check_format(self.key, "limit")
         check_integer(self.count, "a limit's count", least=1)
-        try:
-            _parts(self)
-        except ValueError as error:
-            raise InvalidValue(f"the limit's key {self.key!r} is not a format string: {error}") from None
 
 
-def check_limit(limit: object, task: Definition, others: Iterable[Definition]) -> None:
-    """Refuse a limit that names what the function does not take, or that gives the key of another task another count."""
-    if not isinstance(limit, Limit):
-        raise InvalidValue(
-            f'the limit of {task.name} must be a Limit, such as Limit("{task.name}", 10), not {type(limit).__name__}'
-        )
-    known = list(signature_of(task.fn).parameters)[task.takes_context :]
-    for _, name in _parts(limit):
-        if name is not None and name not in known:
+@dataclass(frozen=True, slots=True)
+class Rate:
+    """How many calls with the same key may begin within any period, in all processes together: `Rate("crm:{tenant}", 100, per=60)`.
+
+    A call that has to wait takes no worker and uses up no attempt.
+
+    Args:
+        key: A format string that may name parameters of the task's function, or of the step's. All tasks and steps with the same key
+            share the rate, so give them the same numbers.
+        count: How many calls; for steps with a `cost`, the sum of their costs.
+        per: The period, in seconds or as a timedelta; up to a year.
+    """
+
+    key: str
+    count: int
+    per: Duration = field(kw_only=True)
+
+    def __post_init__(self) -> None:
+        check_format(self.key, "rate")
+        if check_integer(self.count, "a rate's count", least=1) > _MOST_CALLS:
+            raise InvalidValue(f"a rate's count must be at most {_MOST_CALLS:,}, not {shown(self.count)}")
+        _check_period(self.per, "per")
+
+    def demand(self, key: str, cost: int = 1) -> Demand:
+        """What a call with this key needs of the store."""
+        return Demand(key, self.count, seconds_of(self.per, "per"), cost)
+
+
+@dataclass(frozen=True, slots=True)
+class Debounce:
+    """Lets one task stand for a burst of spawns: `@app.task(debounce=Debounce("index:{page}", 30, at_most=300))`.
+
+    Until the task begins, each spawn with its key replaces its arguments and moves its start. After that, a spawn makes a new task.
+
+    Args:
+        key: A format string that may name parameters of the task's function.
+        quiet: How long after the latest spawn the task starts.
+        at_most: How long after the first spawn it starts at the latest; by default ten times `quiet`.
+    """
+
+    key: str
+    quiet: Duration
+    at_most: Duration | None = field(default=None, kw_only=True)
+
+    def __post_init__(self) -> None:
+        check_format(self.key, "debounce")
+        quiet = _check_period(self.quiet, "quiet")
+        if self.at_most is not None and _check_period(self.at_most, "at_most") < quiet:
             raise InvalidValue(
-                f"the limit's key {limit.key!r} names {{{name}}}, which is not a parameter of {task.name}. "
-                f"Its parameters: {', '.join(known) or 'none'}."
-            )
-    for other in others:
-        if other.limit and other.limit.count != limit.count and _shape(other.limit) == _shape(limit):
-            raise InvalidValue(
-                f"{other.name} allows {other.limit.count} of {other.limit.key!r} at a time, but {task.name} allows "
-                f"{limit.count} of {limit.key!r}. Tasks share these keys: give them the same count, or different keys."
+                f"at_most ({shown(self.at_most)}) must not be shorter than quiet ({shown(self.quiet)})"
             )
 
-
-def key_of(limit: Limit, task: Definition, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-    """The key of a task with these arguments."""
-    arguments = task.parameters.signature.bind(*args, **kwargs)
-    arguments.apply_defaults()
-    try:
-        key = limit.key.format_map(arguments.arguments)
-    except (AttributeError, LookupError, TypeError, ValueError) as error:
-        raise InvalidValue(
-            f"the arguments of {task.name} do not fit its limit's key {limit.key!r}: {type(error).__name__}: {error}"
-        ) from None
-    return check_name(key, f"the key of {task.name}'s limit")
+    def seconds(self) -> tuple[float, float]:
+        """`quiet` and `at_most`."""
+        quiet = seconds_of(self.quiet, "quiet")
+        return quiet, _QUIET_PERIODS * quiet if self.at_most is None else seconds_of(self.at_most, "at_most")
 
 
-def _parts(limit: Limit) -> list[tuple[str, str | None]]:
-    """Each piece of text in the key, with the parameter that follows it."""
-    return [
-        (text, field and re.split(r"[.\[]", field)[0]) for text, field, _, _ in Formatter().parse(limit.key)
-    ]
-
-
-def _shape(limit: Limit) -> list[tuple[str, bool]]:
-    return [(text, name is None) for text, name in _parts(limit)]
+def _check_period(period: Duration, what: str) -> float:
+    if not 0 < (seconds := seconds_of(period, what)) <= _LONGEST_SECONDS:
+        raise InvalidValue(f"{what} must be more than 0 seconds and at most a year, not {shown(period)}")
+    return seconds

@@ -7,6 +7,7 @@ from itertools import dropwhile
 from typing import Final
 
 from dura.app.steps import Undo
+from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
 from dura.store.operations.history import History, Owed
 
@@ -40,6 +41,12 @@ class Memory:
             return was
         later = history.later_names.get(was or name)
         return name if later is None or later in self.asked else later
+
+    def is_empty(self) -> bool:
+        """Whether the function has made no call yet, in any run. A wait for the task's rate comes before the function."""
+        history = self.history
+        has_waited = history.waits.keys() - {RATE_STEP}
+        return not (self.asked or history.outcomes or history.step_spawns or history.attempts or has_waited)
 
     def unreached(self) -> list[str]:
         """The finished steps that the function has not called."""

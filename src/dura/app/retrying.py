@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from dura.app.reasons import failure, in_one_line, trace
+from dura.app.retry_policy import gives_up
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.display import printable
@@ -48,16 +49,17 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
         raise _hand_back(run, error) from error
     task, before = run.claim.task, run.memory.history.attempts.get(step.first_name, Attempts())
     named, made = (task.name, step.name, task.task_id), before.failures + 1
-    attempts = step.attempts
+    attempts, options = step.attempts, step.options
     if isinstance(error, RetryAfter) and not run.misused:
         seconds = _seconds(run, error)
         logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, seconds, error)
         return Retry(_pause(run, step.first_name, error, seconds, attempts))
-    if isinstance(error, GiveUp | NotStorable) or run.misused or made >= attempts:
+    is_final = isinstance(error, GiveUp | NotStorable) or run.misused or made >= attempts
+    if is_final or (options is not None and gives_up(options.give_up_on, error)):
         message = describe(error)["message"]
         logger.warning("%s: step %r of task %s failed for good: %s", *named, message, exc_info=trace(error))
         return of_failure(type(error).__name__, message, made, undoes=bool(run.claim.notes.ending))
-    delay, line = run.holding(run.store.retry_delay, made), in_one_line(error)
+    delay, line = run.holding(run.store.retry_delay, made, options and options.retry), in_one_line(error)
     logger.warning(
         "%s: step %r of task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
         *(*named, made, attempts, delay, line),
@@ -92,6 +94,8 @@ def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
         seconds = _seconds(run, error)
         logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, seconds, error)
         run.pause(_pause(run, _BETWEEN_STEPS, error, seconds, None))
+    elif not run.claim.notes.ending and gives_up(run.definition.give_up_on, error):
+        run.fail_for_good(error)
     else:
         run.fail_attempt(error, attempts)
 

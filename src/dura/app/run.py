@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, NoReturn, Protocol, TypeVar
 
 from dura.app.definition import Definition
 from dura.app.memory import Memory
-from dura.app.reasons import failure, in_one_line, trace
+from dura.app.reasons import failure, in_one_line
 from dura.app.run_store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
 from dura.app.spawns import Spawn, Spawns
@@ -48,7 +48,7 @@ from dura.store.operations.events import Look, Wait
 from dura.store.operations.history import Entry, note_owed, note_unreached_waits
 from dura.store.operations.insisting import may_last
 from dura.values import Codec
-from dura.workers.executor import describe
+from dura.workers.executor import describe, users_part
 
 R = TypeVar("R")
 
@@ -101,6 +101,12 @@ class TaskRun:
         """The steps that store their outcomes in transactions of their own, from just before they do."""
         self.misused = False
         """Whether the function has used its context in a way that is not allowed, which another attempt would only repeat."""
+        self.context: Any = None
+        """What its function and its hooks are given. Only a run with hooks keeps it, since it refers to the run."""
+        self.locals: dict[Any, Any] = {}
+        self.error: BaseException | None = None
+        """Why the task fails, for its hooks; and whether they were told of its end."""
+        self.is_reported = False
         self.skipping: Skipping | None = None
         self._phase: Phase = "working"
         if self.claim.notes.ending:
@@ -426,7 +432,7 @@ class TaskRun:
         """End the run if the task's deadline has passed."""
         if self.engine.database.now() >= self.claim.notes.deadline_at:
             task = self.claim.task
-            has_begun = task.attempt > 1 or task.reclaims or not self.claim.notes.fresh or self.memory.asked
+            has_begun = task.attempt > 1 or task.reclaims or not self.memory.is_empty()
             # The function has not come to all that it registers with `on_failure`.
             raise self.fail_for_good(self._late(), undone=not has_begun)
 
@@ -447,7 +453,7 @@ class TaskRun:
         task = self.claim.task
         if (made := 1 + self.store.failed_attempts()) >= attempts:
             return self.fail_for_good(error)
-        delay = self.store.retry_delay(made)
+        delay = self.store.retry_delay(made, default=self.definition.retry)
         logger.warning(
             "%s: task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
             *(task.name, task.task_id, made, attempts, delay, in_one_line(error)),
@@ -461,10 +467,10 @@ class TaskRun:
         return self.stop(self._final(error, undone=undone))
 
     def _final(self, error: BaseException, *, undone: bool) -> Settlement:
-        task = self.claim.task
+        task, self.error = self.claim.task, error
         message = describe(error)["message"]
-        logger.warning(
-            "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=trace(error)
+        logger.error(
+            "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=users_part(error)
         )
         facts = {"final": True} | ({"unseen": True} if self._has_unseen else {})
         return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)

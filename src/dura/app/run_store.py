@@ -18,7 +18,7 @@ from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import LeaseLost, StoreError
 from dura.log import logger_of
-from dura.reserved import POLL_EVENT
+from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
@@ -255,8 +255,8 @@ class RunStore:
         notes.forget_steps()
         found = self.engine.database.write(operation)
         self.claim.ended |= found.parked
-        # A poll that may ask again is not stored.
-        polls = {each.step for each in waits if each.event == POLL_EVENT}
+        # The end of a wait after which a step is called is not stored.
+        polls = {each.step for each in waits if events.precedes_call(each.event)}
         self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
         return found
 
@@ -297,12 +297,18 @@ class RunStore:
         """How often the code between the steps has failed. A requeue resets the count."""
         return self.engine.database.read(partial(lookup.failed_attempts, task_id=self.task_id))
 
-    def retry_delay(self, failures: int) -> float:
-        """Seconds until the next attempt. A strategy that the task was spawned with comes before the default."""
+    def retry_delay(
+        self, failures: int, of_step: RetryStrategy | None = None, default: RetryStrategy | None = None
+    ) -> float:
+        """Seconds until the next attempt. A step's strategy comes first, then one that the task was spawned with, then the defaults."""
+        if of_step is not None:
+            return delay_seconds(of_step.to_dict(), failures)
         own = self.engine.database.read(
             partial(lookup.own_retry_delay, task_id=self.task_id, failures=failures)
         )
-        return retry_delay(failures) if own is None else own
+        if own is not None:
+            return own
+        return retry_delay(failures) if default is None else delay_seconds(default.to_dict(), failures)
 
     def end_undone(self, reason: str | None) -> None:
         """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""

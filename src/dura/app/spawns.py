@@ -8,6 +8,7 @@ undecided while earlier tasks are unclaimed: until the function has claimed them
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from dura.app.matching import by_fields, canonical, plain
@@ -69,14 +70,18 @@ class Spawns:
         self._counts: dict[str, int] = {}
         self._lock = Lock()
 
-    def request(self, prefix: str, new: NewTask, was: str | None) -> Spawn:
+    def request(
+        self, prefix: str, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
+    ) -> Spawn:
         """Note a call, and give it the task that it has spawned before, if that is certain. `was`: the task's former name.
+
+        Otherwise `prepare` returns the task to spawn. If that raises, the call is not noted.
 
         Raises:
             Unfit: It turns out that an earlier call has got this one's task.
         """
         with self._lock:
-            return self._request(self.scope + prefix, new, was)
+            return self._request(self.scope + prefix, new, was, prepare)
 
     def is_due(self) -> bool:
         """Whether calls are certainly new, and wait for `decide`."""
@@ -100,7 +105,9 @@ class Spawns:
                 new = new._replace(idempotency_key=f"{call}-{self._counts[call]}")
         return new._replace(kept_for=self._store.task_id)
 
-    def _request(self, prefix: str, new: NewTask, was: str | None) -> Spawn:
+    def _request(
+        self, prefix: str, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
+    ) -> Spawn:
         key, former = new.idempotency_key, was and prefix + was
         series = self._series_of(prefix + new.task_name, former)
         if key is None:
@@ -115,6 +122,8 @@ class Spawns:
             else:
                 self._claim_equal(unkeyed, spawn)  # The key may be newer than the task.
         if not spawn.task_id:
+            if prepare is not None:
+                spawn.new = prepare(new)
             series.undecided.append(len(series.calls))
             self.undecided[series.name] = series
         series.calls.append(spawn)

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from inspect import iscoroutine
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
+from dura.app.key_format import check_parameters, formatted
+from dura.app.limit import Rate
+from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.checks import check_integer, check_name, seconds_of
 from dura.durations import Duration
 from dura.errors import InvalidValue, shown
+from dura.retry import RetryStrategy
+from dura.store.operations.rates import Demand
 from dura.values import Codec, codec_of
+from dura.values.annotations import signature_of
 
 ATTEMPTS: Final = 5
 """The default number of attempts of a step, and of the code between steps."""
@@ -50,11 +56,15 @@ class Step:
 
     Args:
         name: The step; unique within the task.
-        attempts: How often it may fail before `StepFailed` is raised. The pauses grow from a second to five minutes.
+        attempts: How often it may fail before `StepFailed` is raised.
         timeout: The longest that one attempt may take, in seconds or as a timedelta.
         returns: The type of the result, if the function does not declare it.
         was: The step's former name, so that tasks which have finished it under that name do not repeat it.
         discard_result: Store only that the step has finished, and return None, whatever the function returns.
+        retry: The pauses between its attempts. By default they grow from a second to five minutes.
+        give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
+        rate: How often the functions of steps with the same key may be called. Each attempt counts, and a stored result does not.
+        cost: For how many calls this one counts under the rate, for example its tokens.
     """
 
     name: str
@@ -63,6 +73,11 @@ class Step:
     returns: Any = NO_TYPE
     was: str | None = None
     discard_result: bool = False
+    _: KW_ONLY
+    retry: RetryStrategy | None = None
+    give_up_on: GiveUpOn = ()
+    rate: Rate | None = None
+    cost: int = 1
 
     def __post_init__(self) -> None:
         check_name(self.name, "a step's name")
@@ -75,6 +90,32 @@ class Step:
             raise InvalidValue(f"discard_result must be True or False, not {shown(self.discard_result)}")
         if self.discard_result and self.returns is not NO_TYPE:
             raise InvalidValue(f"step {self.name!r} discards its result, so leave out returns=")
+        if self.retry is not None or self.give_up_on != ():
+            check_policy(self.retry, self.give_up_on)
+        if self.rate is not None or self.cost != 1:
+            self._check_rate()
+
+    def demand(self, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Demand | None:
+        """What a call of its function needs of its rate; None if it has none."""
+        if self.rate is None:
+            return None
+        key, named = self.rate.key, f"step {self.name!r}"
+        if "{" in key or "}" in key:
+            signature = signature_of(fn)
+            check_parameters(key, "rate", named, list(signature.parameters))
+            key = formatted(key, "rate", named, signature, args, kwargs)
+        return self.rate.demand(key, self.cost)
+
+    def _check_rate(self) -> None:
+        if not isinstance(self.rate, Rate):
+            raise InvalidValue(
+                f'step {self.name!r} needs a Rate, such as rate=Rate("api", 10, per=1), not {shown(self.rate)}'
+            )
+        if check_integer(self.cost, "cost", least=1) > self.rate.count:
+            raise InvalidValue(
+                f"step {self.name!r} costs {self.cost}, and its rate allows {self.rate.count} in a period, so it could never "
+                "begin. Divide it into smaller steps."
+            )
 
 
 @dataclass(slots=True)
@@ -93,6 +134,8 @@ class StepCall:
     kwargs: dict[str, Any]
     poll: dict[str, Any] | None = None
     """The fields of `Wait`, for a step that asks again and again."""
+    demand: Demand | None = None
+    """What each call needs of the step's rate."""
 
     @property
     def attempts(self) -> int:

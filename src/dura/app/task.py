@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial, update_wrapper
@@ -12,6 +13,8 @@ from dura.app.attempt import attempt_in, keyed
 from dura.app.base_context import current_prefix
 from dura.app.definition import Definition
 from dura.app.handle import Handle
+from dura.app.hooks import AroundSpawn
+from dura.app.metadata import check_meta, stored_meta
 from dura.app.run import TaskRun, current_run
 from dura.app.spawns import Spawn, Spawns
 from dura.checks import check_integer, check_name, check_step_name, seconds_of, time_or_seconds
@@ -40,6 +43,7 @@ class TaskOptions:
     deadline: Duration | None = None
     key: str | None = None
     delay: Duration | datetime | None = None
+    meta: Mapping[str, str] | None = None
 
     def __post_init__(self) -> None:
         check_name(self.queue, "queue")
@@ -76,6 +80,7 @@ class Task(Generic[F, P, R]):
         priority: int | None = None,
         queue: str | None = None,
         deadline: Duration | None = None,
+        meta: Mapping[str, str] | None = None,
     ) -> Task[F, P, R]:
         """The same task with other options for `spawn`: `order.options(key="o1").spawn("o1")`.
 
@@ -85,9 +90,17 @@ class Task(Generic[F, P, R]):
             priority: Tasks with a higher one start first.
             queue: Only workers that serve this queue take it.
             deadline: How long after its creation the task fails if it has not ended.
+            meta: Up to 32 short texts, such as a tenant, which the task reads as `ctx.meta` and its children inherit.
         """
         given = {"key": key, "delay": delay, "priority": priority, "queue": queue, "deadline": deadline}
         changes: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
+        if meta is not None:
+            check_meta(meta)
+            changes["meta"] = {**(self._options.meta or {}), **meta}
+        if key is not None and self.definition.debounce is not None:
+            raise InvalidValue(
+                f"{self.name} is debounced, so later spawns replace its arguments, which a key forbids. Leave out the key."
+            )
         return Task(self.definition, replace(self._options, **changes))
 
     def spawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
@@ -101,8 +114,10 @@ class Task(Generic[F, P, R]):
         run, engine = current_run.get(), self.definition.app.engine
         if run is not None and self._is_child_of(run):
             return self._spawn_child(run, args, kwargs)
-        new = self.new(args, kwargs)
-        [ref] = engine.database.write_together(spawn, [new if run is None else keyed(run, new)])
+        with self.hooks(run) as hooks:
+            new = hooks.begin(self.new(args, kwargs))
+            [ref] = engine.database.write_together(spawn, [new if run is None else keyed(run, new)])
+            hooks.spawned(ref.task_id)
         return Handle(self.definition, ref.task_id, created=ref.created)
 
     async def aspawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
@@ -114,12 +129,19 @@ class Task(Generic[F, P, R]):
             return await to_thread(self.spawn, *args, **kwargs)
         if run.loop is None:  # An ordinary task that has an event loop of its own.
             return self._spawn_child(run, args, kwargs)
-        request = partial(self._request, run, run.spawns, args, kwargs)
-        return self._child(run, run.spawns, await run.loop.spawn(self._step_name(), request))
+        with self.hooks(run) as hooks:
+            request = partial(self._request, run, run.spawns, args, kwargs, hooks)
+            requested = await run.loop.spawn(self._step_name(), request)
+            hooks.spawned(requested.task_id)
+        return self._child(run, run.spawns, requested)
 
     def handle(self, task_id: str) -> Handle[R]:
         """A handle of a task that was spawned before."""
         return Handle(self.definition, check_name(task_id, "task_id"))
+
+    def hooks(self, parent: TaskRun | None) -> AroundSpawn:
+        """The hooks for one spawn, by a run or from outside."""
+        return AroundSpawn(self.definition.app.hooks, "" if parent is None else parent.claim.notes.meta)
 
     # --- as a step of another task ------------------------------------------------------------------------------------
 
@@ -131,19 +153,24 @@ class Task(Generic[F, P, R]):
 
     def _spawn_child(self, run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle[R]:
         spawns = (attempt_in(run) or run).spawns
-        requested = self._request(run, spawns, args, kwargs)
-        if not requested.task_id and run.replaying and not spawns.scope and spawns.is_due():
-            run.skip(self._step_name())
-        run.decide(spawns, everything=False)
+        with self.hooks(run) as hooks:
+            requested = self._request(run, spawns, args, kwargs, hooks)
+            if not requested.task_id and run.replaying and not spawns.scope and spawns.is_due():
+                run.skip(self._step_name())
+            run.decide(spawns, everything=False)
+            hooks.spawned(requested.task_id)
         return self._child(run, spawns, requested)
 
-    def _request(self, run: TaskRun, spawns: Spawns, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Spawn:
+    def _request(
+        self, run: TaskRun, spawns: Spawns, args: tuple[Any, ...], kwargs: dict[str, Any], hooks: AroundSpawn
+    ) -> Spawn:
         name = check_step_name(self._step_name())
         if not spawns.scope:
             run.allow(name, "task", [*args, *kwargs.values()])
-        return run.matching(
-            spawns, partial(spawns.request, current_prefix.get(), self.new(args, kwargs), self.definition.was)
-        )
+        # A function that is replayed for its undo steps spawns nothing.
+        prepare = None if run.replaying and not spawns.scope else hooks.begin
+        new, was = self.new(args, kwargs), self.definition.was
+        return run.matching(spawns, partial(spawns.request, current_prefix.get(), new, was, prepare))
 
     def _step_name(self) -> str:
         """The name of the step that spawns it."""
@@ -181,6 +208,11 @@ class Task(Generic[F, P, R]):
         )
         if isinstance(delay, str):
             new = new._replace(not_before=delay)
+        if options.meta:
+            new = new._replace(meta=stored_meta(options.meta, {}))
+        if (debounce := self.definition.debounce) is not None:
+            key, (quiet, at_most) = self.definition.key_of(debounce, args, kwargs), debounce.seconds()
+            new = new._replace(debounce_key=key, debounce_seconds=quiet, debounce_at_most=at_most)
         if limit is None:
             return new
         return new._replace(limit_key=self.definition.limit_key(args, kwargs), limit_count=limit.count)

@@ -8,10 +8,12 @@ from threading import Thread, Timer, get_ident
 from typing import Any
 
 from dura.app.attempt import Attempt
+from dura.app.ended import report_end
 from dura.app.retrying import Retry, step_failed
 from dura.app.run import Stop, TaskRun
 from dura.errors import EngineError
 from dura.log import logger_of
+from dura.workers import django_connections
 
 logger = logger_of("dura.app")
 
@@ -66,6 +68,7 @@ def _go_on_without(run: TaskRun, end: Callable[[], None]) -> None:
         if (settlement := run.outcome()) is not None:
             run.claim.ended = True
             run.engine.settle(settlement)
+            report_end(run)
     except EngineError as lost:
         # If the run is still this worker's, its lease runs out.
         logger.info("%s: task %s: %s", run.claim.task.name, run.task_id, lost)
@@ -74,4 +77,5 @@ def _go_on_without(run: TaskRun, end: Callable[[], None]) -> None:
         run.claim.ended = True
         if run.claim.abandon is not None:
             run.claim.abandon()
+        django_connections.close()
         run.engine.close()

@@ -14,13 +14,14 @@ from typing import Any, Final, ParamSpec, TypeVar
 from dura.address import is_server
 from dura.app.definition import Application
 from dura.app.handle import Handle
-from dura.app.run import TaskRun
+from dura.app.run import TaskRun, current_run
 from dura.app.steps import StepCall
 from dura.app.task import Task
-from dura.checks import check_text, check_unreserved_name
+from dura.checks import check_name, check_text, check_unreserved_name
 from dura.codec import encode
 from dura.current import once
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
+from dura.records import FullTaskInfo
 from dura.store.core.sql_tokens import tokens
 from dura.store.core.transaction import Transaction as StoreTransaction
 from dura.store.lifecycle.outcomes import Stored
@@ -29,6 +30,7 @@ from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import checkpoints, events, history
 from dura.store.operations.history import Entry
 from dura.store.operations.insisting import may_last
+from dura.store.operations.task_info import full_info
 from dura.values import as_payload
 
 F = ParamSpec("F")
@@ -49,17 +51,28 @@ class Writer:
     def __init__(self, app: Application, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
         self._app = app
         self._write = write
-        self._parent: tuple[str, str] | tuple[None, None] = None, None
+        self._parent: tuple[TaskRun, str] | None = None
+        """The run and the step that the transaction belongs to."""
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`task.spawn(...)` in this transaction. If that is rolled back, the handle's task does not exist."""
         if not isinstance(task, Task) or task.definition.app.path != self._app.path:
             raise InvalidValue(f"spawn takes a task of {self._app!r} first, not {shown(task)}")
-        new = task.new(args, kwargs)._replace(parent_id=self._parent[0], parent_step=self._parent[1])
-        if not new.parent_id:
-            [new] = once([new])
-        [[ref]] = self._write(lambda tx: spawn(tx, [[new]]))
+        parent = self._parent
+        with task.hooks(current_run.get() if parent is None else parent[0]) as hooks:
+            new = hooks.begin(task.new(args, kwargs))
+            if parent is None:
+                [new] = once([new])
+            else:
+                new = new._replace(parent_id=parent[0].task_id, parent_step=parent[1])
+            [[ref]] = self._write(lambda tx: spawn(tx, [[new]]))
+            hooks.spawned(ref.task_id)
         return Handle(task.definition, ref.task_id, created=ref.created)
+
+    def info(self, task_id: str) -> FullTaskInfo:
+        """`app.info(...)` in this transaction, so also of a task that it has spawned."""
+        check_name(task_id, "task_id")
+        return self._write(lambda tx: full_info(tx.connection, task_id))  # type: ignore[no-any-return]
 
     def emit(self, event: str, payload: Any = None) -> None:
         """`app.emit(...)` in this transaction."""
@@ -77,11 +90,13 @@ class Writer:
 class Transaction(Writer):
     """An open transaction on the store's database, from `app.transaction()` or `ctx.transaction(...)`."""
 
-    def __init__(self, app: Application, tx: StoreTransaction, parent: tuple[str, str] | None = None) -> None:
+    def __init__(
+        self, app: Application, tx: StoreTransaction, parent: tuple[TaskRun, str] | None = None
+    ) -> None:
         super().__init__(app, self._join)
         self._database = app.engine.database
         self._tx = tx
-        self._parent = parent or (None, None)
+        self._parent = parent
 
     def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Execute one statement on the application's tables, and return its rows. The driver's errors are raised as they are.
@@ -131,7 +146,7 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
                 run, database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
             )
             if outcome is None:
-                result = step.fn(Transaction(run.definition.app, tx, (run.task_id, name)), *args, **kwargs)
+                result = step.fn(Transaction(run.definition.app, tx, (run, name)), *args, **kwargs)
                 outcome = Stored(
                     encode(
                         step.codec.dump(result, name), f"the result of step {name!r} of task {run.task_id}"

@@ -36,7 +36,7 @@ class Undoing:
         """Of the undo steps."""
         self._run, self._skipping = run, run.skipping
         self._ending = json.loads(run.claim.notes.ending)
-        self._error = error and decisive(error)
+        self._error = run.error = error and decisive(error)
 
     def steps(self) -> list[Undo]:
         """The undo steps, the latest first.
@@ -83,6 +83,7 @@ class Undoing:
                 f"{'; '.join(map(str, self.failures))}. The task {'was cancelled' if cancelled else 'had failed'}, and this should have "
                 f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
             )
+            run.error = self.failures[0]
             run.stop(self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts))
         elif not run.memory.undos and (self._ending["reason"] or {}).get("unseen"):
             run.holding(run.store.fail_intact, json.dumps(self._ending["reason"]))
@@ -129,5 +130,9 @@ class Undoing:
         return found
 
     def _failure(self, **reason: Any) -> Settlement:
+        task, error = self._run.claim.task, next(iter(self.failures), None)
+        logger.error(
+            "%s: task %s failed for good: %s", task.name, task.task_id, reason["message"], exc_info=error
+        )
         text = encode(reason | {"final": True, "cause": self._ending["reason"]}, "the failure reason")
-        return Settlement.of(self._run.claim.task, reason=text, retryable=False, undone=True)
+        return Settlement.of(task, reason=text, retryable=False, undone=True)

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -25,6 +26,7 @@ from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
 from dura.store.operations.insisting import is_final, may_last
 from dura.store.operations.passing import Search
+from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import GIVE_BACK_SECONDS, failed, give_back_runs, report_lost
 from dura.workers.loop_watch import LoopWatch
@@ -148,6 +150,7 @@ class AsyncRuns:
         claim.enter(self._options.executing, self._watch.note_running())
         try:
             try:
+                django_connections.renew_for_async()
                 settlement = await handler.run(self._engine, claim, self.call)
             except Exception as error:
                 if isinstance(error, StoreError) and not self._engine.database.was_unavailable(error):
@@ -156,8 +159,11 @@ class AsyncRuns:
             finally:
                 self._interruptible.pop(id(task), None)
                 claim.leave(self._options.executing)
+                django_connections.renew_for_async()
             if settlement is not None:
                 await self._settle(task, settlement)
+            if claim.notes.after_settling is not None:
+                await self.call(copy_context().run, claim.notes.after_settling)
         except asyncio.CancelledError:
             # The pool stops, or the claim has ended.
             if not claim.ended:
@@ -167,6 +173,7 @@ class AsyncRuns:
                 "%s: the outcome of task %s is unknown; its lease will expire", task.name, task.task_id
             )
         finally:
+            claim.notes.after_settling = None
             del self._running[id(task)]
             self.slots.release()
             if handler.is_limited(task.queue):

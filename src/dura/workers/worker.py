@@ -12,6 +12,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Final, Protocol
@@ -29,7 +30,8 @@ from dura.store.core.interrupts import start_clean_up
 from dura.store.core.marks import mark_of
 from dura.store.core.settlement import Settlement
 from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, claim_notes, give_back_unreceived
+from dura.workers import django_connections
 from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.settling import Unsettled
@@ -140,6 +142,8 @@ class Worker:
         """The run that this worker has claimed and not settled yet."""
         self._settlement: Settlement | None = None
         """The outcome of `task` to be recorded, once its handler has ended."""
+        self._after_settling: Callable[[], None] | None = None
+        """What its handler wants to be called then."""
         self._unsettled: Unsettled | None = None
         """If that has failed."""
         self._claim_unknown = False
@@ -219,6 +223,7 @@ class Worker:
                 start_clean_up((self.engine.return_claim, (self.task,)))
             raise
         finally:
+            django_connections.close()
             self.engine.close()
             logger.info("worker %s stopped", self.worker_id)
 
@@ -252,6 +257,9 @@ class Worker:
         if self.task is None or self._settlement is not None:
             with self.claim_lock:
                 looked = not self.abandoned and self._settle_and_claim()
+        if (call := self._after_settling) is not None:
+            self._after_settling = None
+            copy_context().run(call)
         if self.task is not None:
             self._run(self.task)
         elif not self._options.stop_event.is_set():
@@ -354,6 +362,8 @@ class Worker:
             if self._settlement is None:
                 # Parked.
                 self.task = None
+            else:
+                self._after_settling = claim_notes(task.run_id, task.claim_token).after_settling
 
     def _defer(self, task: ClaimedTask, why: str) -> None:
         self.task = None

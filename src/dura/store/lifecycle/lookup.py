@@ -101,6 +101,18 @@ def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[st
     return found
 
 
+def has_ended_in(connection: Connection, run_id: str, token: int | None) -> bool:
+    """Whether a task has ended, and this claim was its last one."""
+    found = connection.execute(
+        """
+        SELECT t.terminal_at FROM runs r JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.run_id = ? AND r.claim_token = ? AND t.last_attempt_run = r.run_id
+        """,
+        (run_id, token),
+    ).fetchone()
+    return found is not None and found[0] is not None
+
+
 def has_live_children(connection: Connection, parent_id: str, step: str) -> bool:
     """Whether a task lives that a step of another one has spawned."""
     return bool(

@@ -4,50 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from dura.clock import add_seconds
 from dura.errors import KeyConflict
 from dura.records import TaskRef
 from dura.states import SleepCause, State
 from dura.store.core.transaction import Insert, Transaction
+from dura.store.lifecycle import debouncing
 from dura.store.lifecycle.limits import take_place
+from dura.store.lifecycle.new_task import NewTask as NewTask
 
 _PENDING: Final = State.PENDING.value, None
 _DELAYED: Final = State.SLEEPING.value, SleepCause.DELAY.value
-
-
-class NewTask(NamedTuple):
-    """A task to spawn. The first fields are columns of `tasks`, with the values that are stored there."""
-
-    task_id: str
-    last_attempt_run: str
-    """The id of its first run."""
-    task_name: str
-    params: str
-    idempotency_key: str | None
-    retry_strategy: str | None
-    max_attempts: int | None
-    queue: str
-    steps: str | None
-    max_reclaims: int | None
-    undoes: int
-    parent_id: str | None = None
-    parent_step: str | None = None
-    limit_key: str | None = None
-    limit_count: int | None = None
-    by_name: int = 0
-    """1 if the first worker that has a definition of the task fills in its options (see `definitions`)."""
-
-    # These belong to the run, or are counted from the time of the transaction.
-    priority: int = 0
-    delay_seconds: float = 0.0
-    not_before: str = ""
-    """When it may start, in place of a delay."""
-    deadline_seconds: float | None = None
-    kept_for: str = ""
-    """The task whose later runs find this one by its key."""
-
 
 _COLUMNS: Final = NewTask._fields[: NewTask._fields.index("priority")]
 
@@ -78,13 +47,15 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     tasks: list[object] = []
     runs: list[object] = []
     limited: list[str] = []
-    kept: list[tuple[str, str]] = []
+    rare: list[tuple[str | None, str | None, str]] = []
     refs: list[list[TaskRef]] = []
     for call in calls:
         refs.append(spawned := [])
         for new in call:
             name, key = new.task_name, new.idempotency_key
             ref = None if key is None else _existing(tx, made, key, name)
+            if ref is None and new.debounce_key is not None:
+                ref = debouncing.join(tx, new) or _spawn_debounced(tx, new)
             if ref is None:
                 available_at = add_seconds(tx.now, new.delay_seconds) if new.delay_seconds else tx.now
                 if new.not_before:
@@ -101,19 +72,26 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 tx.workers_to_wake += 1
                 if new.limit_key and not cause:
                     limited.append(new.task_id)
-                if new.kept_for:
-                    kept.append((new.kept_for, new.task_id))
+                if new.kept_for or new.meta:
+                    rare.append((new.kept_for or None, new.meta, new.task_id))
                 ref = TaskRef(task_id=new.task_id, run_id=run_id, attempt=1, created=True)
                 if key is not None:
                     made[key] = name, replace(ref, created=False)
             spawned.append(ref)
     _TASKS.execute(tx, tasks)
     _RUNS.execute(tx, runs)
-    if kept:
-        tx.executemany("UPDATE tasks SET kept_for = ? WHERE task_id = ?", kept)
+    if rare:
+        tx.executemany("UPDATE tasks SET kept_for = ?, meta = ? WHERE task_id = ?", rare)
     for task_id in limited:
         take_place(tx, task_id)
     return refs
+
+
+def _spawn_debounced(tx: Transaction, new: NewTask) -> TaskRef:
+    """Insert the first task of a burst at once, since the next spawn of this transaction may join it."""
+    [[ref]] = spawn(tx, [[debouncing.as_first(new)]])
+    debouncing.open_key(tx, new)
+    return ref
 
 
 def _existing(tx: Transaction, made: dict[str, tuple[str, TaskRef]], key: str, name: str) -> TaskRef | None:

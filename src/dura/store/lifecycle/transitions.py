@@ -43,6 +43,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import RetryIndividually, Transaction
 from dura.store.lifecycle.limits import take_place
+from dura.store.lifecycle.notices import report_failure
 from dura.store.lifecycle.waking import (
     LIMITED,
     RUN_COLUMNS,
@@ -100,6 +101,8 @@ class Claim(NamedTuple):
     """See `waking.Run`."""
     undoes: int
     by_name: int
+    meta: str
+    """JSON; empty if the task has none."""
     worker_id: str
     lease_seconds: float
     expires_at: str
@@ -305,6 +308,7 @@ def fail(
         )
         end_waits(tx, run)
         tx.count_transition(run.queue, run.name, State.RUNNING, State.FAILED)
+        report_failure(tx, run.task_id, run.name, reason)
     count_failure(tx, run.run_id)
 
 

@@ -75,6 +75,12 @@ def spawn_children(
         assert each.parent_step is not None
         known[each.parent_step] = outcome = of_spawn(ref.task_id, in_step=in_step)
         write(tx, parent_id, each.parent_step, outcome, holder.run_id, new[each.parent_step][1])
+        if each.debounce_key is not None:
+            # Later spawns replace the task's params, by which a replay would recognise this call.
+            tx.execute(
+                "UPDATE checkpoints SET params = ? WHERE task_id = ? AND checkpoint_name = ?",
+                (each.params, parent_id, each.parent_step),
+            )
     return known
 
 

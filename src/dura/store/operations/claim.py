@@ -231,7 +231,7 @@ _CLAIM_COLUMNS: Final = f"""
     NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
     AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
-    COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name
+    COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, COALESCE(t.meta, '')
 """  # noqa: S608 - constants
 
 
@@ -279,7 +279,7 @@ _BY_ID: Final = with_fragments(
     "WHERE r.run_id = ? AND +r.state = 'pending'"
 )
 
-_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int)
+_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int, str)
 """Of what is read of a pending run and its task, in a sound store."""
 
 _SORT_KEY: Final = len(_TYPES)
@@ -396,6 +396,10 @@ class ClaimNotes:
     """Whether the task had no history when it was claimed."""
     undoes: int = 1
     by_name: int = 0
+    meta: str = ""
+    """JSON; empty if the task has none."""
+    after_settling: Callable[[], None] | None = None
+    """What the worker calls once it has stored the handler's outcome. It raises nothing."""
     expire: Callable[[], None] | None = None
     """Ends the run at its deadline, if the handler can do that. It does not block."""
     renew_at: str = ""
@@ -458,6 +462,7 @@ def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
         claim.fresh,
         claim.undoes,
         claim.by_name,
+        claim.meta,
         cache=cache,
         claimed_task=ref(task, forget),
     )

@@ -31,6 +31,7 @@ from dura.reserved import (
     CHILDREN_ENDED,
     ENDED,
     POLL_EVENT,
+    RATE_EVENT,
     SLEEP_EVENT,
     StateNamespace,
     WaitKind,
@@ -40,6 +41,7 @@ from dura.states import OutcomeKind, SleepCause
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
+from dura.store.lifecycle.notices import report_question
 from dura.store.lifecycle.outcomes import FIRED, REMOVED, TIMED_OUT, Stored, forget, peek, write
 from dura.store.lifecycle.transitions import (
     put_to_sleep,
@@ -48,6 +50,7 @@ from dura.store.lifecycle.transitions import (
 )
 from dura.store.lifecycle.waking import ALL_ROWS, IS_STEP_WAIT, LIMITED, SEVERAL_EVENTS, wake_waiting
 from dura.store.operations.asked import is_same_question
+from dura.store.operations.rates import waiting_turn
 
 _WAKE_BATCH: Final = 500
 """Waiters that one transaction wakes."""
@@ -140,7 +143,7 @@ def look(
     for each in wanted:
         if run.task_id != each.task_id:
             raise InvalidValue(f"run {each.run_id} belongs to task {run.task_id}, not to {each.task_id}")
-        ending, event, deadline = _ending(tx, each)
+        ending, event, deadline = _ending(tx, each, run.name)
         if ending is None:
             events.add(event)
             deadlines.append(deadline or FOREVER)
@@ -167,9 +170,19 @@ def look(
         ALL_EVENTS if together and _count_waits(tx, run.task_id) == len(wanted) - len(ended) else ANY_EVENT
     )
     wake_event = several if len(events) > 1 else events.pop()
-    cause = SleepCause.SLEEP if wake_event in (SLEEP_EVENT, POLL_EVENT) else SleepCause.EVENT
+    cause = SleepCause.SLEEP if ends_by_time(wake_event) else SleepCause.EVENT
     put_to_sleep(tx, run, cause, min(deadlines), wake_event=wake_event)
     return Look(outcomes, min(deadlines), parked=True)
+
+
+def ends_by_time(event: str) -> bool:
+    """Whether only time ends the waits for this event."""
+    return event == SLEEP_EVENT or precedes_call(event)
+
+
+def precedes_call(event: str) -> bool:
+    """Whether a step's function is called after such a wait, whose outcome is therefore not stored."""
+    return event == POLL_EVENT or event.startswith(RATE_EVENT)
 
 
 def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
@@ -194,7 +207,7 @@ def lock_awaited(tx: Transaction, wanted: Sequence[Wait]) -> None:
     events = {each.event for each in wanted}
     tx.lock_tasks([event.removeprefix(ENDED) for event in events if event.startswith(ENDED)])
     for event in sorted(events):
-        if not event.startswith(ENDED) and event not in (SLEEP_EVENT, POLL_EVENT):
+        if not event.startswith(ENDED) and not ends_by_time(event):
             tx.lock_name(event, shared=True)
     tx.lock_runs([wanted[0].run_id])
 
@@ -204,7 +217,7 @@ def _count_waits(tx: Transaction, task_id: str) -> int:
     return int(found.fetchone()[0])
 
 
-def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | None]:
+def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | None, str, str | None]:
     """How the wait has ended, if it has; else it is noted that the step waits. Also the event that it waits for, and its deadline."""
     known = peek(tx.connection, wanted.task_id, wanted.step)
     if known is not None:
@@ -218,6 +231,10 @@ def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | N
     event_name = wanted.event
     if event_name == POLL_EVENT:
         return _next_poll(tx, wanted)
+    if event_name.startswith(RATE_EVENT):
+        if turn := waiting_turn(tx.connection, tx.now, wanted.task_id, wanted.step, event_name):
+            return None, event_name, turn.at
+        return _Ending(tx.now, ALL_ROWS, Stored("null"), is_new=False), event_name, None
     if registered is not None and wanted.question is not None and registered[2] is not None:
         if is_same_question(registered[2], wanted.question):
             event_name = registered[0]
@@ -254,6 +271,8 @@ def _ending(tx: Transaction, wanted: Wait) -> tuple[_Ending | None, str, str | N
             wanted.question and tx.now,
         ),
     )
+    if registered is None and wanted.question is not None:
+        report_question(tx, wanted.task_id, task_name, wanted.step, wanted.question)
     return None, event_name, deadline
 
 

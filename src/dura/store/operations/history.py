@@ -68,7 +68,8 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     history = History(unreached=decode(row[0]) or (), owed=row[1] and Owed(**decode(row[1])))
     outcomes = connection.execute(
         with_fragments("""
-        SELECT checkpoint_name, state, kind, was, (SELECT COALESCE(first_params, params) FROM tasks t WHERE t.task_id = child_id)
+        SELECT checkpoint_name, state, kind, was,
+               COALESCE(params, (SELECT COALESCE(t.first_params, t.params) FROM tasks t WHERE t.task_id = child_id))
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid
         """),
         (task_id,),

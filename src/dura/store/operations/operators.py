@@ -146,9 +146,9 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
         "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
         "parent_id, parent_step, limit_key, limit_count"
     )
-    values = tx.execute(f"SELECT {columns} FROM tasks WHERE task_id = ?", (task_id,)).fetchone()  # noqa: S608 - constants
+    *values, meta = tx.execute(f"SELECT {columns}, meta FROM tasks WHERE task_id = ?", (task_id,)).fetchone()  # noqa: S608 - constants
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
-    new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority)
+    new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority, meta=meta)
     [[ref]] = spawn(tx, [[new]])
     tx.execute(
         "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "

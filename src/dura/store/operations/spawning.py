@@ -26,6 +26,7 @@ class Original(NamedTuple):
     steps: str | None
     max_reclaims: int | None
     run_id: str
+    meta: str | None
 
 
 def spawn_audited(tx: Transaction, tasks: Sequence[NewTask], by: Actor) -> list[TaskRef]:
@@ -55,7 +56,7 @@ def original(connection: Connection, task_id: str) -> Original:
     """
     row = connection.execute(
         """
-        SELECT t.task_name, t.params, t.queue, r.priority, t.retry_strategy, t.max_attempts, t.steps, t.max_reclaims, r.run_id
+        SELECT t.task_name, t.params, t.queue, r.priority, t.retry_strategy, t.max_attempts, t.steps, t.max_reclaims, r.run_id, t.meta
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
         (task_id,),
@@ -73,6 +74,7 @@ def rerun(tx: Transaction, task_id: str, old: Original, new: NewTask, by: Actor,
         max_attempts=old.max_attempts,
         steps=old.steps,
         max_reclaims=old.max_reclaims,
+        meta=old.meta,
     )
     [[ref]] = spawn(tx, [[new]])
     if ref.created:

@@ -1,0 +1,178 @@
+"""Hooks: code of the application that runs around spawns, runs and steps, and after a task has ended."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from typing import Any, Final, Self
+
+from dura.app.metadata import meta_in, stored_meta
+from dura.errors import InvalidValue, shown
+from dura.log import logger_of
+from dura.records import FullTaskInfo
+from dura.store.lifecycle.new_task import NewTask
+
+logger = logger_of("dura.app")
+
+_METHODS: Final = ("spawning", "running", "stepping", "ended")
+
+
+@dataclass(kw_only=True, slots=True)
+class Spawning:
+    """A spawn, as its hooks see it."""
+
+    name: str
+    queue: str
+    count: int
+    """How many tasks it spawns; more than one for a `map`."""
+    meta: dict[str, str]
+    """What the tasks get. A hook may change it before the spawn."""
+    task_id: str | None = None
+    """After the spawn. None for a `map`, and for a spawn of a changed function that is matched with earlier ones later."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class StepInfo:
+    """A call of a step's function."""
+
+    name: str
+    """With its scope."""
+    attempt: int
+    """From 1. Neither a crash nor `RetryAfter` raises it."""
+    attempts: int
+    """How many the step has."""
+
+    @property
+    def is_last(self) -> bool:
+        """Whether the step fails for good if this call fails."""
+        return self.attempt >= self.attempts
+
+
+class Hooks:
+    """What `app.hook` takes: an object with some of these methods. It need not derive from this class.
+
+    The first three return context managers, or are generators that yield once. An exception before the `yield` is one of the spawn, the
+    function or the step, so it costs an attempt. One after it is logged, and changes nothing. A hook sees the real exception of the
+    function, and cannot swallow it. `ctx` is the task's `Context` or `AsyncContext`.
+    """
+
+    def spawning(self, spawn: Spawning, /) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Around a spawn by the application's code, but not around its replay."""
+        return nullcontext()
+
+    def running(self, ctx: Any, /) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Around each run of a task's function. A run that is parked or paused ends without an exception."""
+        return nullcontext()
+
+    def stepping(self, ctx: Any, step: StepInfo, /) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Around each call of a step's function, on its thread. A stored result has none."""
+        return nullcontext()
+
+    def ended(self, ctx: Any, info: FullTaskInfo, error: BaseException | None, /) -> None:
+        """After the commit by which a worker has ended a task. `error` is why it has failed. A crash can lose this call."""
+
+
+class HookLists:
+    """The hooks of an application, by their methods, the outermost first."""
+
+    def __init__(self) -> None:
+        self.spawning: tuple[Callable[..., Any], ...] = ()
+        self.running: tuple[Callable[..., Any], ...] = ()
+        self.stepping: tuple[Callable[..., Any], ...] = ()
+        self.ended: tuple[Callable[..., Any], ...] = ()
+        self._added: list[object] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._added)
+
+    def add(self, hooks: object) -> None:
+        """Add the methods of an object, unless it was added before."""
+        found = {name: method for name in _METHODS if callable(method := getattr(hooks, name, None))}
+        if isinstance(hooks, type) or not found:
+            raise InvalidValue(
+                f"a hook must be an object (not a class) with one of the methods {', '.join(_METHODS)}, not {shown(hooks)}"
+            )
+        for name, method in found.items():
+            inner = getattr(method, "__wrapped__", method)
+            if iscoroutinefunction(inner) or isasyncgenfunction(inner):
+                raise InvalidValue(
+                    f"the hook {name} must be an ordinary function, also for async tasks. Remove its `async`."
+                )
+        if any(each is hooks for each in self._added):
+            return
+        self._added.append(hooks)
+        for name, method in found.items():
+            if getattr(method, "__func__", None) is not getattr(Hooks, name):
+                call = contextmanager(method) if isgeneratorfunction(method) else method
+                setattr(self, name, (*getattr(self, name), call))
+
+
+class Around:
+    """The hooks that are open around one call. A context manager that closes them."""
+
+    __slots__ = ("_open",)
+
+    def __init__(self) -> None:
+        self._open: list[AbstractContextManager[object]] = []
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if self._open:
+            self.close(error)
+
+    def open(self, hooks: Sequence[Callable[..., Any]], *args: object, may_fail: bool = True) -> None:
+        """Enter hooks. Without `may_fail`, their exceptions are only logged."""
+        for hook in hooks:
+            try:
+                if (manager := hook(*args)) is not None:
+                    manager.__enter__()
+                    self._open.append(manager)
+            except Exception:
+                if may_fail:
+                    raise
+                logger.exception("a hook has failed before the undo steps of a task, which run all the same")
+
+    def close(self, error: BaseException | None) -> None:
+        """Leave the hooks, the innermost first. They do not see what only stops a run, such as `Stop` or a cancellation."""
+        seen: tuple[Any, Any, Any] = None, None, None
+        if isinstance(error, Exception | SystemExit):
+            seen = type(error), error, error.__traceback__
+        while self._open:
+            try:
+                self._open.pop().__exit__(*seen)
+            except BaseException as raised:
+                if raised is error:
+                    continue
+                if isinstance(raised, KeyboardInterrupt):
+                    raise
+                logger.exception("a hook has failed after the call that it surrounds, whose outcome stands")
+
+
+class AroundSpawn(Around):
+    """The hooks around one spawn. `inherited` is the stored metadata of the task that spawns."""
+
+    __slots__ = ("_hooks", "_inherited", "_spawn")
+
+    def __init__(self, hooks: HookLists, inherited: str = "") -> None:
+        super().__init__()
+        self._hooks, self._inherited = hooks.spawning, inherited
+        self._spawn: Spawning | None = None
+
+    def begin(self, new: NewTask, count: int = 1) -> NewTask:
+        """Enter the hooks. Returns the task with all of its metadata."""
+        if not self._hooks and not self._inherited:
+            return new
+        inherited = meta_in(self._inherited)
+        meta = inherited | meta_in(new.meta)
+        self._spawn = Spawning(name=new.task_name, queue=new.queue, count=count, meta=meta)
+        self.open(self._hooks, self._spawn)
+        return new._replace(meta=stored_meta(self._spawn.meta, inherited))
+
+    def spawned(self, task_id: str) -> None:
+        """Tell the hooks the id of the task, if it is known."""
+        if self._spawn is not None:
+            self._spawn.task_id = task_id or None

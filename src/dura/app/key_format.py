@@ -1,0 +1,56 @@
+"""Keys of limits, rates and debouncing: format strings that name parameters of a function."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from inspect import Signature
+from string import Formatter
+from typing import Any
+
+from dura.checks import check_name
+from dura.errors import InvalidValue
+
+
+def check_format(key: str, what: str) -> None:
+    """Refuse what is not a format string. `what` owns the key, for example "limit"."""
+    check_name(key, f"a {what}'s key")
+    try:
+        parts_of(key)
+    except ValueError as error:
+        raise InvalidValue(f"the {what}'s key {key!r} is not a format string: {error}") from None
+
+
+def check_parameters(key: str, what: str, function: str, known: Sequence[str]) -> None:
+    """Refuse a key that names something other than the parameters of a function."""
+    for _, name in parts_of(key):
+        if name is not None and name not in known:
+            raise InvalidValue(
+                f"the {what}'s key {key!r} names {{{name}}}, which is not a parameter of {function}. "
+                f"Its parameters: {', '.join(known) or 'none'}."
+            )
+
+
+def formatted(
+    key: str, what: str, function: str, signature: Signature, args: Sequence[Any], kwargs: dict[str, Any]
+) -> str:
+    """The key of a call with these arguments."""
+    arguments = signature.bind(*args, **kwargs)
+    arguments.apply_defaults()
+    try:
+        text = key.format_map(arguments.arguments)
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
+        raise InvalidValue(
+            f"the arguments of {function} do not fit its {what}'s key {key!r}: {type(error).__name__}: {error}"
+        ) from None
+    return check_name(text, f"the key of {function}'s {what}")
+
+
+def parts_of(key: str) -> list[tuple[str, str | None]]:
+    """Each piece of text in the key, with the parameter that follows it."""
+    return [(text, field and re.split(r"[.\[]", field)[0]) for text, field, _, _ in Formatter().parse(key)]
+
+
+def shape_of(key: str) -> list[tuple[str, bool]]:
+    """What keys have in common that differ only in the names of their parameters."""
+    return [(text, name is None) for text, name in parts_of(key)]

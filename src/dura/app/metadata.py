@@ -1,0 +1,51 @@
+"""Metadata: a few short texts that a task carries beside its arguments, and that its children inherit."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from dura.checks import check_name, check_text
+from dura.codec import decode, encode
+from dura.errors import UNREADABLE, InvalidValue, raised_by_dura
+from dura.reserved import NOTICE_OF, RESERVED
+
+_MOST_KEYS: Final = 32
+_LONGEST_KEY: Final = 200
+_LONGEST_VALUE: Final = 2_000
+
+
+def check_meta(meta: Mapping[str, str]) -> None:
+    """Refuse what an application may not store as metadata."""
+    if not isinstance(meta, Mapping):
+        raise InvalidValue(f"meta must be a dict of strings, not {type(meta).__name__}")
+    advice = "Pass larger data as an argument of the task."
+    if len(meta) > _MOST_KEYS:
+        raise InvalidValue(f"meta has {len(meta)} keys, and can have {_MOST_KEYS}. {advice}")
+    for key, value in meta.items():
+        if len(check_name(key, "a key of meta")) > _LONGEST_KEY or key.startswith(RESERVED):
+            raise InvalidValue(
+                f"a key of meta must have at most {_LONGEST_KEY} characters, and not begin with {RESERVED!r}: {key[:50]!r}"
+            )
+        if not isinstance(value, str):
+            raise InvalidValue(f"meta[{key!r}] must be a string, not {type(value).__name__}")
+        if len(check_text(value, f"meta[{key!r}]")) > _LONGEST_VALUE:
+            raise InvalidValue(f"meta[{key!r}] is longer than {_LONGEST_VALUE:,} characters. {advice}")
+
+
+def meta_in(stored: str | None) -> dict[str, str]:
+    """The metadata in a column. A task whose metadata is damaged runs without it."""
+    try:
+        found = decode(stored or None)
+    except raised_by_dura(*UNREADABLE):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def stored_meta(meta: Mapping[str, str], inherited: Mapping[str, str]) -> str | None:
+    """Metadata as it is stored. The descendants of a notice keep its mark, whatever a hook has done."""
+    own = {key: value for key, value in meta.items() if key != NOTICE_OF}
+    check_meta(own)
+    if NOTICE_OF in inherited:
+        own[NOTICE_OF] = inherited[NOTICE_OF]
+    return encode(own, "meta") if own else None

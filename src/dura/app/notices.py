@@ -1,0 +1,53 @@
+"""Notices: how people get a message when a task has failed for good or asks a question."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+from dura.app.definition import Application
+from dura.app.task import Task
+from dura.errors import InvalidValue, NotStorable, shown
+from dura.store.lifecycle.notices import NoticeKind
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Notice:
+    """The argument of a task that was given to `app.on_failure` or `app.on_question`. That task inherits the other one's metadata."""
+
+    kind: NoticeKind
+    """`failure` or `question`."""
+    task_id: str
+    """Of the task that has failed or asks."""
+    name: str
+    queue: str
+    parent_id: str | None = None
+    step: str | None = None
+    """The step that has failed, if one has; or that of the question."""
+    error: str | None = None
+    """The name of the exception's class."""
+    message: str = ""
+    """The exception's text, or the question."""
+    details: Any = None
+    to: str | None = None
+    """Both as in `ctx.ask`."""
+
+
+def rule_for(app: Application, kind: NoticeKind, task: Task[..., [Notice], Any]) -> dict[str, Any]:
+    """What the store needs to spawn a task for each notice of a kind."""
+    if not isinstance(task, Task) or task.definition.app is not app:
+        raise InvalidValue(f"on_{kind} takes a task of {app!r}, not {shown(task)}. Make one with @app.task.")
+    try:
+        new = task.new((Notice(kind=kind, task_id="", name="", queue=""),), {})
+    except (TypeError, NotStorable) as error:
+        raise InvalidValue(
+            f"on_{kind} needs a task that takes one argument, with its type: def {task.name}(notice: Notice)"
+        ) from error
+    if new.idempotency_key or new.debounce_key or new.delay_seconds or new.not_before or new.meta:
+        raise InvalidValue(
+            f"on_{kind} spawns {task.name} at once for each notice, so it cannot have a key, a delay, meta or debouncing. "
+            "Let it spawn another task that has them."
+        )
+    [parameter] = json.loads(new.params)
+    return {"name": new.task_name, "parameter": parameter, "queue": new.queue, "priority": new.priority}

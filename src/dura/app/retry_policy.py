@@ -1,0 +1,46 @@
+"""The options `retry` and `give_up_on`, which tasks and steps have."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dura.errors import InvalidValue, shown
+from dura.log import logger_of
+from dura.retry import RetryStrategy
+
+logger = logger_of("dura.app")
+
+GiveUpOn = type[BaseException] | tuple[type[BaseException], ...] | Callable[[BaseException], bool]
+"""Exceptions that are not worth another attempt: their classes as in `except`, or a function that recognises them."""
+
+
+def check_policy(retry: RetryStrategy | None, give_up_on: GiveUpOn) -> None:
+    """Refuse options that would fail, or be ignored, when an attempt has failed."""
+    if retry is not None and not isinstance(retry, RetryStrategy):
+        raise InvalidValue(
+            f'retry must be a RetryStrategy, such as RetryStrategy(kind="exponential", base_seconds=2), not {shown(retry)}'
+        )
+    if retry is not None and retry.kind == "none" and retry != RetryStrategy():
+        raise InvalidValue('this RetryStrategy makes no pauses. Add kind="fixed" or kind="exponential".')
+    if _is_function(give_up_on):
+        return
+    for each in give_up_on if isinstance(give_up_on, tuple) else (give_up_on,):
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise InvalidValue(
+                f"give_up_on must be a class of exceptions, a tuple of them, or a function, not {shown(give_up_on)}"
+            )
+
+
+def gives_up(give_up_on: GiveUpOn, error: BaseException) -> bool:
+    """Whether an exception is one of those that get no further attempt."""
+    if isinstance(give_up_on, tuple | type):
+        return isinstance(error, give_up_on)
+    try:
+        return bool(give_up_on(error))
+    except Exception:
+        logger.exception("the function of give_up_on has failed, so the attempts go on")
+        return False
+
+
+def _is_function(give_up_on: object) -> bool:
+    return callable(give_up_on) and not isinstance(give_up_on, type)

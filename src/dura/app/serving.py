@@ -1,0 +1,129 @@
+"""The part of `Dura` that runs workers."""
+
+from __future__ import annotations
+
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from dura.address import without_password
+from dura.checks import seconds_of
+from dura.durations import Duration
+from dura.errors import InvalidValue, shown
+from dura.log import logger_of
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
+
+if TYPE_CHECKING:
+    from dura.health import Heartbeat
+    from dura.workers.worker import WorkerOptions
+
+logger = logger_of("dura.app")
+
+GRACE_SECONDS: Final = 10.0
+"""How long workers may take to finish what they have begun, by default."""
+
+CONCURRENCY: Final = 100
+"""How many async tasks of a pool run at the same time by default."""
+
+
+class Serving(ABC):
+    """Runs pools for an application."""
+
+    path: str
+
+    @abstractmethod
+    def _options(self, **options: Any) -> WorkerOptions:
+        """Options of workers for all tasks."""
+
+    @abstractmethod
+    def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
+        """A function that runs the pool, and what belongs beside it."""
+
+    @contextmanager
+    def workers(
+        self,
+        count: int = 4,
+        *,
+        concurrency: int = CONCURRENCY,
+        queues: Sequence[str] | None = None,
+        heartbeat: Heartbeat | None = None,
+        grace: Duration = GRACE_SECONDS,
+    ) -> Iterator[None]:
+        """Run workers in the background while the block runs, for example in a web application or in a test.
+
+        At the end, they finish what they have begun, within the grace period.
+
+        Args:
+            count: How many tasks run at the same time, each on a thread.
+            concurrency: How many async tasks run at the same time, in addition.
+            queues: Only take tasks of these queues; by default of any.
+            heartbeat: Shows whether the workers are alive.
+            grace: How long running tasks may take to finish when the workers stop.
+        """
+        from dura.workers.pool import prepare_pool
+
+        stop, failure = threading.Event(), []
+        options = self._options(stop_event=stop, concurrency=concurrency, queues=queues, heartbeat=heartbeat)
+        run = prepare_pool(options, count, handle_signals=False, shutdown_grace_secs=_grace_seconds(grace))
+        run = self._with_scheduler(run)
+
+        def work() -> None:
+            try:
+                run()
+            except BaseException as error:
+                failure.append(error)
+                logger.exception("the workers of %s have stopped", without_password(self.path))
+
+        thread = threading.Thread(target=work, name="dura-workers", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join()
+        if failure:
+            raise failure[0]
+
+    def run(
+        self,
+        workers: int = 4,
+        *,
+        concurrency: int = CONCURRENCY,
+        queues: Sequence[str] | None = None,
+        processes: int = 1,
+        lease: Duration = DEFAULT_LEASE_SECONDS,
+        heartbeat: Heartbeat | None = None,
+        grace: Duration = GRACE_SECONDS,
+    ) -> None:
+        """Run workers until Ctrl-C or SIGTERM, which let them finish what they have begun.
+
+        After the grace period it returns, and threads that tasks have left do not keep the process from exiting.
+
+        Args:
+            workers: How many tasks run at the same time, each on a thread.
+            concurrency: How many async tasks run at the same time, in addition.
+            queues: Only take tasks of these queues; by default of any.
+            processes: The number of processes to spread the workers over, for tasks that compute in Python.
+            lease: How long a task stays with a worker that can no longer be reached.
+            heartbeat: Shows whether the workers are alive.
+            grace: How long running tasks may take to finish when the workers stop.
+        """
+        from dura.workers.pool import prepare_pool
+
+        options = self._options(
+            concurrency=concurrency,
+            queues=queues,
+            claim_timeout_secs=seconds_of(lease, "lease"),
+            heartbeat=heartbeat,
+        )
+        run = prepare_pool(options, workers, processes=processes, shutdown_grace_secs=_grace_seconds(grace))
+        run = self._with_scheduler(run)
+        run()
+
+
+def _grace_seconds(grace: Duration) -> float:
+    if (seconds := seconds_of(grace, "grace")) < 0:
+        raise InvalidValue(f"grace must be 0 or more, not {shown(grace)}")
+    return seconds

@@ -1,0 +1,97 @@
+"""Notices: tasks that are spawned in the transaction in which another one fails for good or asks a question.
+
+The rules are in the store, since a task can fail in a process that does not have its code, for example after too many crashes. A notice
+is spawned by its name, so the worker that first runs it fills in its limit and its deadline.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Literal
+
+from dura.codec import decode
+from dura.errors import UNREADABLE, raised_by_dura
+from dura.ids import new_id
+from dura.reserved import NOTICE_OF, StateNamespace
+from dura.store.core import state
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.new_task import NewTask
+from dura.store.lifecycle.spawn import spawn
+
+NoticeKind = Literal["failure", "question"]
+
+
+def changed_rules(connection: Connection, rules: Mapping[str, str | None]) -> dict[str, str | None]:
+    """The rules that differ from the stored ones: JSON by the names of tasks, or None for a task without notices."""
+    stored = dict(state.items(connection, StateNamespace.NOTICES))
+    return {name: rule for name, rule in rules.items() if stored.get(name) != rule}
+
+
+def store_rules(tx: Transaction, rules: Mapping[str, str | None]) -> None:
+    """Store or remove rules."""
+    for name, rule in sorted(rules.items()):
+        if rule is None:
+            state.delete(tx, StateNamespace.NOTICES, name)
+        else:
+            state.put(tx, StateNamespace.NOTICES, [(name, rule)])
+
+
+def report_failure(tx: Transaction, task_id: str, name: str, reason: str) -> None:
+    """Spawn the notice for a task that has failed for a reason (JSON), if it has one."""
+    if rule := _rule(tx, name, "failure"):
+        why = _object(reason)
+        facts = {"error": why.get("type"), "message": why.get("message", reason), "step": why.get("step")}
+        _spawn(tx, rule, task_id, "failure", {key: str(each) for key, each in facts.items() if each})
+
+
+def report_question(tx: Transaction, task_id: str, name: str, step: str, question: str) -> None:
+    """Spawn the notice for a task that has asked a question (JSON), if it has one."""
+    if rule := _rule(tx, name, "question"):
+        asked = _object(question)
+        facts = {"step": step, "message": asked["question"], "details": asked["details"], "to": asked["to"]}
+        _spawn(tx, rule, task_id, "question", facts)
+
+
+def _rule(tx: Transaction, name: str, kind: NoticeKind) -> dict[str, Any] | None:
+    rule = _object(state.get(tx.connection, StateNamespace.NOTICES, name)).get(kind)
+    is_whole = isinstance(rule, dict) and rule.keys() >= {"name", "parameter", "queue", "priority"}
+    return rule if is_whole else None
+
+
+def _spawn(
+    tx: Transaction, rule: dict[str, Any], task_id: str, kind: NoticeKind, facts: dict[str, Any]
+) -> None:
+    name, queue, parent_id, stored = tx.execute(
+        "SELECT task_name, queue, parent_id, meta FROM tasks WHERE task_id = ?", (task_id,)
+    ).fetchone()
+    if NOTICE_OF in (meta := _object(stored)):
+        return
+    notice = {"kind": kind, "task_id": task_id, "name": name, "queue": queue, "parent_id": parent_id}
+    new = NewTask(
+        task_id=new_id(),
+        last_attempt_run=new_id(),
+        task_name=rule["name"],
+        params=json.dumps({rule["parameter"]: notice | facts}),
+        idempotency_key=None,
+        retry_strategy=None,
+        max_attempts=None,
+        queue=rule["queue"],
+        steps=None,
+        max_reclaims=None,
+        undoes=0,
+        by_name=1,
+        priority=rule["priority"],
+        meta=json.dumps(meta | {NOTICE_OF: task_id}),
+    )
+    spawn(tx, [[new]])
+
+
+def _object(text: str | None) -> dict[str, Any]:
+    """A stored JSON object. Damage must not keep a task from ending."""
+    try:
+        found = decode(text)
+    except raised_by_dura(*UNREADABLE):
+        return {}
+    return found if isinstance(found, dict) else {}

@@ -1,0 +1,266 @@
+"""Rate limits of tasks and steps, with a clock that only the test moves."""
+
+import asyncio
+import random
+from datetime import timedelta
+
+import pytest
+
+from dura import AsyncContext, Context, InvalidValue, Limit, Rate, Step, TaskFailed, Transaction
+
+TEN_A_SECOND = Rate("api", 10, per=1)
+
+
+@pytest.fixture
+def calls():
+    """The seconds at which functions were called."""
+    return []
+
+
+@pytest.fixture
+def call(sandbox, calls):
+    began = sandbox.now
+
+    def call(what: object = None) -> None:
+        calls.append((sandbox.now - began).total_seconds())
+
+    return call
+
+
+def busiest(times, period, costs=None):
+    """The most calls within any period, including both of its ends."""
+    pairs = list(zip(times, costs or [1] * len(times), strict=True))
+    return max(sum(cost for at, cost in pairs if first <= at <= first + period) for first in times)
+
+
+@pytest.fixture(params=["task", "async task", "step", "async step"])
+def fetch(request, app, call):
+    """A task that calls once under the rate."""
+
+    def plain(page: int) -> None:
+        call()
+
+    async def plain_async(page: int) -> None:
+        call()
+
+    def with_step(ctx: Context, page: int) -> None:
+        ctx.step(Step("get", rate=TEN_A_SECOND), call)
+
+    async def with_async_step(ctx: AsyncContext, page: int) -> None:
+        await ctx.step(Step("get", rate=TEN_A_SECOND), call)
+
+    function = {"task": plain, "async task": plain_async, "step": with_step, "async step": with_async_step}
+    return app.task(rate=None if "step" in request.param else TEN_A_SECOND)(function[request.param])
+
+
+def test_the_rate_is_kept_and_used_with_two_runs_per_task_and_no_failure(sandbox, fetch, calls):
+    handles = [fetch.spawn(page) for page in range(40)]
+    runs = sandbox.advance(seconds=4.4)  # 90 % of the rate
+    assert len(calls) == 40
+    assert busiest(calls, 1) == 10
+    assert runs == 10 + 2 * 30
+    assert {(each.status(), each.info().attempts) for each in handles} == {("completed", 1)}
+
+
+def test_tasks_whose_turns_have_passed_during_downtime_do_not_start_together(sandbox, fetch, calls):
+    for page in range(35):
+        fetch.spawn(page)
+    sandbox.drain()
+    sandbox.now += timedelta(hours=1)
+    runs = sandbox.advance(seconds=3)
+    assert len(calls) == 35
+    assert busiest(calls, 1) == 10
+    assert runs == 10 + 2 * 15
+
+
+def test_each_key_has_a_rate_of_its_own_which_tasks_and_steps_share(sandbox, app, call, calls):
+    per_tenant = Rate("crm:{tenant}", 1, per=timedelta(minutes=1))
+
+    @app.task(rate=per_tenant)
+    def sync(tenant: str) -> None:
+        call()
+
+    def push(tx: Transaction, tenant: str) -> None:
+        call()
+
+    @app.task
+    def export(ctx: Context, name: str) -> None:
+        ctx.transaction(Step("push", rate=per_tenant), push, name)
+
+    handles = sync.spawn("a"), sync.spawn("b"), export.spawn("a"), export.spawn("c")
+    sandbox.advance(seconds=60)
+    assert [each.status() for each in handles] == ["completed", "completed", "sleeping", "completed"]
+    sandbox.advance(seconds=1)
+    assert calls == [0, 0, 0, 60.5]
+
+
+def test_each_attempt_pays_and_a_stored_result_does_not(sandbox, app, call, calls):
+    rate = Rate("api", 1, per=100)
+
+    def flaky() -> None:
+        call()
+        if len(calls) == 2:
+            raise ConnectionError
+
+    @app.task
+    def sync(ctx: Context) -> None:
+        ctx.step(Step("first", rate=rate), call)
+        ctx.step(Step("second", rate=rate, attempts=2), flaky)
+
+    handle = sync.spawn()
+    sandbox.advance(seconds=300)
+    assert calls == [0, 100.5, 201]
+    assert handle.status() == "completed"
+
+
+def test_a_task_that_resumes_does_not_pay_again(sandbox, app):
+    @app.task(rate=Rate("api", 1, per=3600))
+    def order(ctx: Context) -> None:
+        ctx.sleep("pause", 10)
+
+    first, second = order.spawn(), order.spawn()
+    sandbox.advance(seconds=10)
+    assert (first.status(), second.status()) == ("completed", "sleeping")
+    assert second.info().started_at is None
+    sandbox.advance(seconds=3601)
+    assert second.status() == "completed"
+
+
+@pytest.mark.parametrize(("sizes", "used"), [([5, 20, 60], 0.9), ([5, 20, 1000], 0.6)])
+def test_costs_add_up_and_a_costly_step_gets_its_turn_among_cheap_ones(
+    sandbox, app, call, calls, sizes, used
+):
+    tokens, paid = Rate("tokens", 1000, per=60), []
+
+    def model(cost: int) -> None:
+        call()
+        paid.append(cost)
+
+    @app.task
+    def ask(ctx: Context, cost: int) -> None:
+        ctx.step(Step("model", rate=tokens, cost=cost), model, cost)
+
+    costs = random.Random(1).choices(sizes, [5, 5, 1], k=100)
+    for cost in costs:
+        ask.spawn(cost)
+    runs = sandbox.advance(seconds=60 * sum(costs) / 1000 / used)
+    assert sorted(paid) == sorted(costs)
+    assert busiest(calls, 60, paid) <= 1000
+    assert runs < 2 / used * len(costs)
+
+
+def test_parallel_steps_take_turns(sandbox, app, call, calls):
+    @app.task
+    async def crawl(ctx: AsyncContext) -> None:
+        await asyncio.gather(*(ctx.step(Step(f"page {n}", rate=TEN_A_SECOND), call) for n in range(25)))
+
+    handle = crawl.spawn()
+    sandbox.advance(seconds=3)
+    assert handle.status() == "completed"
+    assert (len(calls), busiest(calls, 1)) == (25, 10)
+
+
+def test_cancelled_tasks_give_up_their_turns(sandbox, app, call, calls):
+    fetch = app.task(name="fetch", rate=Rate("api", 1, per=10))(lambda: call())
+    handles = [fetch.spawn() for _ in range(20)]
+    sandbox.drain()
+    for handle in handles[1:-1]:
+        handle.cancel()
+    sandbox.advance(seconds=11)
+    assert fetch.spawn().result() is None  # Although the last one still has its late turn.
+    sandbox.advance(seconds=200)
+    assert len(calls) == 3
+
+
+def test_a_step_that_loses_a_race_gives_up_its_turn(sandbox, app, call, calls):
+    step = Step("get", rate=Rate("api", 1, per=100))
+
+    @app.task
+    async def impatient(ctx: AsyncContext) -> None:
+        try:
+            await asyncio.wait_for(ctx.step(step, call), 5)
+        except TimeoutError:
+            await ctx.sleep("later", 1000)
+
+    for _ in range(4):
+        impatient.spawn()
+    sandbox.advance(seconds=101)
+    impatient.spawn()
+    sandbox.drain()
+    assert calls == [0, 101]
+
+
+def test_a_task_that_ends_while_it_waits_has_nothing_to_undo(sandbox, app, done):
+    @app.task(rate=Rate("api", 1, per=3600), deadline=60)
+    def order(ctx: Context, number: int) -> None:
+        ctx.on_failure("release", done.append, number)
+
+    _, cancelled, late = (order.spawn(number) for number in range(3))
+    sandbox.drain()
+    cancelled.cancel()
+    sandbox.advance(seconds=60)
+    with pytest.raises(TaskFailed, match="DeadlineExceeded"):
+        late.result()
+    assert (cancelled.status(), done) == ("cancelled", [])
+
+
+def test_a_task_spawned_by_its_name_has_the_rate_and_the_limit(sandbox, app, call, calls):
+    app.task(name="fetch", rate=Rate("api", 1, per=10), limit=Limit("one"))(lambda: call())
+    for _ in range(2):
+        app.engine.spawn_task(name="fetch", params={})
+    sandbox.advance(seconds=20)
+    assert calls == [0, 10.25]
+
+
+def test_a_step_whose_rate_was_removed_by_a_deploy_runs(sandbox, app, call, calls):
+    rates = [Rate("api", 1, per=10)]
+
+    @app.task
+    def fetch(ctx: Context) -> None:
+        ctx.step(Step("get", rate=rates[-1]), call)
+
+    _, waiting = fetch.spawn(), fetch.spawn()
+    sandbox.drain()
+    rates.append(None)
+    sandbox.advance(seconds=11)
+    assert (waiting.status(), len(calls)) == ("completed", 2)
+
+
+def test_a_clock_that_was_set_back_delays_calls_by_one_period(sandbox, app):
+    fetch = app.task(name="fetch", rate=Rate("api", 1, per=10))(lambda: None)
+    fetch.spawn().result()
+    sandbox.now -= timedelta(days=365)
+    handle = fetch.spawn()
+    sandbox.advance(seconds=11)
+    assert handle.status() == "completed"
+
+
+@pytest.mark.parametrize(
+    ("make", "message"),
+    [
+        (lambda: Rate("api", 0, per=1), "a rate's count must be"),
+        (lambda: Rate("api", 1, per=0), "per must be more than 0 seconds"),
+        (lambda: Rate("api:{", 1, per=1), "is not a format string"),
+        (lambda: Step("get", rate=10), "needs a Rate, such as"),
+        (lambda: Step("get", cost=2), "not None"),
+        (lambda: Step("get", rate=TEN_A_SECOND, cost=11), "could never begin"),
+    ],
+)
+def test_a_rate_that_cannot_work_is_refused(make, message):
+    with pytest.raises(InvalidValue, match=message):
+        make()
+
+
+def test_a_key_must_name_parameters_and_have_one_rate(app):
+    with pytest.raises(InvalidValue, match=r"names \{tenant\}, which is not a parameter of sync"):
+        app.task(name="sync", rate=Rate("{tenant}", 1, per=1))(lambda page: None)
+    app.task(name="first", rate=TEN_A_SECOND)(lambda: None)
+    with pytest.raises(InvalidValue, match="give them the same numbers"):
+        app.task(name="second", rate=Rate("api", 10, per=2))(lambda: None)
+
+    @app.task
+    def export(ctx: Context) -> None:
+        ctx.step(Step("get", rate=Rate("{tenant}", 1, per=1)), lambda page: None, 1)
+
+    with pytest.raises(TaskFailed, match="not a parameter of step 'get'"):
+        export.spawn().result()
