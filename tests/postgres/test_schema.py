@@ -160,7 +160,9 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
         rows(path, statement)
     DurableEngine(path).close()
     rights = "SELECT relowner::regrole::text, unnest(relacl)::text FROM pg_class WHERE oid = '{}'::regclass ORDER BY 2"
-    for table, suffix in product(("step_attempts", "dura_pools", "dura_rate_slots"), ("", "_rowid_seq")):
+    for table, suffix in product(
+        ("step_attempts", "dura_pools", "dura_rate_slots", "dura_schedules"), ("", "_rowid_seq")
+    ):
         assert rows(path, rights.format(f"{table}{suffix}")) == rows(
             path, rights.format(f"checkpoints{suffix}")
         )

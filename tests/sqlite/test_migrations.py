@@ -122,6 +122,7 @@ def take_back(path: Path, version: int) -> None:
         if version < 10:
             store.execute("DROP INDEX tasks_debounced")
             store.execute("DROP TABLE dura_rate_slots")
+            store.execute("DROP TABLE dura_schedules")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")
         if version < 8:

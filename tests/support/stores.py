@@ -114,7 +114,17 @@ def rows(path: Address, sql: str, *values: object) -> list[tuple[Any, ...]]:
         return connection.execute(sql, values).fetchall()
 
 
-TABLES = ("tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts", "dura_rate_slots")
+TABLES = (
+    "tasks",
+    "runs",
+    "checkpoints",
+    "events",
+    "waits",
+    "state",
+    "step_attempts",
+    "dura_rate_slots",
+    "dura_schedules",
+)
 
 
 def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:

@@ -1,22 +1,22 @@
-"""The scheduler: spawns the tasks of an application's schedules. Every pool of such an application has one; there is no leader.
+"""The scheduler: spawns the tasks of an application's schedules. Every pool of an application has one; there is no leader.
 
-A pool registers its schedules when it starts, and goes by the stored rows from then on. So during a rolling deploy, old pools follow
-what the newest one has registered. A pool only serves the names that its own code has, so a forgotten row spawns nothing.
+A pool registers the schedules of its code when it starts, and goes by the stored rows from then on. So during a rolling deploy, old pools
+follow what the newest one has registered. A pool only serves the names that its own code has, and the added schedules of the tasks that it
+has, so a forgotten row spawns nothing. Of the added ones, an idle pool reads one index entry per task.
 """
 
 from __future__ import annotations
 
 import logging
-import threading
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Final
 
-from dura.clock import from_text
+from dura.app.background import repeat_beside
+from dura.clock import add_seconds, from_text, to_text
 from dura.engine import DurableEngine
-from dura.errors import EngineError, StoreBusy
+from dura.errors import UNREADABLE, DamagedValue, EngineError, StoreBusy, StoreError
 from dura.log import logger_of
 from dura.store.operations import schedules
 from dura.timing import Cron, next_times
@@ -31,81 +31,121 @@ _LONGEST_WAIT: Final = 1.0
 """Seconds until it notices that the clock was set, or that a schedule was resumed or changed."""
 
 _SHORTEST_WAIT: Final = 0.01
-"""Seconds between two batches of missed times, in which other processes can write."""
+"""Seconds between two batches, in which other processes can write."""
 
-_END_SECONDS: Final = 2.0
+_SKIP_SECONDS: Final = 60.0
+"""How long an added schedule that cannot spawn its task is left alone."""
 
 
 class Scheduler:
-    """Registers the schedules of an application when it is made, and spawns their tasks."""
+    """Registers the schedules of an application's code when it is made. Spawns their tasks, and those of added schedules for `task_names`."""
 
     def __init__(
-        self, engine: DurableEngine, app: str, definitions: Mapping[str, schedules.Definition]
+        self,
+        engine: DurableEngine,
+        app: str,
+        definitions: Mapping[str, schedules.Definition],
+        task_names: Collection[str] = (),
     ) -> None:
+        self.engine = engine
         self.definitions = dict(definitions)
-        self._engine = engine
+        self.task_names = tuple(task_names)
         self._problems: dict[str, str] = {}
         """What was logged last, by schedule."""
-        self._registered, self._registered_at = engine.database.write(
-            lambda tx: (schedules.register(tx, app, self.definitions), from_text(tx.now))
-        )
+        self._skipped: dict[tuple[str, str], str] = {}
+        """Until when an added schedule is left alone, by its due time and name."""
+        self._registered: dict[str, schedules.Schedule] = {}
+        if self.definitions:
+            self._registered, self._registered_at = engine.database.write(
+                lambda tx: (schedules.register(tx, app, self.definitions), from_text(tx.now))
+            )
 
     def run_beside(self, pool: Callable[[], None]) -> None:
         """Run a pool, and the scheduler on a thread until the pool ends."""
-        level = _visible_level()
         for name, schedule in self._registered.items():
-            _start_logger.log(level, "schedule %r: %s", name, _announcement(schedule, self._registered_at))
-        stop = threading.Event()
-        thread = threading.Thread(target=self._work, args=(stop,), name="dura-scheduler", daemon=True)
-        try:
-            thread.start()
-            pool()
-        finally:
-            stop.set()
-            if thread.is_alive():
-                thread.join(_END_SECONDS)
+            _start_logger.log(
+                _visible_level(), "schedule %r: %s", name, _announcement(schedule, self._registered_at)
+            )
+        repeat_beside(pool, self.engine, "scheduler", self._turn)
 
     def spawn_due(self) -> float | None:
-        """Spawn what is due; if nothing is, it only reads. Returns the seconds until the next due time, if there is one."""
-        times = []
-        for name in self.definitions:
-            try:
-                due = self._next_at(name)
-                if due is not None and due <= self._engine.now():
-                    self._engine.database.write(partial(schedules.spawn_due, name=name), patience=PATIENCE)
-                    due = self._next_at(name)
-            except StoreBusy:
-                return _SHORTEST_WAIT
-            except EngineError as error:
-                if self._problems.get(name) != str(error):
-                    self._problems[name] = str(error)
-                    logger.warning("schedule %r spawns no tasks: %s", name, error)
-            else:
-                self._problems.pop(name, None)
-                if due is not None:
-                    times.append(due)
-        return (min(times) - self._engine.now()).total_seconds() if times else None
-
-    def _work(self, stop: threading.Event) -> None:
+        """Spawn a batch of what is due; if nothing is, it only reads. Returns the seconds until the next due time, if there is one."""
         try:
-            while not stop.is_set():
-                left = None
-                # Also the time comes from a server, which may be down.
-                with suppress(StoreBusy), self._engine.database.reconnecting_until(stop.is_set):
-                    left = self.spawn_due()
-                stop.wait(_LONGEST_WAIT if left is None else min(max(left, _SHORTEST_WAIT), _LONGEST_WAIT))
-        finally:
-            self._engine.close()
+            found = [self._serve_registered(name) for name in self.definitions]
+            if self.task_names:
+                earliest = self.engine.database.read(partial(schedules.earliest, task_names=self.task_names))
+                found += [self._serve_added(task_name, due) for task_name, due in earliest]
+        except StoreBusy:
+            return _SHORTEST_WAIT
+        times = [due for due in found if due is not None]
+        return (min(times) - self.engine.now()).total_seconds() if times else None
+
+    def _turn(self, _stopped: Callable[[], bool]) -> float:
+        left = self.spawn_due()
+        return _LONGEST_WAIT if left is None else min(max(left, _SHORTEST_WAIT), _LONGEST_WAIT)
+
+    def _serve_registered(self, name: str) -> datetime | None:
+        """Serve a schedule of the code. Returns its next due time."""
+        try:
+            due = self._next_at(name)
+            if due is not None and due <= self.engine.now():
+                self.engine.database.write(partial(schedules.spawn_due, name=name), patience=PATIENCE)
+                due = self._next_at(name)
+        except StoreBusy:
+            raise
+        except EngineError as error:
+            self._report(name, error)
+            return None
+        self._problems.pop(name, None)
+        return due
 
     def _next_at(self, name: str) -> datetime | None:
         """When a schedule is due; None while it is paused."""
-        schedule = self._engine.database.read(partial(schedules.read, name=name))
+        schedule = self.engine.database.read(partial(schedules.read, name=name))
         if schedule is None:
             raise EngineError(
                 "an operator or another version of the application has removed it, or it cannot be read. If it should run, "
                 "restart this worker."
             )
         return None if schedule.paused else schedule.next_at
+
+    def _serve_added(self, task_name: str, earliest: str) -> datetime | None:
+        """Serve a batch of a task's added schedules. Returns when to look at them again."""
+        now = to_text(self.engine.now())
+        if earliest <= now:
+            self._skipped = {row: until for row, until in self._skipped.items() if until > now}
+            most = schedules.BATCH + len(self._skipped)
+            found = self.engine.database.read(partial(schedules.upcoming, task_name=task_name, most=most))
+            rows = [(due, name) for due, name in found if (due, name) not in self._skipped]
+            if not rows:
+                return None
+            earliest = rows[0][0]
+            if due := [row for row in rows[: schedules.BATCH] if row[0] <= now]:
+                self._spawn_added(due, now)
+                earliest = now
+        try:
+            return from_text(earliest)
+        except UNREADABLE:
+            return None  # `dura check` reports it.
+
+    def _spawn_added(self, rows: Sequence[tuple[str, str]], now: str) -> None:
+        """Serve these due times and names together; if one of them fails, each alone."""
+        try:
+            self.engine.database.write(partial(schedules.spawn_batch, found=rows), patience=PATIENCE)
+        except EngineError as error:
+            if isinstance(error, StoreError) and not isinstance(error, DamagedValue):
+                raise
+            if len(rows) == 1:
+                self._skipped[rows[0]] = add_seconds(now, _SKIP_SECONDS)
+                self._report(rows[0][1], error)
+                return
+            for row in rows:
+                self._spawn_added([row], now)
+
+    def _report(self, name: str, error: EngineError) -> None:
+        if self._problems.get(name) != str(error):
+            self._problems[name] = str(error)
+            logger.warning("schedule %r spawns no tasks: %s", name, error)
 
 
 def _visible_level() -> int:

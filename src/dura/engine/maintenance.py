@@ -37,8 +37,9 @@ class MaintenanceCalls(OpenedStore):
     ) -> int:
         """Remove tasks that ended longer ago than `ttl`, with their runs, checkpoints and waits.
 
-        Events older than `ttl` are removed too, if no wait names them and no live task is as old. State is never removed. The work is done in
-        short transactions with pauses, so that other writers hardly notice. If it is stopped, the next call continues.
+        Events older than `ttl` are removed too, if no wait names them and no live task is as old, and so are the calls that no longer
+        count for a rate limit. State is never removed. The work is done in short transactions with pauses,
+        so that other writers hardly notice. If it is stopped, the next call continues.
 
         Args:
             ttl: How long a task is kept after its end; 30 days by default.
@@ -87,7 +88,13 @@ class MaintenanceCalls(OpenedStore):
             sleep(retention.PAUSE)
         unneeded = self.database.read(partial(retention.events_unneeded_before, cutoff=cutoff))
         remove_events = partial(retention.remove_events, before=unneeded)
-        for work in (retention.remove_rest, remove_events, remove_zeros, retention.free_pages):
+        for work in (
+            retention.remove_rest,
+            remove_events,
+            retention.remove_rate_slots,
+            remove_zeros,
+            retention.free_pages,
+        ):
             while not is_halted() and self.database.write(partial(work, most=retention.BATCH)):
                 sleep(retention.PAUSE)
         if by.actor is not None:

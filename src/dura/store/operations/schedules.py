@@ -1,4 +1,7 @@
-"""Schedules: one row of the state for each, with the task to spawn and the next due time.
+"""Schedules: one row for each, with the task to spawn and the next due time.
+
+Those of the code are few, and are rows of the state. Those that are added at run time may be many, and are in the table `dura_schedules`,
+with the same JSON and an index of their due times. A name is in at most one of the two, and has the same lock in both.
 
 One transaction compares that time with the present, spawns the task, and stores the following time. So each due time gets one task,
 however many processes try, and what becomes of a task has no effect on the schedule.
@@ -7,10 +10,11 @@ however many processes try, and what becomes of a task has no effect on the sche
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, Final
 
 from dura.clock import from_text, to_text
@@ -22,12 +26,16 @@ from dura.reserved import StateNamespace, schedule_key
 from dura.store.core import state
 from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.spawn import NewTask, spawn
-from dura.timing import Cron, Every, times_to_run
+from dura.timing import Cron, Every, Missed, times_to_run
 
 _RECENT: Final = 10
 """How many of its tasks a schedule remembers."""
+
+BATCH: Final = 50
+"""How many due schedules one transaction serves. It also ends once it has spawned that many tasks for missed times."""
 
 _OF_ONE_TASK: Final = ("task_id", "last_attempt_run", "idempotency_key", "kept_for")
 
@@ -49,66 +57,134 @@ class Schedule:
     """Since when (`at`), by whom (`by`) and why (`reason`)."""
     recent: list[dict[str, str]] = field(default_factory=list)
     """Its latest tasks (`task_id`) and when they were spawned (`at`), the latest first."""
+    added: bool = False
+    """Whether it was added at run time."""
 
 
 def read(connection: Connection, name: str) -> Schedule | None:
     """A schedule; None if there is none, or its row is damaged."""
-    text = state.get(connection, StateNamespace.SCHEDULES, name)
-    try:
-        return None if text is None else _decoded(text)
-    except raised_by_dura(*UNREADABLE, KeyError, TypeError, AttributeError, InvalidValue):
-        return None
+    row = _row(connection, name)
+    return None if row is None else _readable(row[0], added=row[1])
 
 
 def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -> dict[str, Schedule]:
-    """Make these the schedules of an application, and return them. Each keeps its pause, and its next due time if that still is one.
+    """Make these the schedules of an application's code, and return them.
 
     Raises:
-        InvalidValue: Another application has a schedule of the same name for another task.
+        InvalidValue: A name belongs to a schedule for another task, which is another application's or was added at run time.
     """
     state.lock_key(tx, StateNamespace.SCHEDULES)
-    stored = {
-        name: read(tx.connection, name) for name, _ in state.items(tx.connection, StateNamespace.SCHEDULES)
-    }
-    for name, old in stored.items():
-        if old is not None and old.app == app and name not in definitions:
+    for name, text in state.items(tx.connection, StateNamespace.SCHEDULES):
+        if name not in definitions and (old := _readable(text, added=False)) is not None and old.app == app:
             state.delete(tx, StateNamespace.SCHEDULES, name)
     registered = {}
-    for name, (timing, task) in definitions.items():
-        new = Schedule(app=app, timing=timing, task=task, next_at=timing.after(from_text(tx.now)))
-        if (old := stored.get(name)) is not None:
-            # With the same task, it is the same application under a new name.
-            if old.app != app and old.task.task_name != task.task_name:
-                raise InvalidValue(
-                    f"the schedule {name!r} belongs to the application {old.app!r}, not to {app!r}. Choose another name, "
-                    "or delete it first: dura schedule PATH delete NAME"
-                )
-            new = replace(new, paused=old.paused, recent=old.recent)
-            if timing.after(old.next_at - datetime.resolution) == old.next_at:
-                new = replace(new, next_at=min(old.next_at, new.next_at))
-        _write(tx, name, new)
-        registered[name] = new
+    for name, definition in definitions.items():
+        registered[name] = _replace(tx, app, name, definition, added=False)
+        tx.execute("DELETE FROM dura_schedules WHERE name = ?", (name,))
     return registered
 
 
-def spawn_due(tx: Transaction, name: str) -> None:
-    """If a schedule is due, spawn its tasks and store its next due time."""
+def spawn_due(tx: Transaction, name: str) -> int:
+    """If a schedule is due, spawn its tasks and store its next due time. Returns how many due times got a task.
+
+    Raises:
+        ActionRefused: It cannot be read.
+    """
     state.lock_key(tx, StateNamespace.SCHEDULES, name)
-    schedule, now = read(tx.connection, name), from_text(tx.now)
-    if schedule is None or schedule.paused or schedule.next_at > now:
-        return
+    if (row := _row(tx.connection, name)) is None:
+        return 0
+    if (schedule := _readable(row[0], added=row[1])) is None:
+        raise _missing(tx, name)
+    now = from_text(tx.now)
+    if schedule.paused or schedule.next_at > now:
+        return 0
     times, next_at = times_to_run(schedule.timing, schedule.next_at, now)
     for due in times:
         # After the clock was set back, this time may have a task already, under the task's former name.
         with suppress(KeyConflict):
             schedule, _ = _spawn(tx, schedule, schedule_key(name, due.isoformat()), to_text(due))
     _write(tx, name, replace(schedule, next_at=next_at))
+    return len(times)
 
 
 def due_time(connection: Connection, task_id: str) -> datetime | None:
     """The time for which a schedule has spawned a task; None for other tasks."""
     row = connection.execute("SELECT scheduled_for FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     return None if row is None or row[0] is None else from_text(row[0])
+
+
+# --- schedules that are added at run time -----------------------------------------------------------------------------
+
+
+def add(tx: Transaction, app: str, name: str, definition: Definition) -> None:
+    """Add a schedule, or replace one that was added before.
+
+    Raises:
+        InvalidValue: The name belongs to a schedule of some code, or to another application's schedule for another task.
+    """
+    state.lock_key(tx, StateNamespace.SCHEDULES, name)
+    if state.get(tx.connection, StateNamespace.SCHEDULES, name) is not None:
+        raise InvalidValue(
+            f"workers have registered the schedule {name!r} from their code. Choose another name, or take it out of the code and "
+            "delete it: dura schedule PATH delete NAME"
+        )
+    _replace(tx, app, name, definition, added=True)
+
+
+def remove(tx: Transaction, name: str) -> bool:
+    """Remove an added schedule. Returns whether it existed."""
+    state.lock_key(tx, StateNamespace.SCHEDULES, name)
+    return tx.changes("DELETE FROM dura_schedules WHERE name = ?", (name,)) > 0
+
+
+def added_page(
+    connection: Connection, prefix: str, after: str, most: int
+) -> list[tuple[str, Schedule | None]]:
+    """Up to `most` added schedules whose names begin with `prefix` and follow `after`, by name. A damaged one is None."""
+    rows = fetch(
+        connection,
+        "SELECT name, value FROM dura_schedules WHERE name >= ? AND name != ? ORDER BY name LIMIT ?",
+        (max(prefix, after), after, most),
+    )
+    return [(name, _readable(text, added=True)) for name, text in rows if name.startswith(prefix)]
+
+
+def earliest(connection: Connection, task_names: Collection[str]) -> list[tuple[str, str]]:
+    """For each of these tasks that has added schedules which are not paused: its name, and their earliest due time."""
+    rows = fetch(
+        connection,
+        "SELECT pick.value, (SELECT min(due_at) FROM dura_schedules WHERE task_name = pick.value) FROM json_each(?) pick",
+        (json.dumps(list(task_names)),),
+    )
+    return [(name, due) for name, due in rows if due is not None]
+
+
+def upcoming(connection: Connection, task_name: str, most: int) -> list[tuple[str, str]]:
+    """The due times and names of a task's added schedules, the `most` earliest."""
+    return fetch(
+        connection,
+        "SELECT due_at, name FROM dura_schedules WHERE task_name = ? AND due_at IS NOT NULL ORDER BY due_at LIMIT ?",
+        (task_name, most),
+    )
+
+
+def spawn_batch(tx: Transaction, found: Collection[tuple[str, str]]) -> None:
+    """`spawn_due` for due times and names that `upcoming` has found. It leaves those that another pool has served since."""
+    # All pools lock in the same order.
+    for name in sorted(name for _, name in found):
+        state.lock_key(tx, StateNamespace.SCHEDULES, name)
+    spawned = 0
+    for due, name in found:
+        if spawned < BATCH and _is_due_at(tx, name, due):
+            spawned += (count := spawn_due(tx, name))
+            if not count and _is_due_at(tx, name, due):
+                raise _missing(tx, name)  # The column disagrees with the JSON.
+
+
+def _is_due_at(tx: Transaction, name: str, due: str) -> bool:
+    return bool(
+        tx.execute("SELECT 1 FROM dura_schedules WHERE name = ? AND due_at = ?", (name, due)).fetchall()
+    )
 
 
 # --- actions of operators ---------------------------------------------------------------------------------------------
@@ -144,8 +220,7 @@ def run_now(tx: Transaction, name: str, by: Actor) -> TaskRef:
 
 def delete(tx: Transaction, name: str, by: Actor) -> None:
     """Delete a schedule, also a damaged one."""
-    state.lock_key(tx, StateNamespace.SCHEDULES, name)
-    if not state.delete(tx, StateNamespace.SCHEDULES, name):
+    if not remove(tx, name) and not state.delete(tx, StateNamespace.SCHEDULES, name):
         raise _missing(tx, name)
     record(tx, by, "delete-schedule", name, after="deleted")
 
@@ -159,11 +234,10 @@ def _require(tx: Transaction, name: str) -> Schedule:
 
 
 def _missing(tx: Transaction, name: str) -> ActionRefused:
+    if (row := _row(tx.connection, name)) is not None:
+        advice = "Add it again, or delete it." if row[1] else "Restart a worker, which registers it again."
+        return ActionRefused(f"the schedule {name!r} cannot be read. {advice}")
     names = [key for key, _ in state.items(tx.connection, StateNamespace.SCHEDULES)]
-    if name in names:
-        return ActionRefused(
-            f"the schedule {name!r} cannot be read. Restart a worker, which registers it again."
-        )
     return ActionRefused(
         f"there is no schedule with the name {name!r}. Workers have registered: {', '.join(map(repr, names)) or 'none'}",
         present="deleted",
@@ -171,6 +245,28 @@ def _missing(tx: Transaction, name: str) -> ActionRefused:
 
 
 # --- rows -------------------------------------------------------------------------------------------------------------
+
+
+def _replace(tx: Transaction, app: str, name: str, definition: Definition, *, added: bool) -> Schedule:
+    """Store a schedule. It keeps the pause of the one that it replaces, and its next due time if that still is one."""
+    timing, task = definition
+    new = Schedule(app=app, timing=timing, task=task, next_at=timing.after(from_text(tx.now)), added=added)
+    if (old := read(tx.connection, name)) is not None:
+        # With the same task, it is the same application under a new name, or the schedule has moved into the code.
+        if (old.app, old.added) != (app, added) and old.task.task_name != task.task_name:
+            whose = (
+                f"belongs to the application {old.app!r}, not to {app!r}"
+                if old.app != app
+                else f"was added at run time, for the task {old.task.task_name!r}"
+            )
+            raise InvalidValue(
+                f"the schedule {name!r} {whose}. Choose another name, or delete it first: dura schedule PATH delete NAME"
+            )
+        new = replace(new, paused=old.paused, recent=old.recent)
+        if timing.after(old.next_at - datetime.resolution) == old.next_at:
+            new = replace(new, next_at=min(old.next_at, new.next_at))
+    _write(tx, name, new)
+    return new
 
 
 def _spawn(tx: Transaction, schedule: Schedule, key: str, due: str) -> tuple[Schedule, TaskRef]:
@@ -201,10 +297,35 @@ def _write(tx: Transaction, name: str, schedule: Schedule) -> None:
         # Not as text, so that the monitor finds secrets in the params by their names.
         "task": task | {"params": decode(schedule.task.params)},
     }
-    state.put(tx, StateNamespace.SCHEDULES, [(name, json.dumps(row))])
+    if not schedule.added:
+        state.put(tx, StateNamespace.SCHEDULES, [(name, json.dumps(row))])
+        return
+    tx.execute(
+        "INSERT INTO dura_schedules (name, task_name, due_at, value) VALUES (?, ?, ?, ?) "
+        "ON CONFLICT (name) DO UPDATE SET task_name = excluded.task_name, due_at = excluded.due_at, value = excluded.value",
+        (name, schedule.task.task_name, None if schedule.paused else row["next_at"], json.dumps(row)),
+    )
 
 
-def _decoded(text: str) -> Schedule:
+def _row(connection: Connection, name: str) -> tuple[str, bool] | None:
+    """The JSON of a schedule, and whether it was added at run time."""
+    rows = fetch(
+        connection,
+        f"SELECT value, 0 FROM state WHERE namespace = '{StateNamespace.SCHEDULES}' AND key = ? "  # noqa: S608 - a constant
+        "UNION ALL SELECT value, 1 FROM dura_schedules WHERE name = ?",
+        (name, name),
+    )
+    return (rows[0][0], bool(rows[0][1])) if rows else None
+
+
+def _readable(text: str, *, added: bool) -> Schedule | None:
+    try:
+        return _decoded(text, added=added)
+    except raised_by_dura(*UNREADABLE, KeyError, TypeError, AttributeError, InvalidValue):
+        return None
+
+
+def _decoded(text: str, *, added: bool) -> Schedule:
     row = json.loads(text)
     missed = row["missed"]
     # Another version of dura may have written it, with other fields.
@@ -218,11 +339,16 @@ def _decoded(text: str) -> Schedule:
     }
     return Schedule(
         app=row["app"],
-        timing=Cron(row["cron"], tz=row["tz"], missed=missed)
-        if "cron" in row
-        else Every(row["every"], missed=missed),
+        timing=_cron(row["cron"], row["tz"], missed) if "cron" in row else Every(row["every"], missed=missed),
         task=NewTask(**task),
         next_at=from_text(row["next_at"]).astimezone(UTC),
         paused=row["paused"],
         recent=list(row["recent"]),
+        added=added,
     )
+
+
+@lru_cache(maxsize=1024)
+def _cron(expression: str, tz: str, missed: Missed) -> Cron:
+    """Many schedules have the same expression, and checking it takes longer than spawning a task."""
+    return Cron(expression, tz=tz, missed=missed)

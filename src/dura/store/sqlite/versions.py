@@ -134,7 +134,15 @@ def has_application_tables(connection: sqlite3.Connection) -> bool:
     return bool(
         own_tables(connection)
         - views
-        - {*COLUMNS_1_3_0, "failure_counts", "step_attempts", "dura_pools", "dura_rate_slots", FENCE_TABLE}
+        - {
+            *COLUMNS_1_3_0,
+            "failure_counts",
+            "step_attempts",
+            "dura_pools",
+            "dura_rate_slots",
+            "dura_schedules",
+            FENCE_TABLE,
+        }
     )
 
 

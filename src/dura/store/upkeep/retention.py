@@ -15,15 +15,17 @@ An event is removed if no wait names it, and it is older than the retention and 
 from __future__ import annotations
 
 import json
-from typing import Final, NamedTuple
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.reserved import ENDED, StateNamespace
 from dura.states import TERMINAL
 from dura.store.core.connection import Connection
 from dura.store.core.counts import uncount_failures_of
-from dura.store.core.damage import any_text
-from dura.store.core.state import get, lock_key, put
+from dura.store.core.damage import any_text, fetch
+from dura.store.core.state import get, has, lock_key, put
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import OLDEST_LIVE
 
@@ -44,6 +46,18 @@ _NOTED: Final = "SELECT key AS task_id FROM state WHERE rowid = ?"
 
 _MOST_BELONGINGS: Final = 1_000
 """Rows of each table that are removed in one transaction with their tasks."""
+
+_UNNEEDED_EVENTS: Final = f"""
+    SELECT event_name FROM events INDEXED BY events_emitted WHERE emitted_at < ?
+    AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.event_name = events.event_name)
+    AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = '{StateNamespace.WAKES}' AND s.key = events.event_name)
+    ORDER BY emitted_at LIMIT ?
+"""  # noqa: S608 - a constant
+
+_FREE_SLOTS: Final = "SELECT rowid FROM dura_rate_slots WHERE free_at < ? ORDER BY free_at LIMIT ?"
+
+_LOOK: Final = 1_000
+"""Tasks that one query looks at, to find one that can be removed."""
 
 
 class Place(NamedTuple):
@@ -83,7 +97,7 @@ def remove_tasks(
     Returns:
         How many were removed, and where to continue; None if there are no more.
     """
-    ended, place = _ended(tx, cutoff, most, after)
+    ended, place = _ended(partial(tx.locked_rows, task=0), cutoff, most, after)
     if not ended:
         return 0, place
     chosen = json.dumps(ended)
@@ -129,19 +143,20 @@ def _keep_history(tx: Transaction, chosen: str) -> None:
     tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (StateNamespace.HISTORY, oldest))
 
 
-def _ended(tx: Transaction, cutoff: str, most: int, place: Place) -> tuple[list[int], Place | None]:
+def _ended(
+    rows: Callable[[str, Sequence[Any]], list[Any]], cutoff: str, most: int, place: Place
+) -> tuple[list[int], Place | None]:
     """Rowids of tasks that ended before `cutoff` and nobody needs, the oldest first, and where to continue."""
     ended: list[int] = []
     for number in range(place.state, len(_STATES)):
         start = place if number == place.state else Place(number)
-        found = tx.locked_rows(
+        found = rows(
             f"""
             SELECT t.rowid, t.terminal_at, {IS_KEPT} FROM tasks t INDEXED BY tasks_terminal
             WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled') AND t.terminal_at < ?
             AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
             """,  # noqa: S608 - constants
             (_STATES[number], cutoff, start.ended_at, start.row, most),
-            task=0,
         )
         ended += [row for row, _, is_kept in found if not is_kept]
         most -= len(found)
@@ -200,18 +215,47 @@ def events_unneeded_before(connection: Connection, cutoff: str) -> str:
 
 def remove_events(tx: Transaction, most: int, *, before: str) -> int:
     """Remove up to `most` events that were emitted before a time and that no wait names. Returns how many."""
-    return tx.changes(
-        f"""
-        DELETE FROM events WHERE event_name IN (
-            SELECT event_name FROM events INDEXED BY events_emitted WHERE emitted_at < ?
-            AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.event_name = events.event_name)
-            AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = '{StateNamespace.WAKES}' AND s.key = events.event_name)
-            ORDER BY emitted_at LIMIT ?)
-        """,  # noqa: S608 - constants
-        (before, most),
-    )
+    return tx.changes(f"DELETE FROM events WHERE event_name IN ({_UNNEEDED_EVENTS})", (before, most))  # noqa: S608 - a constant
+
+
+def remove_rate_slots(tx: Transaction, most: int) -> int:
+    """Remove up to `most` calls that no longer count for their rate limits. Returns how many."""
+    return tx.changes(f"DELETE FROM dura_rate_slots WHERE rowid IN ({_FREE_SLOTS})", (tx.now, most))  # noqa: S608 - a constant
 
 
 def free_pages(tx: Transaction, most: int) -> int:
     """The last part of a cleanup; see `Transaction.free_pages`."""
     return tx.free_pages(most)
+
+
+# --- for pools that clean up by themselves ----------------------------------------------------------------------------
+
+
+def finds_tasks(connection: Connection, cutoff: str, after: Place) -> tuple[bool, Place | None]:
+    """Whether `remove_tasks` would remove one of the next tasks, and where to continue; None if there are no more."""
+    ended, place = _ended(partial(fetch, connection), cutoff, _LOOK, after)
+    return bool(ended), place
+
+
+def finds_others(connection: Connection, cutoff: str, now: str) -> bool:
+    """Whether there are events, calls under rate limits or rows of removed tasks to remove."""
+    return bool(
+        has(connection, StateNamespace.REMOVALS)
+        or fetch(connection, _FREE_SLOTS, (now, 1))
+        or fetch(connection, _UNNEEDED_EVENTS, (events_unneeded_before(connection, cutoff), 1))
+    )
+
+
+def leased_until(connection: Connection) -> str:
+    """When the lease of the pool that is cleaning up ends; empty if none has ever had it."""
+    return (get(connection, StateNamespace.RETENTION, "leased_until") or "").strip('"')
+
+
+def lease(tx: Transaction, seen: str, seconds: float) -> str | None:
+    """Let the lease end in `seconds`, unless another pool has changed it since it was `seen`. Returns its new end, or else None."""
+    lock_key(tx, StateNamespace.RETENTION)
+    if leased_until(tx.connection) != seen:
+        return None
+    until = add_seconds(tx.now, seconds)
+    put(tx, StateNamespace.RETENTION, [("leased_until", json.dumps(until))])
+    return until

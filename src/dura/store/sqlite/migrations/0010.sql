@@ -1,4 +1,4 @@
--- Version 10: metadata, debouncing and rate limits.
+-- Version 10: metadata, debouncing, rate limits, and schedules that are added at run time.
 
 ALTER TABLE tasks ADD COLUMN meta TEXT;                -- JSON object of texts, which its children inherit; NULL: none
 
@@ -24,3 +24,13 @@ CREATE TABLE dura_rate_slots (                         -- the recent calls under
 
 -- Which of them can cleanup remove?
 CREATE INDEX dura_rate_slots_free ON dura_rate_slots (free_at);
+
+CREATE TABLE dura_schedules (                          -- those that are added at run time; those of the code are in `state`
+    name      TEXT PRIMARY KEY,
+    task_name TEXT NOT NULL,                           -- the pools that have this task serve it
+    due_at    TEXT,                                    -- NULL while it is paused
+    value     TEXT NOT NULL                            -- JSON, as in the namespace dura.schedules
+) STRICT;
+
+-- Which schedules of this task are due?
+CREATE INDEX dura_schedules_due ON dura_schedules (task_name, due_at);

@@ -1,0 +1,277 @@
+"""The part of an application that is about time: its schedules, and how long ended tasks are kept."""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, ParamSpec
+
+from dura.app.task import Task
+from dura.checks import check_name, check_text, seconds_of
+from dura.codec import decode
+from dura.durations import Duration
+from dura.engine import DurableEngine
+from dura.errors import InvalidValue, shown
+
+if TYPE_CHECKING:
+    from dura.app.scheduler import Scheduler
+    from dura.store.operations import schedules
+    from dura.timing import Cron, Every
+
+P = ParamSpec("P")
+
+_LONGEST_NAME: Final = 500
+"""In characters. The keys of a schedule's tasks contain its name, and have to fit into an index of PostgreSQL."""
+
+_PAGE: Final = 500
+
+_LEAST_BARE_SECONDS: Final = 3600
+"""A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
+
+_LONGEST_RETENTION: Final = timedelta(days=365_000)
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ScheduleInfo:
+    """A schedule that `add_schedule` has stored."""
+
+    name: str
+    when: Cron | Every
+    task_name: str
+    params: Any
+    """The arguments of its tasks, as JSON values by name."""
+    next_at: datetime | None
+    """In UTC; None while it is paused."""
+
+
+class Scheduling(ABC):
+    """The schedules and the retention of a `Dura`."""
+
+    name: str
+    tasks: dict[str, Task[..., ..., Any]]
+
+    @property
+    @abstractmethod
+    def engine(self) -> DurableEngine:
+        """The store."""
+
+    def _init_upkeep(self, retention: Duration | None) -> None:
+        self.schedules: dict[str, schedules.Definition] = {}
+        """The schedules of the code, by their names."""
+        self.retention = None if retention is None else _checked_retention(retention)
+        """How long workers keep a task after its end; None: for ever."""
+        self._pool_schedulers: list[Scheduler] = []
+        """Of the pools that run in this process."""
+        self._sandbox_scheduler: Scheduler | None = None
+
+    def schedule(
+        self,
+        name: str,
+        when: Cron | Every | Duration,
+        task: Task[..., P, Any],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """Spawn a task again and again: `app.schedule("nightly", Cron("0 2 * * *", tz="Europe/Berlin"), report, "sales")`.
+
+        This call does not open the store. Workers register the schedule when they start, and spawn one task for each due time. Once
+        they run, use `add_schedule`.
+
+        Args:
+            name: The schedule's name, which is unique in the store.
+            when: A `Cron`, an `Every`, or an interval.
+            task: A task of this application. It may have options, except for a key.
+            *args: The task's arguments.
+            **kwargs: Its keyword arguments.
+        """
+        if check_name(name, "name") in self.schedules:
+            raise InvalidValue(f"there are two schedules with the name {name!r}. Give one of them another.")
+        if self._pool_schedulers:
+            raise InvalidValue(
+                f"schedule {name!r} comes too late: the workers have started without it. Call app.schedule before they start, "
+                "or call app.add_schedule with the same arguments, which works at any time."
+            )
+        self.schedules[name] = self._definition(name, when, task, args, kwargs)
+
+    def add_schedule(
+        self,
+        name: str,
+        when: Cron | Every | Duration,
+        task: Task[..., P, Any],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """Store a schedule now, from any process: `app.add_schedule(f"report:{customer}", Cron("0 8 * * MON"), report, customer)`.
+
+        It stays until `remove_schedule`, and every pool that has the task serves it. A second call with the same name replaces it, but
+        keeps its pause, and its next due time if that still is one. Inside `app.transaction()`, it is part of that transaction.
+
+        Args:
+            name: The schedule's name, which is unique in the store; up to 500 characters.
+            when: A `Cron`, an `Every`, or an interval.
+            task: A task of this application. Its options are stored with the schedule; it must not have a key.
+            *args: The task's arguments.
+            **kwargs: Its keyword arguments.
+
+        Raises:
+            InvalidValue: The name belongs to a schedule of the code, or to one of another application.
+        """
+        from dura.store.operations import schedules
+
+        if len(self._added_name(name)) > _LONGEST_NAME:
+            raise InvalidValue(f"a schedule's name can have {_LONGEST_NAME} characters, not {len(name):,}")
+        definition = self._definition(name, when, task, args, kwargs)
+        self.engine.database.write(partial(schedules.add, app=self.name, name=name, definition=definition))
+
+    def remove_schedule(self, name: str) -> bool:
+        """Remove a schedule that `add_schedule` has stored. The tasks that it has spawned stay.
+
+        Args:
+            name: The schedule.
+
+        Returns:
+            False if there was none.
+        """
+        from dura.store.operations import schedules
+
+        return self.engine.database.write(partial(schedules.remove, name=self._added_name(name)))
+
+    def added_schedule(self, name: str) -> ScheduleInfo | None:
+        """Read a schedule that `add_schedule` has stored.
+
+        Args:
+            name: The schedule.
+
+        Returns:
+            None if there is none, or it is damaged.
+        """
+        from dura.store.operations import schedules
+
+        found = self.engine.database.read(partial(schedules.read, name=check_name(name, "name")))
+        return _info(name, found) if found is not None and found.added else None
+
+    def added_schedules(self, prefix: str = "") -> Iterator[ScheduleInfo]:
+        """Yield the schedules that `add_schedule` has put into this store, by name. The loop may add and remove schedules.
+
+        Args:
+            prefix: Only those whose names begin with this.
+        """
+        from dura.store.operations import schedules
+
+        check_text(prefix, "prefix")
+        after = ""
+        while page := self.engine.database.read(
+            partial(schedules.added_page, prefix=prefix, after=after, most=_PAGE)
+        ):
+            for after, found in page:
+                if found is not None:
+                    yield _info(after, found)
+
+    def _added_name(self, name: str) -> str:
+        if check_name(name, "name") in self.schedules:
+            raise InvalidValue(
+                f"the schedule {name!r} is in the code, where app.schedule makes it. Change it there, or choose another name."
+            )
+        return name
+
+    def _definition(
+        self,
+        name: str,
+        when: Cron | Every | Duration,
+        task: Task[..., ..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> schedules.Definition:
+        from dura.timing import Cron, Every
+
+        if isinstance(when, str) and re.search(r"[*@?]|^[\d\s,/-]{9}", when):
+            raise InvalidValue(
+                f"schedule {name!r} needs a Cron or an interval, not a string. Write Cron({shown(when)})."
+            )
+        owner: object = task.definition.app if isinstance(task, Task) else None
+        if owner is not self:
+            raise InvalidValue(
+                f"schedule {name!r} needs a task of {self!r}, not {shown(task)}. Make one with @app.task."
+            )
+        new = task.new(args, kwargs)
+        if new.idempotency_key is not None:
+            raise InvalidValue(
+                f"schedule {name!r} gives each task a key of its own. Remove the option `key`."
+            )
+        if new.not_before:
+            raise InvalidValue(
+                f"schedule {name!r} says when its tasks start. Give `delay` a duration, not a datetime."
+            )
+        return when if isinstance(when, Cron | Every) else Every(when), new
+
+    def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
+        """Register the schedules of the code. Returns a function that runs the pool, its scheduler and its cleaner."""
+        from dura.app.scheduler import Scheduler
+
+        # Also without schedules, since another process may add the first one.
+        scheduler = Scheduler(self.engine, self.name, self.schedules, self.tasks)
+        if self.retention is not None:
+            from dura.app.cleaner import Cleaner
+
+            pool = partial(Cleaner(self.engine, self.retention).run_beside, pool)
+        self._pool_schedulers.append(scheduler)
+
+        def run() -> None:
+            try:
+                scheduler.run_beside(pool)
+            finally:
+                self._pool_schedulers.remove(scheduler)
+
+        return run
+
+    def _upkeep_now(self) -> float | None:
+        """Do on this thread what a pool does in the background. Returns the seconds until the next due time of a schedule, if any."""
+        from dura.app.scheduler import Scheduler
+
+        engine, scheduler = self.engine, self._sandbox_scheduler
+        if (
+            scheduler is None
+            or scheduler.engine is not engine
+            or scheduler.definitions != self.schedules
+            or len(scheduler.task_names) != len(self.tasks)
+        ):
+            scheduler = self._sandbox_scheduler = Scheduler(engine, self.name, self.schedules, self.tasks)
+        while (left := scheduler.spawn_due()) is not None and left <= 0:
+            pass  # They come in batches.
+        if self.retention is not None:
+            from dura.app.cleaner import Cleaner
+
+            if Cleaner(engine, self.retention).has_work():
+                engine.cleanup(self.retention)
+        return left
+
+
+def _checked_retention(retention: Duration) -> timedelta:
+    seconds = seconds_of(retention, "retention")
+    has_unit = isinstance(retention, timedelta) or (
+        isinstance(retention, str) and re.search(r"[^\W\d]|:", retention)
+    )
+    if seconds <= 0:
+        raise InvalidValue(f"retention must be more than 0, not {shown(retention)}. None keeps all tasks.")
+    if seconds < _LEAST_BARE_SECONDS and not has_unit:
+        raise InvalidValue(
+            f"retention={shown(retention)} would keep tasks for only {seconds:g} seconds. Give it a unit: "
+            f"'{seconds:g}d' for days, or '{seconds:g}s'."
+        )
+    return timedelta(seconds=min(seconds, _LONGEST_RETENTION.total_seconds()))
+
+
+def _info(name: str, schedule: schedules.Schedule) -> ScheduleInfo:
+    return ScheduleInfo(
+        name=name,
+        when=schedule.timing,
+        task_name=schedule.task.task_name,
+        params=decode(schedule.task.params),
+        next_at=None if schedule.paused else schedule.next_at,
+    )
