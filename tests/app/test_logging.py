@@ -8,7 +8,7 @@ from dura import Context, Dura, GiveUp, Step
 from dura.testing import Sandbox
 
 
-def test_a_traceback_is_logged_once_per_exception_and_not_for_giving_up(
+def test_a_step_that_fails_for_good_is_a_warning_and_a_task_an_error_both_with_their_exceptions(
     app: Dura, sandbox: Sandbox, caplog: pytest.LogCaptureFixture
 ) -> None:
     @app.task
@@ -26,6 +26,7 @@ def test_a_traceback_is_logged_once_per_exception_and_not_for_giving_up(
     refused.spawn()
     sandbox.drain()
     logged = [(record.getMessage().partition(": ")[2], bool(record.exc_info)) for record in caplog.records]
-    assert [trace for _, trace in logged] == [True, False, False]
+    assert [trace for _, trace in logged] == [True, True, True]
+    assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR", "ERROR"]
     assert logged[0][0].endswith("failed for good: away")
     assert logged[2][0].endswith("failed for good: not approved")
