@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
@@ -23,6 +22,7 @@ from dura.app.handler import Handler
 from dura.app.hooks import HookLists
 from dura.app.notices import Notice, rule_for
 from dura.app.retry_policy import GiveUpOn
+from dura.app.scheduling import Scheduling
 from dura.app.serving import Serving
 from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, main_module_of
@@ -30,7 +30,7 @@ from dura.app.transactions import Transaction, Writer, begin
 from dura.checks import check_integer, check_name, check_optional_name
 from dura.durations import Duration
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue, shown
+from dura.errors import InvalidValue
 from dura.locks import Lock
 from dura.records import FullTaskInfo, OpenQuestion
 from dura.retry import RetryStrategy
@@ -42,8 +42,6 @@ from dura.values import as_payload
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
     from dura.app.limit import Debounce, Limit, Rate
-    from dura.store.operations import schedules
-    from dura.timing import Cron, Every
     from dura.workers.worker import WorkerOptions
 
 F = ParamSpec("F")
@@ -79,16 +77,24 @@ class _Decorator(Protocol):
     def __call__(self, fn: Callable[P, R], /) -> Task[P, P, R]: ...
 
 
-class Dura(Serving):
+class Dura(Scheduling, Serving):
     """The tasks of a program, and the store that they are kept in.
 
     Args:
         path: The store's file, or a `postgresql://` address. It is opened, and made if necessary, when it is first used.
         adopt: Whether the file may be the application's own database, to which dura then adds its tables.
         name: Tells its schedules from those of other applications on the same store; by default the name of its module.
+        retention: How long tasks are kept after their end; its workers remove older ones. By default they stay.
     """
 
-    def __init__(self, path: str | Path, *, adopt: bool = False, name: str | None = None) -> None:
+    def __init__(
+        self,
+        path: str | Path,
+        *,
+        adopt: bool = False,
+        name: str | None = None,
+        retention: Duration | None = None,
+    ) -> None:
         self.path = fspath(path)
         self.adopt = adopt
         self.tasks: dict[str, Task[..., ..., Any]] = {}
@@ -100,8 +106,7 @@ class Dura(Serving):
         self.queue_limits: dict[str, int | None] = {}
         """How many tasks may run at once, by queue."""
         self.name = check_optional_name(name, "name") or _import_name(self.module)
-        self.schedules: dict[str, schedules.Definition] = {}
-        """By their names."""
+        self._init_upkeep(retention)
         self.hooks = HookLists()
         self._notices: dict[str, dict[str, Any]] = {}
         """What to spawn, by the kinds of notices."""
@@ -318,59 +323,6 @@ class Dura(Serving):
     def importer(self, name: str) -> tuple[Any, ...]:
         """How another process finds the handler of a task; for pickle."""
         return import_handler, (self.module, self.path, tuple(self.task_modules), name)
-
-    # --- schedules ----------------------------------------------------------------------------------------------------
-
-    def schedule(
-        self,
-        name: str,
-        when: Cron | Every | Duration,
-        task: Task[..., P, Any],
-        /,
-        *args: P.args,
-        **kwargs: P.kwargs,
-    ) -> None:
-        """Spawn a task again and again: `app.schedule("nightly", Cron("0 2 * * *", tz="Europe/Berlin"), report, "sales")`.
-
-        This call does not open the store. Workers register the schedule when they start, and spawn one task for each due time.
-
-        Args:
-            name: The schedule's name, which is unique in the store.
-            when: A `Cron`, an `Every`, or an interval.
-            task: A task of this application. It may have options, except for a key.
-            *args: The task's arguments.
-            **kwargs: Its keyword arguments.
-        """
-        from dura.timing import Cron, Every
-
-        if check_name(name, "name") in self.schedules:
-            raise InvalidValue(f"there are two schedules with the name {name!r}. Give one of them another.")
-        if isinstance(when, str) and re.search(r"[*@?]|^[\d\s,/-]{9}", when):
-            raise InvalidValue(
-                f"schedule {name!r} needs a Cron or an interval, not a string. Write Cron({shown(when)})."
-            )
-        if not isinstance(task, Task) or task.definition.app is not self:
-            raise InvalidValue(
-                f"schedule {name!r} needs a task of {self!r}, not {shown(task)}. Make one with @app.task."
-            )
-        new = task.new(args, kwargs)
-        if new.idempotency_key is not None:
-            raise InvalidValue(
-                f"schedule {name!r} gives each task a key of its own. Remove the option `key`."
-            )
-        if new.not_before:
-            raise InvalidValue(
-                f"schedule {name!r} says when its tasks start. Give `delay` a duration, not a datetime."
-            )
-        self.schedules[name] = when if isinstance(when, Cron | Every) else Every(when), new
-
-    def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
-        """Register the schedules, if there are any. Returns a function that runs the pool and their scheduler."""
-        if not self.schedules:
-            return pool
-        from dura.app.scheduler import Scheduler
-
-        return partial(Scheduler(self.engine, self.name, self.schedules).run_beside, pool)
 
     def _options(self, **options: Any) -> WorkerOptions:
         """Options of workers for all tasks. The limits of queues and the rules for notices are stored before the first worker claims."""

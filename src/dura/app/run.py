@@ -20,6 +20,7 @@ from typing import Any, Final, Literal, NoReturn, Protocol, TypeVar
 from dura.app.definition import Definition
 from dura.app.memory import Memory
 from dura.app.reasons import failure, in_one_line
+from dura.app.root_cause import root_cause
 from dura.app.run_store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
 from dura.app.spawns import Spawn, Spawns
@@ -48,7 +49,7 @@ from dura.store.operations.events import Look, Wait
 from dura.store.operations.history import Entry, note_owed, note_unreached_waits
 from dura.store.operations.insisting import may_last
 from dura.values import Codec
-from dura.workers.executor import describe, users_part
+from dura.workers.executor import describe
 
 R = TypeVar("R")
 
@@ -470,7 +471,7 @@ class TaskRun:
         task, self.error = self.claim.task, error
         message = describe(error)["message"]
         logger.error(
-            "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=users_part(error)
+            "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=root_cause(error)
         )
         facts = {"final": True} | ({"unseen": True} if self._has_unseen else {})
         return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)
