@@ -21,6 +21,8 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import ExitStack
+from contextvars import copy_context
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -33,18 +35,22 @@ from dura.app.replay_check import ReplayCheck
 from dura.app.replay_check import ReplayDiverged as ReplayDiverged
 from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
-from dura.errors import EngineError, EventTimeout
+from dura.errors import EngineError, EventTimeout, InvalidValue
 from dura.records import ClaimedTask
 from dura.states import TERMINAL
+from dura.store.core.frameworks import driver_connection, is_a
+from dura.store.core.held_writes import HeldWrites, Markers
 from dura.store.core.settlement import Settlement
+from dura.store.core.transaction import Transaction
 from dura.store.operations.claim import claim_notes
+from dura.store.sqlite.markers import FileMarkers
+from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler
 from dura.workers.journal import RunLog, write_journals
 
 if TYPE_CHECKING:
     from dura.app.handle import Handle
-    from dura.app.scheduler import Scheduler
     from dura.app.task import Task
 
 P = ParamSpec("P")
@@ -57,6 +63,8 @@ _MOST_MOVES: Final = 500
 """How often `check_replay` moves the clock, in case a task polls or restarts for ever."""
 
 _NEVER_SECONDS: Final = 1000 * 365 * 86_400.0
+
+_CLOSE_SECONDS: Final = 5.0
 
 
 class Sandbox:
@@ -71,40 +79,78 @@ class Sandbox:
         """The present time of all stores."""
         self.run_schedules = True
         """Whether schedules spawn their tasks."""
-        self._schedulers: dict[Dura, Scheduler] = {}
         self._folder = tempfile.TemporaryDirectory(prefix="dura-test-")
         self._apps: dict[str, list[Dura]] = {}
         """By their paths. Those with the same path share a store, as versions of a program do."""
-        self._open = application.open_store
+        self._engines: dict[str, DurableEngine] = {}
+        self._held: dict[DurableEngine, HeldWrites] = {}
+        self._server_markers: Markers | None = None
+        self._stack = ExitStack()
         self._run_log = RunLog()
         self._checks: dict[str, ReplayCheck] | None = None
         """By run, once `check_replay` was called. A task that fails or restarts gets a new run, and may then go another way."""
 
     def __enter__(self) -> Self:
-        application.open_store = self._open_store
+        self._stack.callback(self._folder.cleanup)
+        self._replace(application, "open_store", self._open_store)
+        self._replace(application, "write_on", self._write_on)
+        # An application may have opened its real store already. It gets that back afterwards.
+        self._replace(Dura, "_engine", _Shadow("_engine", lambda _: None))
+        self._replace(Dura, "_endings", _Shadow("_endings", partial(_Endings, self)))
+        self._stack.enter_context(django_connections.exempting_this_thread())
+        # An open connection would keep Django from dropping its test database.
+        self._stack.callback(django_connections.close_for_async, _CLOSE_SECONDS)
         logging.getLogger().addHandler(self._run_log)
+        self._stack.callback(logging.getLogger().removeHandler, self._run_log)
         return self
 
     def __exit__(self, *_: object) -> None:
-        application.open_store = self._open
-        logging.getLogger().removeHandler(self._run_log)
-        for apps in self._apps.values():
-            for app in apps:
-                app.engine.close()
-                app.use(None)
-        self._folder.cleanup()
+        self._stack.close()
+
+    def _replace(self, owner: object, name: str, value: object) -> None:
+        if name in vars(owner):
+            self._stack.callback(setattr, owner, name, vars(owner)[name])
+        else:
+            self._stack.callback(delattr, owner, name)
+        setattr(owner, name, value)
 
     def _open_store(self, app: Dura) -> DurableEngine:
         others = self._apps.setdefault(app.path, [])
-        app.use(None, endings=_Endings(self, app))
-        others.append(app)
-        if len(others) > 1:
-            return others[0].engine
-        return DurableEngine(self._new_address(app), clock=lambda: self.now, synchronous="NORMAL")
+        if app not in others:
+            others.append(app)
+        if app.path not in self._engines:
+            engine = DurableEngine(self._new_address(app), clock=lambda: self.now, synchronous="NORMAL")
+            self._engines[app.path] = engine
+            self._stack.callback(engine.close)
+        return self._engines[app.path]
 
     def _new_address(self, app: Dura) -> str:
         name = "store.db" if is_server(shown := without_password(app.path)) else Path(shown).name
         return str(Path(self._folder.name, f"{list(self._apps).index(app.path)}-{name}"))
+
+    def _write_on(self, app: Dura, connection: object) -> Callable[[Callable[[Transaction], Any]], Any]:
+        return partial(self._write, app.engine, connection)
+
+    def _write(self, engine: DurableEngine, connection: object, operation: Callable[[Transaction], R]) -> R:
+        """Join the connection's transaction if it is to the sandbox's store; otherwise let the store follow that transaction."""
+        try:
+            engine.database.write_on(connection, lambda _: None)
+        except InvalidValue:
+            if (markers := self._markers_for(driver_connection(connection))) is None:
+                raise
+            if engine not in self._held:
+                self._held[engine] = HeldWrites(engine.database)
+            return self._held[engine].write(connection, markers, operation)
+        return engine.database.write_on(connection, operation)
+
+    def _markers_for(self, driver: object) -> Markers | None:
+        if not is_a(driver, "psycopg", "Connection"):
+            return FileMarkers() if is_a(driver, "sqlite3", "Connection") else None
+        if self._server_markers is None:
+            from dura.store.postgres.markers import ServerMarkers
+
+            self._server_markers = ServerMarkers(self._stack)
+        return self._server_markers
 
     def add(self, app: Dura) -> None:
         """Start the schedules of an application that the test has not used yet, for example by spawning a task."""
@@ -117,6 +163,8 @@ class Sandbox:
         What a function raises is stored, as by a worker: `handle.result()` raises it as `TaskFailed`.
         """
         runs = 0
+        for app in self._deployed():
+            app.register_rules()
         self._spawn_scheduled()
         while any(self._run_one(apps) for apps in self._apps.values()):
             runs += 1
@@ -170,19 +218,12 @@ class Sandbox:
 
     def _spawn_scheduled(self) -> list[float]:
         """Spawn the tasks of schedules that are due. Returns the seconds until each application's next due time."""
-        deployed = {(path, app.name): app for path, apps in self._apps.items() for app in apps}
-        found = []
-        for app in deployed.values():
-            if app.schedules and self.run_schedules:
-                from dura.app.scheduler import Scheduler
+        deployed = self._deployed() if self.run_schedules else []
+        return [left for app in deployed if (left := app._upkeep_now()) is not None]  # noqa: SLF001
 
-                if app not in self._schedulers or self._schedulers[app].definitions != app.schedules:
-                    self._schedulers[app] = Scheduler(app.engine, app.name, app.schedules)
-                while (left := self._schedulers[app].spawn_due()) is not None and left <= 0:
-                    pass  # Missed times come in batches.
-                if left is not None:
-                    found.append(left)
-        return found
+    def _deployed(self) -> list[Dura]:
+        """The latest version of each application."""
+        return list({(path, app.name): app for path, apps in self._apps.items() for app in apps}.values())
 
     def _run_one(self, apps: list[Dura]) -> bool:
         engine = apps[0].engine
@@ -194,15 +235,17 @@ class Sandbox:
         if handler is None:
             engine.defer_run(run_id=task.run_id, claim_token=task.claim_token)
             return True
-        definition, undoes = handler.definition, claim_notes(task.run_id, task.claim_token).ending
+        definition, notes = handler.definition, claim_notes(task.run_id, task.claim_token)
         execute = partial(_run_async if definition.is_async else run_handler, engine, handler, task)
-        if self._checks is not None and definition.takes_context and not undoes:
+        if self._checks is not None and definition.takes_context and not notes.ending:
             check = self._checks.setdefault(task.run_id, ReplayCheck())
             execute = partial(check.watch, task, definition.fn, partial(execute, pool=check))
         # On a thread of its own, since the test may have an event loop itself.
         settlement = _on_thread(engine, execute) if definition.is_async else execute()
         if settlement is not None:
             engine.settle(settlement)
+        if notes.after_settling is not None:
+            copy_context().run(notes.after_settling)
         write_journals(engine)
         return True
 
@@ -213,10 +256,14 @@ def _run_async(
     async def call(function: Callable[..., R], *args: Any) -> R:
         return function(*args)
 
+    async def run() -> Any:
+        django_connections.renew_for_async()
+        return await handler.run(engine, claim, call)
+
     current.set(claim := CurrentClaim(engine, task))
     claim.pool = pool
     with asyncio.Runner(loop_factory=EventLoop) as runner:
-        settlement: Settlement | None = runner.run(handler.run(engine, claim, call))
+        settlement: Settlement | None = runner.run(run())
     return settlement
 
 
@@ -230,11 +277,28 @@ def _on_thread(engine: DurableEngine, execute: Callable[[], R]) -> R:
             outcome.set_exception(error)
         finally:
             engine.close()
+            django_connections.close()
 
     thread = threading.Thread(target=work)
     thread.start()
     thread.join()
     return outcome.result()
+
+
+class _Shadow:
+    """Hides an attribute of all applications, and keeps other values for it."""
+
+    def __init__(self, name: str, default: Callable[[Dura], object]) -> None:
+        self._name = name
+        self._default = default
+        self._values: dict[Dura, object] = {}
+
+    def __get__(self, app: Dura | None, _: type) -> object:
+        return self if app is None else self._values.get(app) or self._default(app)
+
+    def __set__(self, app: Dura, value: object) -> None:
+        vars(app).setdefault(self._name, None)
+        self._values[app] = value
 
 
 class _Endings:
@@ -246,9 +310,10 @@ class _Endings:
 
     def future(self, task_id: str) -> Future[None]:
         """A future that is done if the task has ended, and fails if it needs more time."""
+        engine = self._app.engine
         self._sandbox.drain()
         future: Future[None] = Future()
-        task = self._app.engine.get_task(task_id)
+        task = engine.get_task(task_id)
         if task.state in ("completed", "failed", "cancelled"):
             future.set_result(None)
         else:

@@ -33,6 +33,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
+from dura.store.operations.claim import claim_notes
 from dura.store.operations.insisting import is_outage
 from dura.store.operations.task_info import is_last_attempt
 from dura.workers import django_connections
@@ -69,7 +70,7 @@ def process_task(
         KeyboardInterrupt: Ctrl-C on the main thread; the run was given back.
         StoreError: The outcome could not be written; the run can be claimed again when its lease has run out.
     """
-    handler = handlers.get(task.name)
+    handler, notes = handlers.get(task.name), claim_notes(task.run_id, task.claim_token)
     if handler is None:
         logger.error("%s: no handler for task %s; it fails permanently", task.name, task.task_id)
         reason = {"type": "UnknownTaskName", "message": f"no handler registered for {task.name!r}"}
@@ -82,6 +83,8 @@ def process_task(
             logger.debug("%s: task %s settled by %s", task.name, task.task_id, worker_id)
         else:
             report_lost(task, lost)
+    if notes.after_settling is not None:
+        copy_context().run(notes.after_settling)
     write_journals(engine)
 
 

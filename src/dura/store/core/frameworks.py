@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from typing import Any
 
 
@@ -19,6 +20,24 @@ def driver_connection(given: Any) -> Any:
         found.ensure_connection()
         found = found.connection
     return found
+
+
+def block_has_ended(given: Any) -> Callable[[], bool]:
+    """For a transaction inside one that a test has begun and never commits: a function that tells whether the inner one has ended.
+
+    Django's `TestCase` does that, and so does a test that binds a `Session` to a `Connection`. For all others the function is always false.
+    """
+    if is_a(given, "sqlalchemy.orm", "scoped_session"):
+        given = given()
+    if is_a(given, "sqlalchemy.orm", "Session") and is_a(given.bind, "sqlalchemy.engine", "Connection"):
+        transaction = given.get_transaction()
+        return lambda: given.get_transaction() is not transaction
+    # A list of this thread's connection, also if `given` is the proxy for it.
+    blocks = getattr(given, "atomic_blocks", [])
+    own = [block for block in blocks if not getattr(block, "_from_testcase", False)]
+    if len(own) == len(blocks):
+        return lambda: False
+    return lambda: not (own and own[0] in blocks) and not given.needs_rollback
 
 
 def is_a(value: object, module: str, name: str) -> bool:

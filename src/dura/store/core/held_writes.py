@@ -1,0 +1,97 @@
+"""For tests: lets a store follow the transactions of another database.
+
+A sandbox has a store of its own, which the application's connection cannot write to. So an operation that would have joined the
+connection's transaction is held back, and leaves a marker in that transaction. Its caller gets the result of a trial that is rolled back.
+Before each later use of the store, held operations are applied if their markers were committed, and dropped if those were rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from threading import get_ident
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+
+from dura.locks import RLock
+from dura.store.core.backend import Backend
+from dura.store.core.frameworks import block_has_ended, driver_connection
+from dura.store.core.transaction import Transaction
+
+R = TypeVar("R")
+
+Fate = Literal["committed", "aborted", "in progress", "unknown"]
+
+Marker = Callable[[bool], Fate]
+"""Tells what has become of a marker. The argument: whether it may use the application's connection to find out."""
+
+
+class Markers(Protocol):
+    """Puts markers into the transactions of one kind of database."""
+
+    def add(self, driver: Any) -> Marker | None:
+        """Returns the new marker; None if the connection commits each statement at once."""
+
+
+class _Held(NamedTuple):
+    operation: Callable[[Transaction], object]
+    driver: object
+    thread: int
+    marker: Marker
+    has_ended: Callable[[], bool]
+
+
+class _TrialEnded(Exception):  # noqa: N818 - not an error
+    """Rolls a trial back. Its argument is the result."""
+
+
+class HeldWrites:
+    """The operations that wait for the application's commits. It intercepts all reads and writes of `database`."""
+
+    def __init__(self, database: Backend) -> None:
+        self._database = database
+        self._write = database.write
+        self._held: list[_Held] = []
+        self._lock = RLock()
+        for name in ("read", "write", "write_together", "transaction"):
+            setattr(database, name, self._catching_up(getattr(database, name)))
+
+    def write(self, connection: object, markers: Markers, operation: Callable[[Transaction], R]) -> R:
+        """`Backend.write_on`, for a connection to another database."""
+        driver = driver_connection(connection)
+        if (marker := markers.add(driver)) is None:
+            return self._database.write(operation)
+        self._catch_up()
+        earlier = [held.operation for held in self._held if held.driver is driver]
+
+        def trial(tx: Transaction) -> R:
+            for each in earlier:
+                each(tx)
+            raise _TrialEnded(operation(tx))
+
+        try:
+            return self._write(trial)
+        except _TrialEnded as ended:
+            self._held.append(_Held(operation, driver, get_ident(), marker, block_has_ended(connection)))
+            result: R = ended.args[0]
+            return result
+
+    def _catching_up(self, method: Callable[..., R]) -> Callable[..., R]:
+        def call(*args: Any, **kwargs: Any) -> R:
+            self._catch_up()
+            return method(*args, **kwargs)
+
+        return call
+
+    def _catch_up(self) -> None:
+        if self._held and not self._database.in_transaction():
+            with self._lock:
+                self._apply_committed()
+
+    def _apply_committed(self) -> None:
+        for held in list(self._held):
+            has_ended = held.has_ended()
+            fate = held.marker(has_ended or held.thread == get_ident())
+            applies = fate == "committed" or (fate == "in progress" and has_ended)
+            if applies or fate == "aborted":
+                self._held.remove(held)
+            if applies:
+                self._write(held.operation)

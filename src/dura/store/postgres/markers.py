@@ -1,0 +1,50 @@
+"""Markers in the transactions of a test's PostgreSQL connections (see `held_writes`).
+
+A marker is the id of the transaction or savepoint in which a row of a temporary table was written. The server tells its fate to any
+connection, also after the application has closed its own.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Final
+
+import psycopg
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from dura.store.core.held_writes import Fate, Marker
+
+_CREATE: Final = "CREATE TEMPORARY TABLE IF NOT EXISTS dura_markers () ON COMMIT DROP"
+
+_ADD: Final = """
+    INSERT INTO pg_temp.dura_markers DEFAULT VALUES
+    RETURNING (pg_current_xact_id()::text::bigint >> 32 << 32) + xmin::text::bigint
+"""
+"""A row's `xmin` has only the lower 32 bits of the id."""
+
+
+class ServerMarkers:
+    """For connections of psycopg. `stack` closes the connections that it opens."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+        self._own: dict[str, psycopg.Connection[Any]] = {}
+
+    def add(self, driver: psycopg.Connection[Any]) -> Marker | None:
+        """See `Markers.add`."""
+        if driver.autocommit and driver.pgconn.transaction_status == TransactionStatus.IDLE:
+            return None
+        with psycopg.Cursor(driver, row_factory=tuple_row) as cursor:
+            [(marker,)] = cursor.execute(_CREATE).execute(_ADD).fetchall()
+        if (address := driver.info.dsn) not in self._own:
+            own = psycopg.connect(address, password=driver.info.password or None, autocommit=True)
+            self._own[address] = self._stack.enter_context(own)
+        return partial(_fate, self._own[address], marker)
+
+
+def _fate(own: psycopg.Connection[Any], marker: int, _: bool) -> Fate:
+    fate: Fate
+    [(fate,)] = own.execute("SELECT pg_xact_status(%s::xid8)", (str(marker),)).fetchall()
+    return fate

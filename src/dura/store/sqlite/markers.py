@@ -1,0 +1,78 @@
+"""Markers in the transactions of a test's SQLite connections (see `held_writes`).
+
+They are rows in an attached temporary file. So the application's database is not changed, and a commit can still be seen after the
+connection was closed.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import shutil
+import sqlite3
+import tempfile
+from contextlib import closing, suppress
+from functools import cache, partial
+from typing import Final
+
+from dura.ids import new_id
+from dura.store.core.held_writes import Fate, Marker
+
+_LOCK_SECONDS: Final = 0.2
+
+
+class FileMarkers:
+    """For connections of `sqlite3`."""
+
+    def add(self, driver: sqlite3.Connection) -> Marker | None:
+        """See `Markers.add`."""
+        autocommit = driver.isolation_level is None or getattr(driver, "autocommit", None) is True
+        if autocommit and not driver.in_transaction:
+            return None
+        file, marker = _attached_file(driver), new_id()
+        driver.execute("INSERT INTO dura_sandbox.dura_markers VALUES (?)", (marker,))
+        return partial(_fate, driver, file, marker)
+
+
+def _attached_file(driver: sqlite3.Connection) -> str:
+    """The connection's file of markers. It stays attached, since a test's transaction may outlast the sandbox."""
+    for _, name, file in _rows(driver, "PRAGMA database_list"):
+        if os.fsdecode(name) == "dura_sandbox":
+            return os.fsdecode(file)
+    file = os.path.join(_folder(), new_id())
+    with closing(sqlite3.connect(file)) as own:
+        own.executescript("PRAGMA synchronous = OFF; CREATE TABLE dura_markers (marker TEXT PRIMARY KEY)")
+    driver.execute("ATTACH ? AS dura_sandbox", (file,))
+    return file
+
+
+@cache
+def _folder() -> str:
+    folder, process = tempfile.mkdtemp(prefix="dura-test-"), os.getpid()
+
+    @atexit.register
+    def remove() -> None:
+        if os.getpid() == process:  # A forked child has the same exit handlers.
+            shutil.rmtree(folder, ignore_errors=True)
+
+    return folder
+
+
+def _fate(driver: sqlite3.Connection, file: str, marker: str, may_use_driver: bool) -> Fate:
+    query = "SELECT 1 FROM dura_markers WHERE marker = ?"
+    # The file is locked during a commit, and after BEGIN EXCLUSIVE.
+    with suppress(sqlite3.OperationalError), closing(sqlite3.connect(file, timeout=_LOCK_SECONDS)) as own:
+        if _rows(own, query, marker):
+            return "committed"
+    if not may_use_driver:
+        return "unknown"
+    try:
+        return "in progress" if _rows(driver, query, marker) else "aborted"
+    except sqlite3.ProgrammingError as error:
+        return "aborted" if "closed" in str(error) else "unknown"
+
+
+def _rows(connection: sqlite3.Connection, sql: str, *values: str) -> list[tuple[str, ...]]:
+    with closing(connection.cursor()) as cursor:
+        cursor.row_factory = None
+        return cursor.execute(sql, values).fetchall()
