@@ -226,6 +226,11 @@ def attempt_in(run: TaskRun) -> Attempt | None:
     return attempt if attempt is not None and attempt.run is run else None
 
 
+def meta_of(run: TaskRun | None) -> str:
+    """The metadata (JSON) that a spawn inherits from a run; empty if there is none."""
+    return "" if run is None else run.claim.notes.meta
+
+
 def keyed(run: TaskRun, new: NewTask) -> NewTask:
     """See `Spawns.keyed`."""
     if new.meta is None and run.claim.notes.meta:

@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from dura.app.attempt import meta_of
 from dura.app.handle import failure_of
+from dura.app.hooks import AroundSpawn
 from dura.app.matching import match_items
 from dura.app.run import TaskRun
 from dura.app.skipping import SKIPPED
@@ -66,7 +68,7 @@ class Children(Generic[R]):
         self._items = list(items)
         self._positions: Sequence[int] = range(len(self._items))
         """For each item, the position of its task in the group."""
-        with task.hooks(run) as self._hooks:
+        with AroundSpawn(task.definition.app.hooks, meta_of(run)) as self._hooks:
             try:
                 self._group, rest = (
                     run.holding(self._begin) if stored is None else run.holding(self._resume, stored)

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
-from dura.app.attempt import attempt_in, keyed
+from dura.app.attempt import attempt_in, keyed, meta_of
 from dura.app.base_context import current_prefix
 from dura.app.definition import Definition
 from dura.app.handle import Handle
@@ -114,7 +114,7 @@ class Task(Generic[F, P, R]):
         run, engine = current_run.get(), self.definition.app.engine
         if run is not None and self._is_child_of(run):
             return self._spawn_child(run, args, kwargs)
-        with self.hooks(run) as hooks:
+        with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             new = hooks.begin(self.new(args, kwargs))
             [ref] = engine.database.write_together(spawn, [new if run is None else keyed(run, new)])
             hooks.spawned(ref.task_id)
@@ -129,7 +129,7 @@ class Task(Generic[F, P, R]):
             return await to_thread(self.spawn, *args, **kwargs)
         if run.loop is None:  # An ordinary task that has an event loop of its own.
             return self._spawn_child(run, args, kwargs)
-        with self.hooks(run) as hooks:
+        with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             request = partial(self._request, run, run.spawns, args, kwargs, hooks)
             requested = await run.loop.spawn(self._step_name(), request)
             hooks.spawned(requested.task_id)
@@ -138,10 +138,6 @@ class Task(Generic[F, P, R]):
     def handle(self, task_id: str) -> Handle[R]:
         """A handle of a task that was spawned before."""
         return Handle(self.definition, check_name(task_id, "task_id"))
-
-    def hooks(self, parent: TaskRun | None) -> AroundSpawn:
-        """The hooks for one spawn, by a run or from outside."""
-        return AroundSpawn(self.definition.app.hooks, "" if parent is None else parent.claim.notes.meta)
 
     # --- as a step of another task ------------------------------------------------------------------------------------
 
@@ -153,7 +149,7 @@ class Task(Generic[F, P, R]):
 
     def _spawn_child(self, run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle[R]:
         spawns = (attempt_in(run) or run).spawns
-        with self.hooks(run) as hooks:
+        with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             requested = self._request(run, spawns, args, kwargs, hooks)
             if not requested.task_id and run.replaying and not spawns.scope and spawns.is_due():
                 run.skip(self._step_name())

@@ -12,8 +12,10 @@ from itertools import islice
 from typing import Any, Final, ParamSpec, TypeVar
 
 from dura.address import is_server
+from dura.app.attempt import meta_of
 from dura.app.definition import Application
 from dura.app.handle import Handle
+from dura.app.hooks import AroundSpawn
 from dura.app.run import TaskRun, current_run
 from dura.app.steps import StepCall
 from dura.app.task import Task
@@ -59,7 +61,8 @@ class Writer:
         if not isinstance(task, Task) or task.definition.app.path != self._app.path:
             raise InvalidValue(f"spawn takes a task of {self._app!r} first, not {shown(task)}")
         parent = self._parent
-        with task.hooks(current_run.get() if parent is None else parent[0]) as hooks:
+        inherited = meta_of(current_run.get() if parent is None else parent[0])
+        with AroundSpawn(task.definition.app.hooks, inherited) as hooks:
             new = hooks.begin(task.new(args, kwargs))
             if parent is None:
                 [new] = once([new])
