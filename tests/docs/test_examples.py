@@ -163,6 +163,22 @@ def test_monitor_json_prints_a_dashboard_and_json(path: Address) -> None:
     assert counts == {"completed": 2, "failed": 1, "sleeping": 1}
 
 
+def test_import_pages_stays_under_the_limit_and_tells_the_team_of_a_missing_page(path: Address) -> None:
+    assert story("import_pages", path) == [
+        "imported 300 contacts from 150 pages",
+        "fetch has failed: HTTP Error 404: Not Found",
+        "the API answered: {200: 150, 404: 1, 503: 6}",
+    ]
+
+
+def test_webhook_builds_once_for_a_burst_and_again_for_a_later_webhook(path: Address) -> None:
+    assert story("webhook_builds", path) == [
+        "41 webhooks have made 1 build",
+        *("compiling docs at c41", "published docs-c41.zip"),
+        *("compiling docs at c42", "published docs-c42.zip"),
+    ]
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_example_is_short_says_how_to_run_it_and_is_tested(name: str) -> None:
     text = (EXAMPLES / f"{name}.py").read_text()
