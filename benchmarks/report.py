@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.results import Results, RowResult, Spread, ratios, spread
-from benchmarks.row import Row, Unit
+from benchmarks.results import Results, RowResult, Series, Spread, ratios, spread
+from benchmarks.row import Measure, Row, Unit
 from benchmarks.rows import PUBLISHED, ROWS
 
 _BEGIN, _END = "<!-- results -->", "<!-- end of results -->"
@@ -61,7 +61,11 @@ def _published(results: Results) -> str:
     rows = {row.id: results.rows[row.id] for row in PUBLISHED if row.id in results.rows}
     if not rows:
         return "No results yet: run `make bench`."
-    lines = [line for name, result in rows.items() for line in _comparisons(ROWS[name], result, 1)]
+    lines = [
+        line
+        for name, result in rows.items()
+        for line in _comparisons(ROWS[name], result, ROWS[name].published)
+    ]
     parts = [_results_table(lines)]
     if losses := [_loss(line) for line in lines if line.lost]:
         parts += ["**Where dura loses:**", "\n".join(losses)]
@@ -75,13 +79,18 @@ def _comparisons(row: Row, result: RowResult, measures: int) -> Iterator[Compari
     ours, *peers = result.series
     for measure in row.measures[:measures]:
         what = ", ".join(filter(None, (row.title, measure.title)))
-        mine = ours.values(measure.key)
+        mine = _values(ours, measure)
         others = [(measure.reference, ours.values(measure.reference))] if measure.reference else []
-        others += [(peer.title, peer.values(measure.key)) for peer in peers]
+        others += [(peer.title, _values(peer, measure)) for peer in peers]
         for title, theirs in others:
             yield Comparison(what, measure.unit, spread(mine), title, spread(theirs), ratios(mine, theirs))
         if not others:
             yield Comparison(what, measure.unit, spread(mine))
+
+
+def _values(series: Series, measure: Measure) -> list[float | None]:
+    values = series.values(measure.key)
+    return [max((each for each in values if each is not None), default=None)] if measure.highest else values
 
 
 def _results_table(lines: Sequence[Comparison]) -> str:
@@ -140,6 +149,10 @@ def _written(found: Spread | None, unit: Unit) -> str:
             return f"{_figures(value * factor)} {name}"
         case "bytes":
             return f"{_figures(value / 1e6)} MB"
+        case "share":
+            return f"{_figures(value * 100)} %"
+        case "number":
+            return _figures(value)
 
 
 def _figures(value: float) -> str:

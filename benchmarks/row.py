@@ -7,7 +7,7 @@ from typing import Any, Final, Literal
 
 from benchmarks.systems import System
 
-Unit = Literal["rate", "seconds", "bytes"]
+Unit = Literal["rate", "seconds", "bytes", "share", "number"]
 
 SCALES: Final = ("tiny", "quick", "full")
 ROUNDS: Final = {"tiny": 1, "quick": 1, "full": 7}
@@ -20,7 +20,7 @@ _MORE: Final = 40
 
 @dataclass(frozen=True)
 class Measure:
-    """One number that a row's workload returns. More is better for a rate, less for the others."""
+    """One number that a row's workload returns. In a comparison, more is better for a rate, and less for the others."""
 
     key: str
     unit: Unit
@@ -28,6 +28,8 @@ class Measure:
     """What tells it from the row's first measure."""
     reference: str = ""
     """The key of another number from the same workload to compare it with. The table shows this key."""
+    highest: bool = False
+    """Whether the table shows the highest value of all rounds, and not their median."""
 
 
 @dataclass(frozen=True)
@@ -39,7 +41,6 @@ class Row:
     workload: str
     """A module in `workloads`."""
     measures: tuple[Measure, ...]
-    """Only the first is published."""
     ours: System
     peers: tuple[System, ...] = ()
     options: dict[str, Any] = field(default_factory=dict)
@@ -49,6 +50,8 @@ class Row:
     """Whether the workload runs for a given time."""
     fill: float | None = None
     """The expected rate, as a share of a system's pace. The store is filled with enough tasks for it."""
+    published: int = 1
+    """How many of its measures the page shows."""
 
     def options_for(self, system: System, scale: str) -> dict[str, Any]:
         """The workload's options for one system."""

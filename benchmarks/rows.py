@@ -16,6 +16,7 @@ from benchmarks.systems import (
     ENGINE_ON_SERVER,
     HUEY,
     RELEASE,
+    System,
 )
 
 _RATE: Final = (Measure("rate", "rate"),)
@@ -24,6 +25,26 @@ _TIME: Final = (Measure("seconds", "seconds"),)
 _LARGE_TO_EMPTY: Final = (Measure("large", "seconds", reference="an empty store"),)
 _FIVE_STEPS: Final = {"workers": 8, "steps": 5}
 _LARGE: Final = {"tiny": {"size": 2_000}, "quick": {"size": 300_000}, "full": {"size": 1_000_000}}
+
+
+def _rate_limit(name: str, title: str, system: System) -> Row:
+    """No second should have more than 100 % of the limit, at least 90 % should be used, and a task should need about two runs."""
+    measures = tuple(
+        measure
+        for kind in ("tasks", "steps")
+        for measure in (
+            Measure(f"{kind} busiest", "share", f"{kind}: busiest second", highest=True),
+            Measure(f"{kind} used", "share", f"{kind}: used"),
+            Measure(f"{kind} runs", "number", f"{kind}: runs per task"),
+        )
+    )
+    sized: dict[str, dict[str, float]] = {
+        "tiny": {"processes": 1, "count": 3, "per": 0.1, "periods": 2},
+        "quick": {"processes": 4, "count": 50, "per": 1.0},
+        "full": {"periods": 5},
+    }
+    return Row(name, title, "rate_limit", measures, system, sized=sized, timed=False, published=len(measures))
+
 
 PUBLISHED: Final = (
     Row(
@@ -102,6 +123,8 @@ PUBLISHED: Final = (
         sized={"full": {"seconds": 2.0}},
         fill=1.0,
     ),
+    _rate_limit("rates", "Rate limit", APP),
+    _rate_limit("postgres-rates", "PostgreSQL: rate limit", APP_ON_SERVER),
 )
 
 

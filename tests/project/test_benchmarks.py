@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -18,7 +19,7 @@ PAGE = ROOT / "docs" / "benchmarks.md"
 
 ONE_ROW_PER_WORKLOAD = (
     "steps", "waiting", "processes", "spawn", "latency", "recovery", "claims", "first-screen", "monitor",
-    "async-steps", "async-waiting", "replay", "turns", "growth-children",
+    "async-steps", "async-waiting", "replay", "turns", "growth-children", "rates",
 )  # fmt: skip
 
 
@@ -112,6 +113,12 @@ def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
         "- Empty tasks, 1 worker: 0.65 times the rate with huey.",
         "- Recovery after `kill -9`, `Dura`: 1.50 times as long as with DBOS.",
     ]
+
+
+def test_page_shows_a_rate_limit_that_was_exceeded_in_only_one_round(page: Path, harness: Any) -> None:
+    rows = {"rates": row_result(harness, "steps busiest", dura=[1.0, 1.04, 0.98])}
+    harness("report").publish(harness("results").Results({}, rows), page)
+    assert re.search(r"Rate limit, steps: busiest second +\| +104 % ", page.read_text("utf-8"))
 
 
 def test_interrupted_run_keeps_its_finished_rows_and_the_earlier_ones(
