@@ -4,10 +4,11 @@ from random import Random
 
 from dura.presentation.verdict import with_verdict
 from dura.records import Want
-from monitor import incidents, test_incidents
+from monitor import incidents, test_incidents, test_pacing
 from sqlite.test_plans_of_views import plans, scans, wanted
 
 shop = test_incidents.shop
+site = test_pacing.site
 
 
 def test_the_verdict_and_a_chain_are_read_along_indexes(shop, path, clock):
@@ -23,3 +24,12 @@ def test_the_verdict_and_a_chain_are_read_along_indexes(shop, path, clock):
     assert [
         line for lines in found.values() for line in lines if line.startswith(("SCAN waits", "SCAN p "))
     ] == []
+
+
+def test_waits_for_a_rate_are_read_along_indexes(site, path, clock):
+    *_, last = (site.spawn("fetch", "acme", deadline=30) for _ in range(3))
+    site.work()
+    found = plans(path, clock, wanted(with_verdict(Want(task_id=last, sleepers=9))))
+    assert sum("w.rate" in sql for sql in found) == 4
+    assert scans(found) == []
+    assert [line for lines in found.values() for line in lines if line.startswith("SCAN waits")] == []

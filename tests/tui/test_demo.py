@@ -99,6 +99,14 @@ def test_runs_sleep_for_every_cause(monitor: Monitor) -> None:
     wait_until(all_seen)
 
 
+def test_an_import_waits_for_its_rate_and_a_rebuild_gathers_spawns(monitor: Monitor) -> None:
+    assert any(task.debounce and task.debounce.spawns > 1 for task in tasks(monitor, "rebuild_search"))
+    ended = sorted(task.ended_at for task in tasks(monitor, "import_reviews") if task.ended_at)
+    assert (
+        min((later - earlier).total_seconds() for earlier, later in zip(ended, ended[20:], strict=False)) > 60
+    )
+
+
 def test_an_import_reports_progress_and_logs(monitor: Monitor) -> None:
     def says_something() -> bool:
         running = [task for task in tasks(monitor, "import_catalog") if task.progress is not None]

@@ -58,6 +58,8 @@ class Feeder:
         self.every(90, lambda: shop.nightly_report.spawn(f"2026-02-{dice.randint(1, 28):02}"))
         self.every(240, lambda: shop.take_stock.spawn("ABC"))
         self.every(25, self._basket)
+        self.every(150, self._reviews)
+        self.every(8, lambda: shop.rebuild_search.spawn("en", self._product()))
         # No worker has a handler for it.
         app.engine.spawn_task(name="send_sms", queue="orders", params={"to": "+49 30 901820"})
 
@@ -125,6 +127,11 @@ class Feeder:
         self._baskets.append(shop.remind_basket.options(delay=delay).spawn(self._someone()))
         if len(self._baskets) > _OPEN:
             self._baskets.popleft().cancel()
+
+    def _reviews(self) -> None:
+        """More pages than the site allows at once."""
+        for page in range(1, 16):
+            shop.import_reviews.options(meta={"started_by": "mia@office"}).spawn(page)
 
     def _next(self, kind: str) -> str:
         self._number += 1

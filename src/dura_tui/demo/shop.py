@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, Literal, get_args
 
-from dura import Context, Cron, Dura, Limit, Step, WorkflowSuspended
+from dura import Context, Cron, Debounce, Dura, Limit, Rate, Step, WorkflowSuspended
 
 app: Final = Dura("shop.db")
 """`DemoStore` lets it use the demo's store."""
@@ -199,6 +199,20 @@ def import_catalog(ctx: Context, supplier: str) -> int:
     for chunk in range(CHUNKS):
         ctx.step(f"chunk {chunk + 1}", read, chunk)
     return total
+
+
+@app.task(queue="catalog", rate=Rate("reviews", 10, per=60))
+def import_reviews(page: int) -> str:
+    """A site allows ten requests a minute, so the pages wait for their turns."""
+    work(0.4)
+    return f"20 reviews of page {page}"
+
+
+@app.task(queue="catalog", debounce=Debounce("search:{language}", 20, at_most=90))
+def rebuild_search(language: str, changed: str) -> str:
+    """Every change of a product asks for it, and one run serves many."""
+    work(1)
+    return f"{language}, up to the {changed}"
 
 
 @app.task(queue="catalog")

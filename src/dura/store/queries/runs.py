@@ -9,7 +9,7 @@ from typing import Final
 from dura.clock import add_seconds
 from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
 from dura.records.pacing import RateWait
-from dura.reserved import RATE_EVENT, RATE_STEP, SLEEP_EVENT
+from dura.reserved import RATE_EVENT, SLEEP_EVENT
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
 from dura.store.core.connection import Row
@@ -104,8 +104,8 @@ def sleepers(
         record(
             Sleeper,
             row,
-            step_name=None if row["step_name"] in (None, RATE_STEP) else str(row["step_name"]),
-            rate=rates.get(row["run_id"]),
+            rate=(rate := rates.get(row["run_id"])),
+            **({} if rate is None else {"step_name": rate.step_name}),
             debounce=debounce_in(row),
             event_name=awaited_event(row),
             resumes=row["resumes_at"] is not None,
@@ -119,13 +119,18 @@ def sleepers(
 
 
 def _rates(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, RateWait | None]:
-    """Return by run the rate that it sleeps for."""
+    """Return by run the rate that it sleeps for; of several steps, with the one whose turn is first."""
     rows = tx.rows_for_each(
         f"""
         SELECT w.run_id, w.event_name, w.step_name, {RATE}
-        FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE w.task_id = ? AND w.step_name = ?
+        FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE w.task_id = ? AND +w.event_name = ?
+        AND w.unreached IS NULL ORDER BY w.timeout_at LIMIT 1
         """,  # noqa: S608 - a constant
-        [(run["task_id"], run["step_name"]) for run in runs if str(run["wake_event"]).startswith(RATE_EVENT)],
+        [
+            (run["task_id"], run["wake_event"])
+            for run in runs
+            if str(run["wake_event"]).startswith(RATE_EVENT)
+        ],
     )
     return {row["run_id"]: rate_in(row) for row in rows}
 

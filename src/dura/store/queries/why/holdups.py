@@ -262,7 +262,11 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
     if not late:
         return []
     capped = (
-        tx.count("SELECT count(*) FROM (SELECT 1 FROM waits LIMIT ?) w", (_MOST_WAITS + 1,)) > _MOST_WAITS
+        tx.count(
+            "SELECT count(*) FROM (SELECT 1 FROM waits WHERE rowid < ? LIMIT ?) w",
+            (LAST_ROWID, _MOST_WAITS + 1),
+        )
+        > _MOST_WAITS
     )
     return [
         _holdup(
