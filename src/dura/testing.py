@@ -163,8 +163,6 @@ class Sandbox:
         What a function raises is stored, as by a worker: `handle.result()` raises it as `TaskFailed`.
         """
         runs = 0
-        for app in self._deployed():
-            app.register_rules()
         self._spawn_scheduled()
         while any(self._run_one(apps) for apps in self._apps.values()):
             runs += 1
@@ -218,12 +216,10 @@ class Sandbox:
 
     def _spawn_scheduled(self) -> list[float]:
         """Spawn the tasks of schedules that are due. Returns the seconds until each application's next due time."""
-        deployed = self._deployed() if self.run_schedules else []
+        if not self.run_schedules:
+            return []
+        deployed = {(path, app.name): app for path, apps in self._apps.items() for app in apps}.values()
         return [left for app in deployed if (left := app._upkeep_now()) is not None]  # noqa: SLF001
-
-    def _deployed(self) -> list[Dura]:
-        """The latest version of each application."""
-        return list({(path, app.name): app for path, apps in self._apps.items() for app in apps}.values())
 
     def _run_one(self, apps: list[Dura]) -> bool:
         engine = apps[0].engine
@@ -231,10 +227,12 @@ class Sandbox:
         if task is None:
             return False
         # The latest version of a program is the one that is deployed.
-        handler = next((app.handlers()[task.name] for app in reversed(apps) if task.name in app.tasks), None)
-        if handler is None:
+        app = next((app for app in reversed(apps) if task.name in app.tasks), None)
+        if app is None:
             engine.defer_run(run_id=task.run_id, claim_token=task.claim_token)
             return True
+        app.register_rules()
+        handler = app.handlers()[task.name]
         definition, notes = handler.definition, claim_notes(task.run_id, task.claim_token)
         execute = partial(_run_async if definition.is_async else run_handler, engine, handler, task)
         if self._checks is not None and definition.takes_context and not notes.ending:
