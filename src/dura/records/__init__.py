@@ -16,7 +16,15 @@ from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
 from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.progress import Progress, Remaining
-from dura.records.queues import KeyLimit, PausedQueue, QueueLimit, QueueRow, ScheduledTask, ScheduleRow
+from dura.records.queues import (
+    AddedSchedules,
+    KeyLimit,
+    PausedQueue,
+    QueueLimit,
+    QueueRow,
+    ScheduledTask,
+    ScheduleRow,
+)
 from dura.records.reasons import Cause, Holdup, OpenFailures, Reason
 from dura.records.requests import (
     TASK_SORTS,
@@ -65,6 +73,7 @@ __all__ = [
     "ON_TASKS",
     "TASK_SORTS",
     "AbandonedStep",
+    "AddedSchedules",
     "Approval",
     "AttemptInfo",
     "AttemptRow",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Final
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -119,3 +120,24 @@ class ScheduleRow:
     """When it is due, in words: `every day at 02:00 (Europe/Berlin)`."""
     next_times: tuple[datetime, ...] = ()
     """`next_at`, and the next two due times that have not passed; empty while it is paused."""
+    added: bool = False
+    """Whether `add_schedule` has stored it, so that every pool with its task serves it."""
+
+
+OVERDUE_SECONDS: Final = 30.0
+"""How late a schedule may be."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class AddedSchedules:
+    """The schedules of one task that were added at run time, of which there may be very many."""
+
+    task_name: str
+    next_at: datetime | None
+    """The earliest due time; None if all are paused."""
+    overdue: int
+    """How many are more than `OVERDUE_SECONDS` late."""
+    overdue_capped: bool
+    """Whether there may be more."""
+    paused: int
+    paused_capped: bool

@@ -152,6 +152,11 @@ class Want:
     """Failed tasks of the last day that nobody has dealt with."""
     queues: bool = False
     schedules: bool = False
+    """The schedules of the code, and by task a summary of those that were added at run time."""
+    added_schedules: int = 0
+    """How many of the latter are listed in `schedules` too."""
+    schedules_like: str | None = None
+    """Only list schedules with this in their names, or in the names of their tasks."""
     throughput: bool = False
     """Completed tasks and failed attempts in equal periods."""
     period: Period = "10m"

@@ -10,7 +10,7 @@ from dura.records.calls import FailureInfo
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
 from dura.records.pools import PoolRow, RegisteredTask
-from dura.records.queues import PausedQueue, QueueLimit, QueueRow, ScheduleRow
+from dura.records.queues import AddedSchedules, PausedQueue, QueueLimit, QueueRow, ScheduleRow
 from dura.records.reasons import Holdup, OpenFailures
 from dura.records.requests import AuditQuery, FailureKey, TaskQuery
 from dura.records.rows import (
@@ -142,6 +142,10 @@ class Snapshot:
     open_failures: tuple[OpenFailures, ...] = ()
     queues: tuple[QueueRow, ...] = ()
     schedules: tuple[ScheduleRow, ...] = ()
+    """Those of the code by name, then added ones: the overdue, the paused, and the others by name."""
+    more_schedules: bool = False
+    """Whether more added schedules match than were wanted."""
+    added_schedules: tuple[AddedSchedules, ...] = ()
     throughput: Throughput | None = None
     times: tuple[TaskTimes, ...] = ()
     tasks: TaskPage | None = None

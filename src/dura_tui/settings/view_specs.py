@@ -198,7 +198,7 @@ VIEW_SPECS: Final = (
         help="when each is due, and its latest tasks",
         drawn_by="schedules:SchedulesView",
         tables=(SCHEDULES,),
-        filter=ViewFilter((), "part of a schedule's name", on_screen=True),
+        filter=ViewFilter((), "part of a schedule's name, or of its task's"),
         rank=9,
         optional=True,
     ),

@@ -9,7 +9,6 @@ from textual.app import ComposeResult
 
 from dura.display import printable
 from dura.filters import quoted
-from dura.letters import contains
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import ScheduleRow
 from dura.reserved import schedule_key
@@ -20,10 +19,11 @@ from dura_tui.widgets.live_table import LiveTable
 
 
 class SchedulesView(FilteredView[ScheduleRow]):
-    """The schedules that workers have registered."""
+    """The schedules that workers have registered, and those that were added at run time."""
 
     TABLE = SCHEDULES
-    ORDER = "by name"
+    ORDER = "the overdue, the paused, and the others by name"
+    LIMIT = 200
     ABOUT = (
         "LAST is the latest task of a schedule, and when it was spawned. RECENT shows the last ten, the latest on the right.",
         "A schedule is overdue if no worker that has it is running.",
@@ -40,11 +40,14 @@ class SchedulesView(FilteredView[ScheduleRow]):
         yield self._details
 
     def draw(self, now: datetime) -> None:
+        super().draw(now)
         if self.snapshot is not None:
-            found = [row for row in self.snapshot.schedules if contains(row.name, self.text or "")]
-            self.show_records(self.in_order(found), now)
-            self.draw_caption(len(found))
             self.cursor_moved(self.table)
+
+    def append_filter(self, text: Text, shown: int) -> None:
+        if not self.where and self.snapshot is not None and self.snapshot.more_schedules:
+            text.append(f"the first {shown:,}; a filter finds the others", "bold")
+        super().append_filter(text, shown)
 
     def on_resize(self) -> None:
         self.draw_again()  # The details are wrapped for the width.

@@ -11,10 +11,10 @@ from dura.cli import arguments
 from dura.cli.acting import act
 from dura.cli.command import Group, command
 from dura.cli.exits import Exit
-from dura.cli.output import complain, say, say_json
+from dura.cli.output import complain, note, say, say_json
 from dura.cli.showing import print_list, read_snapshot
 from dura.display import printable
-from dura.presentation.documents import document
+from dura.presentation.documents import document, list_document
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import Want
 
@@ -28,6 +28,10 @@ _ACTIONS: Final[dict[str, tuple[type[Request], str]]] = {
 
 
 def _schedules_arguments(parser: ArgumentParser) -> None:
+    arguments.add(
+        parser, "--like", "TEXT", "only schedules with this in their names, or in those of their tasks"
+    )
+    arguments.limit(parser, "added schedules", 50)
     arguments.reveal(parser)
 
 
@@ -35,14 +39,26 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
     name="schedules",
     group=Group.SHOW,
     summary="schedules, when they are due, and their latest tasks",
-    about="Lists the schedules that workers have registered. One is overdue if no worker that has it is running.",
+    about=(
+        "Lists the schedules that workers have registered, then those that were added at run time, the overdue and paused ones "
+        "first. One is overdue if no worker that has it is running."
+    ),
     arguments=_schedules_arguments,
     examples=("dura schedules orders.db", "dura schedules orders.db --json | jq '.schedules[].next_at'"),
 )
 def schedules(args: Namespace) -> Exit:
     """List schedules. A terminal is too narrow for their words and next times, so these follow the list there."""
-    snapshot = read_snapshot(args, Want(schedules=True))
-    code = print_list(args, snapshot, SCHEDULES)
+    snapshot = read_snapshot(args, Want(schedules=True, added_schedules=args.limit, schedules_like=args.like))
+    if snapshot.more_schedules:
+        note(
+            f"note: more than {args.limit:,} schedules were added; --like or a higher --limit shows the others"
+        )
+    if args.json:
+        say_json(list_document(snapshot, "schedules", "more_schedules"))
+    elif args.like and not snapshot.schedules:
+        note(f"{args.path}: no schedule matches {args.like!r}")
+    else:
+        print_list(args, snapshot, SCHEDULES)
     if snapshot.schedules and not args.json:
         from dura.presentation.printing import Page
 
@@ -51,7 +67,7 @@ def schedules(args: Namespace) -> Exit:
             page.line()
             page.line((printable(row.name), "bold"))
             page.block(facts(row))
-    return code
+    return Exit.NOT_DONE if args.like and not snapshot.schedules else Exit.DONE
 
 
 def _schedule_arguments(parser: ArgumentParser) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 from dura.display import printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.table import CellContext, Column, Table, text
+from dura.presentation.table import CellContext, Column, Table, free_text, text
 from dura.presentation.text import ago, at
 from dura.records import ScheduleRow, Want
 from dura.shown_time import in_zone, zone
@@ -64,7 +64,7 @@ def _recent(row: ScheduleRow, _: CellContext) -> Cell:
 
 SCHEDULES: Final[Table[ScheduleRow]] = Table(
     title="Schedules",
-    want=lambda *_: Want(schedules=True),
+    want=lambda limit, where: Want(schedules=True, added_schedules=limit, schedules_like=free_text(where)),
     parts=("schedules",),
     records=lambda snapshot: snapshot.schedules,
     key=lambda row: row.name,

@@ -2,30 +2,122 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
-from dura.clock import from_text
+from dura import letters
+from dura.clock import add_seconds, from_text
 from dura.errors import InvalidValue
-from dura.records import ScheduledTask, ScheduleRow
+from dura.records import AddedSchedules, ScheduledTask, ScheduleRow
+from dura.records.queues import OVERDUE_SECONDS
 from dura.reserved import StateNamespace
-from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+from dura.store.queries.read_transaction import ReadTransaction, distinct, json_of, moment_of
+from dura.store.queries.text_search import Binder, contains
 from dura.timing import Cron, Every, next_times
 
 _LONGEST_SECONDS: Final = 1e9
 """Only a damaged row has a longer interval."""
 
+_MOST_TASKS: Final = 1_000
 
-def schedules(tx: ReadTransaction) -> tuple[ScheduleRow, ...]:
-    """Return all schedules, by name."""
+_MOST_COUNTED: Final = 1_000
+"""Overdue and paused schedules of a task are counted up to this."""
+
+_CHUNK: Final = 100
+"""Schedules whose tasks are looked up by one query."""
+
+_OVERDUE: Final = "task_name = :task AND due_at < :late"
+_PAUSED: Final = "task_name = :task AND due_at IS NULL"
+
+_STATES: Final = (
+    "SELECT t.task_id, t.state FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value"
+)
+
+
+def added_schedules(tx: ReadTransaction) -> tuple[AddedSchedules, ...]:
+    """Return a summary of the added schedules of each task. It takes no longer with many of them."""
+    found = []
+    for task in distinct(tx, "task_name", "dura_schedules WHERE true", _MOST_TASKS):
+        row = tx.first(
+            f"""
+            SELECT (SELECT min(due_at) FROM dura_schedules WHERE task_name = :task),
+                   (SELECT count(*) FROM (SELECT 1 FROM dura_schedules WHERE {_OVERDUE} LIMIT :most) overdue),
+                   (SELECT count(*) FROM (SELECT 1 FROM dura_schedules WHERE {_PAUSED} LIMIT :most) paused)
+            """,  # noqa: S608 - constants
+            {"task": task, "late": add_seconds(tx.now, -OVERDUE_SECONDS), "most": _MOST_COUNTED},
+        )
+        if row is not None:
+            found.append(
+                AddedSchedules(
+                    task_name=task,
+                    next_at=moment_of(row[0]),
+                    overdue=row[1],
+                    overdue_capped=row[1] == _MOST_COUNTED,
+                    paused=row[2],
+                    paused_capped=row[2] == _MOST_COUNTED,
+                )
+            )
+    return tuple(found)
+
+
+def schedules(
+    tx: ReadTransaction, groups: Sequence[AddedSchedules], most_added: int, like: str | None
+) -> tuple[tuple[ScheduleRow, ...], bool]:
+    """Return the schedules of the code and up to `most_added` added ones, and whether there are more of those."""
     rows = tx.rows(
         f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.SCHEDULES}' ORDER BY key"  # noqa: S608 - constants
     )
-    return tuple(_schedule(tx, str(name), json_of(value)) for name, value in rows)
+    found = [
+        row
+        for row in _schedules(tx, [(str(name), value) for name, value in rows], added=False)
+        if not like or letters.contains(row.name, like) or letters.contains(row.task_name or "", like)
+    ]
+    added = list(_added(tx, groups, most_added + 1, like).items()) if most_added and groups else []
+    return (*found, *_schedules(tx, added[:most_added], added=True)), len(added) > most_added
 
 
-def _schedule(tx: ReadTransaction, name: str, row: Any) -> ScheduleRow:
+def _added(
+    tx: ReadTransaction, groups: Sequence[AddedSchedules], most: int, like: str | None
+) -> dict[str, str]:
+    """Return the JSON of at least `most` added schedules by name, if there are so many. Those that need an operator come first."""
+    bind = Binder("like")
+    matches = f"({contains('name', like, bind)} OR {contains('task_name', like, bind)})" if like else "true"
+    late = add_seconds(tx.now, -OVERDUE_SECONDS)
+    searches = [
+        *((_OVERDUE, "due_at", {"task": each.task_name, "late": late}) for each in groups if each.overdue),
+        *((_PAUSED, "due_at", {"task": each.task_name}) for each in groups if each.paused),
+        ("true", "name", {}),
+    ]
+    found: dict[str, str] = {}
+    for where, order, values in searches:
+        if len(found) < most:
+            rows = tx.rows(
+                f"SELECT name, value FROM dura_schedules WHERE {where} AND {matches} ORDER BY {order} LIMIT :most",  # noqa: S608 - constants
+                {**bind.values, **values, "most": most},
+            )
+            found |= {str(name): value for name, value in rows}
+    return found
+
+
+def _schedules(tx: ReadTransaction, stored: Sequence[tuple[str, str]], *, added: bool) -> list[ScheduleRow]:
+    """Turn names and JSON into records."""
+    found = []
+    for start in range(0, len(stored), _CHUNK):
+        rows = [(name, json_of(value)) for name, value in stored[start : start + _CHUNK]]
+        ids = [_field(task, "task_id") or "" for _, row in rows for task in _field(row, "recent", list) or ()]
+        # Otherwise the tasks of a long list would seem to be removed.
+        tx.restart_clock()
+        states = {task[0]: str(task[1]) for task in tx.rows(_STATES, (json.dumps(ids),))} if ids else {}
+        found += [_schedule(tx, name, row, states, added=added) for name, row in rows]
+    return found
+
+
+def _schedule(
+    tx: ReadTransaction, name: str, row: Any, states: Mapping[str, str], *, added: bool
+) -> ScheduleRow:
     paused, every = _field(row, "paused", dict), _field(row, "every", int | float)
     cron, tz = _field(row, "cron"), _field(row, "tz")
     every = every if every and 0 < every < _LONGEST_SECONDS else None
@@ -43,9 +135,10 @@ def _schedule(tx: ReadTransaction, name: str, row: Any) -> ScheduleRow:
         paused_at=moment_of(_field(paused, "at")),
         paused_by=_field(paused, "by"),
         paused_reason=_field(paused, "reason"),
-        recent=tuple(_task(tx, spawned) for spawned in _field(row, "recent", list) or ()),
+        recent=tuple(_task(spawned, states) for spawned in _field(row, "recent", list) or ()),
         description=description,
         next_times=times,
+        added=added,
     )
 
 
@@ -62,11 +155,10 @@ def _timing(
         return None, (due,) if due else ()
 
 
-def _task(tx: ReadTransaction, spawned: Any) -> ScheduledTask:
+def _task(spawned: Any, states: Mapping[str, str]) -> ScheduledTask:
     task_id = _field(spawned, "task_id") or ""
-    row = tx.first("SELECT state FROM tasks WHERE task_id = ?", (task_id,))
     return ScheduledTask(
-        task_id=task_id, spawned_at=moment_of(_field(spawned, "at")), state=str(row[0]) if row else None
+        task_id=task_id, spawned_at=moment_of(_field(spawned, "at")), state=states.get(task_id)
     )
 
 

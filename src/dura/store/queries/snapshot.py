@@ -106,10 +106,12 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("holdups", holdups, _surroundings(parts))
     if want.open_failures:
         read("open_failures", open_failures)
-    if want.schedules and ("in_use" not in parts or "schedules" in parts["in_use"]):
-        from dura.store.queries.schedules import schedules
+    if (want.schedules or want.added_schedules) and "schedules" in parts.get("in_use", ("schedules",)):
+        from dura.store.queries.schedules import added_schedules, schedules
 
-        read("schedules", schedules)
+        read("added_schedules", added_schedules)
+        read("schedules", schedules, parts["added_schedules"], want.added_schedules, want.schedules_like)
+        parts["schedules"], parts["more_schedules"] = parts["schedules"]
     if want.throughput:
         read("throughput", throughput, want.period)
     if want.times:

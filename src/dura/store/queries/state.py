@@ -71,7 +71,8 @@ def in_use(tx: ReadTransaction) -> tuple[str, ...]:
             EXISTS (SELECT 1 FROM state WHERE namespace < :own)
                 OR EXISTS (SELECT 1 FROM state WHERE namespace >= :end) AS state,
             EXISTS (SELECT 1 FROM state WHERE namespace = :audit) AS audit,
-            EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.SCHEDULES}') AS schedules
+            EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.SCHEDULES}')
+                OR EXISTS (SELECT 1 FROM dura_schedules) AS schedules
         """,  # noqa: S608 - constants
         {"own": RESERVED, "end": RESERVED_END, "audit": StateNamespace.AUDIT},
     )
