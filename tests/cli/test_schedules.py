@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cli.shop import Command
-from dura import DurableEngine
+from dura import Dura, DurableEngine
 from support.scheduling import scheduled
 from support.stores import Address
 
@@ -25,6 +25,24 @@ def test_the_list_has_the_next_time_and_the_latest_task(
     assert row["description"] in listed
     assert "0 2 * * * Europe/Berlin" in listed
     assert "schedule nightly is overdue" in dura("status", path).out
+
+
+def test_added_schedules_are_listed_up_to_a_limit_and_found_by_name(
+    dura: Command, engine: DurableEngine, path: Address
+) -> None:
+    scheduled(engine)
+    app = Dura(path)
+    app.use(engine)
+    digest = app.task(name="digest")(lambda: None)
+    for name in ("ann", "bob", "cy"):
+        app.add_schedule(name, 60, digest)
+    done = dura("schedules", path, "--limit", "2", "--json")
+    assert [row["name"] for row in done.json["schedules"]] == ["nightly", "ann", "bob"]
+    assert "more than 2 schedules were added" in done.err
+    assert [row["name"] for row in dura("schedules", path, "--like", "CY", "--json").json["schedules"]] == [
+        "cy"
+    ]
+    assert dura("schedules", path, "--like", "nobody").code == 1
 
 
 def test_each_action_is_done_and_audited_once(dura: Command, engine: DurableEngine, path: Address) -> None:

@@ -21,8 +21,20 @@ import psycopg
 import pytest
 
 from cli.shop import Command, run_command, stock
-from dura import ActionRefused, Context, Dura, DurableEngine, EventTimeout, LeaseLost, RetryAfter, StoreMoved
+from dura import (
+    ActionRefused,
+    Context,
+    Debounce,
+    Dura,
+    DurableEngine,
+    EventTimeout,
+    LeaseLost,
+    Rate,
+    RetryAfter,
+    StoreMoved,
+)
 from dura.address import is_server
+from dura.app.scheduler import Scheduler
 from dura.store.copying import Copy
 from dura.store.core.audit import Actor
 from dura.store.core.backend import Backend
@@ -129,6 +141,47 @@ def test_every_row_arrives_with_its_rowid_and_comes_back(
     assert content(target) == content(file) == before
     assert [accepts_work(each) for each in addresses] == [False, False, False, True]
     assert dura("audit", target).out.count("copy") >= 3
+
+
+def test_schedules_metadata_debouncing_and_rate_limits_go_on_in_the_target(
+    dura: Command, pair: Pair, clock: ManualClock
+) -> None:
+    app, done = Dura(pair[0]), list[str]()
+
+    @app.task(rate=Rate("crm", 1, per=60))
+    def call(ctx: Context, what: str) -> None:
+        done.append(f"{what} for {ctx.meta['tenant']}")
+
+    @app.task(debounce=Debounce("index", 30, at_most=300))
+    def index(what: str) -> None:
+        done.append(what)
+
+    def work_after(seconds: float) -> None:
+        clock.advance(seconds)
+        Scheduler(app.engine, app.name, {}, app.tasks).spawn_due()
+        while (task := app.engine.claim_task(worker_id="w")) is not None:
+            run_handler(app.engine, task, app.handlers()[task.name])
+
+    for_acme = call.options(meta={"tenant": "acme"})
+    with closing(DurableEngine(pair[0], clock=clock)) as source:
+        app.use(source)
+        app.add_schedule("hourly", 3600, for_acme, "scheduled")
+        for what in ("first", "second"):
+            for_acme.spawn(what)
+        index.spawn("early")
+        work_after(0)
+    copied = dura("copy", *pair, "--json").json["rows"]
+    assert (copied["dura_schedules"], copied["dura_rate_slots"], copied["waits"]) == (1, 1, 1)
+    with closing(DurableEngine(pair[1], clock=clock)) as target:
+        app.use(target)
+        index.spawn("late")
+        for_acme.spawn("third")
+        work_after(31)
+        assert done == ["first for acme", "late"]
+        for seconds in (35, 65, 3600):
+            work_after(seconds)
+        assert done[2:] == ["second for acme", "third for acme", "scheduled for acme"]
+        assert target.check() == ()
 
 
 def test_the_history_of_steps_arrives_and_their_keys_stay(

@@ -128,12 +128,17 @@ TABLES = (
 
 
 def dump(path: Address) -> dict[str, list[tuple[Any, ...]]]:
-    """Every row of the tables, to compare before and after. An older file lacks some of them."""
+    """Every row of the tables, to compare before and after. An older store lacks some of them."""
     with _briefly(path) as connection:
+        exists = (
+            "SELECT 1 WHERE to_regclass('{}') IS NOT NULL"
+            if is_server(str(path))
+            else "PRAGMA table_info({})"
+        )
         return {
             table: connection.execute(f"SELECT rowid, * FROM {table} ORDER BY 1").fetchall()
             for table in TABLES
-            if is_server(str(path)) or connection.execute(f"PRAGMA table_info({table})").fetchall()
+            if connection.execute(exists.format(table)).fetchall()
         }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dura import DurableEngine, Monitor
+from dura import Dura, DurableEngine, Monitor
 from dura.records import Want
 from dura_tui.views.tabs import tabs, used
 from support.clocks import ManualClock
@@ -47,3 +47,19 @@ async def test_a_schedule_is_paused_resumed_and_run_and_leads_to_its_tasks(
         await pilot.press("enter")
         await says(pilot, "schedule:nightly@")
         await until(pilot, lambda: len(table(pilot).keys) == 1)
+
+
+async def test_the_filter_finds_an_added_schedule_beyond_those_that_are_listed(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    app = Dura(path)
+    app.use(engine)
+    digest = app.task(name="digest")(lambda: None)
+    with app.transaction():
+        for number in range(201):
+            app.add_schedule(f"customer:{number:03}", 60, digest)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "h", "customer:000")
+        await says(pilot, "the first 200; a filter finds the others")
+        await pilot.press("/", *"200", "enter")
+        await says(pilot, "customer:200", "1 match")

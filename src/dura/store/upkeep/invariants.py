@@ -17,6 +17,7 @@ from dura.reserved import (
     ENDED,
     LIMIT_STEP,
     POLL_EVENT,
+    RATE_EVENT,
     StateNamespace,
 )
 from dura.store.core.connection import Connection
@@ -112,6 +113,14 @@ _EXCEPTIONS: Final = {
     "a task waits for a place only while another one has it": f"""
         SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = '{LIMIT_STEP}' AND NOT EXISTS (
             SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)""",  # noqa: S608 - constants
+    "a wait for a rate limit has a turn, and knows its rate": f"""
+        SELECT task_id || '/' || step_name FROM waits WHERE event_name LIKE '{RATE_EVENT}%' AND (timeout_at IS NULL OR rate IS NULL)""",  # noqa: S608 - constants
+    "a debounced task knows its longest delay, and how many spawns it stands for": """
+        SELECT task_id FROM tasks WHERE debounce_key IS NOT NULL AND (debounce_until IS NULL OR COALESCE(debounce_spawns, 0) < 1)""",
+    "only one task of a name has a debounce key": """
+        SELECT min(task_id) FROM tasks WHERE debounce_key IS NOT NULL GROUP BY debounce_key, task_name HAVING count(*) > 1""",
+    "a schedule is in the code or was added, not both": f"""
+        SELECT name FROM dura_schedules WHERE name IN (SELECT key FROM state WHERE namespace = '{StateNamespace.SCHEDULES}')""",  # noqa: S608 - constants
     "a task has used no more attempts than it was granted": """
         SELECT task_id FROM tasks WHERE attempts > max_attempts""",
 }

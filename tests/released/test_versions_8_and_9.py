@@ -1,4 +1,4 @@
-"""A store of version 8, which has neither pools nor steps in progress."""
+"""Stores of version 8, which has neither pools nor steps in progress, and of version 9, which has no rate limits."""
 
 from __future__ import annotations
 
@@ -20,21 +20,28 @@ if TYPE_CHECKING:
     from postgres.server import LocalServer
 
 
+@pytest.fixture(params=[8, 9])
+def version(request: pytest.FixtureRequest) -> int:
+    return int(request.param)
+
+
 @pytest.fixture
-def old(path: Address) -> Address:
+def old(path: Address, version: int) -> Address:
     """With the unfinished tasks of an earlier release."""
     restore("store-11dd368" if isinstance(path, Path) else "store-11dd368-postgres", path)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(schema_version, "VERSION", 8)
+        patch.setattr(schema_version, "VERSION", version)
         DurableEngine(path).close()
     return path
 
 
-def test_it_is_upgraded_with_all_its_rows(old: Address, tmp_path: Path, server: LocalServer | None) -> None:
+def test_it_is_upgraded_with_all_its_rows(
+    old: Address, version: int, tmp_path: Path, server: LocalServer | None
+) -> None:
     before = dump(old)
     del before["state"]
     with closing(DurableEngine(old)) as engine:
-        assert "version 8 to" in engine.upgrade_report[0]
+        assert f"version {version} to" in engine.upgrade_report[0]
         after = dump(old)
         for table, kept in before.items():
             assert [row[: len(was)] for row, was in zip(after[table], kept, strict=True)] == kept
@@ -45,23 +52,25 @@ def test_it_is_upgraded_with_all_its_rows(old: Address, tmp_path: Path, server: 
 
 
 @pytest.mark.sqlite
-def test_the_monitor_reads_it_and_says_what_it_lacks(old: Path) -> None:
+def test_the_monitor_reads_it_and_says_what_it_lacks(old: Path, version: int) -> None:
     before = old.read_bytes()
     [(task_id,), *_] = rows(old, "SELECT task_id FROM tasks WHERE state = 'running'")
     with Monitor(old) as monitor:
         found = monitor.snapshot(Want(workers=True, registered=True, leases=5, sleepers=50, task_id=task_id))
+        schedules = monitor.snapshot(Want(waiting=True, added_schedules=5))
     assert (found.records_pools, found.pools, found.registered, found.leases[0].in_progress) == (
-        False,
+        version == 9,
         (),
         (),
         (),
     )
     assert found.task is not None
+    assert ([row.name for row in schedules.schedules], schedules.added_schedules) == (["nightly"], ())
     assert old.read_bytes() == before
 
 
 @pytest.mark.sqlite
-def test_it_is_recognised_without_its_recorded_version(old: Path) -> None:
+def test_it_is_recognised_without_its_recorded_version(old: Path, version: int) -> None:
     rows(old, "DELETE FROM state WHERE namespace = 'dura.schema'")
     with closing(DurableEngine(old)) as engine:
-        assert "version 8 to" in engine.upgrade_report[0]
+        assert f"version {version} to" in engine.upgrade_report[0]
