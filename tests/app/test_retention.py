@@ -123,7 +123,7 @@ def test_workers_clean_up_and_leave_no_thread(
     ("kept", "message"),
     [
         (30, "'30d' for days"),
-        ("30", "'30d' for days"),
+        ("90", "'90d' for days"),
         (0, "more than 0"),
         (-DAY, "more than 0"),
         ("long", "retention"),

@@ -40,7 +40,7 @@ from dura.store.core.audit import Actor
 from dura.store.core.backend import Backend
 from dura.store.core.damage import columns_of
 from dura.store.sqlite.versions import newest_schema
-from dura.workers.executor import run_handler
+from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
 from postgres.server import LocalServer
@@ -160,7 +160,7 @@ def test_schedules_metadata_debouncing_and_rate_limits_go_on_in_the_target(
         clock.advance(seconds)
         Scheduler(app.engine, app.name, {}, app.tasks).spawn_due()
         while (task := app.engine.claim_task(worker_id="w")) is not None:
-            run_handler(app.engine, task, app.handlers()[task.name])
+            process_task(app.engine, handlers=app.handlers(), task=task)
 
     for_acme = call.options(meta={"tenant": "acme"})
     with closing(DurableEngine(pair[0], clock=clock)) as source:

@@ -130,8 +130,9 @@ class Scheduler:
 
     def _spawn_added(self, rows: Sequence[tuple[str, str]], now: str) -> None:
         """Serve these due times and names together; if one of them fails, each alone."""
+        names = [name for _, name in rows]
         try:
-            self.engine.database.write(partial(schedules.spawn_batch, found=rows), patience=PATIENCE)
+            self.engine.database.write(partial(schedules.spawn_batch, names=names), patience=PATIENCE)
         except EngineError as error:
             if isinstance(error, StoreError) and not isinstance(error, DamagedValue):
                 raise

@@ -53,6 +53,10 @@ class Scheduling(ABC):
 
     name: str
     tasks: dict[str, Task[..., ..., Any]]
+    schedules: dict[str, schedules.Definition]
+    """The schedules of the code, by their names."""
+    retention: timedelta | None
+    """How long workers keep a task after its end; None: for ever."""
 
     @property
     @abstractmethod
@@ -60,10 +64,8 @@ class Scheduling(ABC):
         """The store."""
 
     def _init_upkeep(self, retention: Duration | None) -> None:
-        self.schedules: dict[str, schedules.Definition] = {}
-        """The schedules of the code, by their names."""
+        self.schedules = {}
         self.retention = None if retention is None else _checked_retention(retention)
-        """How long workers keep a task after its end; None: for ever."""
         self._pool_schedulers: list[Scheduler] = []
         """Of the pools that run in this process."""
         self._sandbox_scheduler: Scheduler | None = None

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Final
 
 from dura.clock import from_text, to_text
@@ -84,27 +84,12 @@ def register(tx: Transaction, app: str, definitions: Mapping[str, Definition]) -
     return registered
 
 
-def spawn_due(tx: Transaction, name: str) -> int:
-    """If a schedule is due, spawn its tasks and store its next due time. Returns how many due times got a task.
-
-    Raises:
-        ActionRefused: It cannot be read.
-    """
+def spawn_due(tx: Transaction, name: str) -> None:
+    """If a schedule is due, spawn its tasks and store its next due time."""
     state.lock_key(tx, StateNamespace.SCHEDULES, name)
-    if (row := _row(tx.connection, name)) is None:
-        return 0
-    if (schedule := _readable(row[0], added=row[1])) is None:
-        raise _missing(tx, name)
-    now = from_text(tx.now)
-    if schedule.paused or schedule.next_at > now:
-        return 0
-    times, next_at = times_to_run(schedule.timing, schedule.next_at, now)
-    for due in times:
-        # After the clock was set back, this time may have a task already, under the task's former name.
-        with suppress(KeyConflict):
-            schedule, _ = _spawn(tx, schedule, schedule_key(name, due.isoformat()), to_text(due))
-    _write(tx, name, replace(schedule, next_at=next_at))
-    return len(times)
+    schedule, now = read(tx.connection, name), from_text(tx.now)
+    if schedule is not None and not schedule.paused and schedule.next_at <= now:
+        _serve(tx, {name: schedule}, now)
 
 
 def due_time(connection: Connection, task_id: str) -> datetime | None:
@@ -168,23 +153,28 @@ def upcoming(connection: Connection, task_name: str, most: int) -> list[tuple[st
     )
 
 
-def spawn_batch(tx: Transaction, found: Collection[tuple[str, str]]) -> None:
-    """`spawn_due` for due times and names that `upcoming` has found. It leaves those that another pool has served since."""
+def spawn_batch(tx: Transaction, names: Collection[str]) -> None:
+    """`spawn_due` for added schedules. Some may be left for another call.
+
+    Raises:
+        ActionRefused: One of them cannot be read.
+    """
     # All pools lock in the same order.
-    for name in sorted(name for _, name in found):
+    for name in sorted(names):
         state.lock_key(tx, StateNamespace.SCHEDULES, name)
-    spawned = 0
-    for due, name in found:
-        if spawned < BATCH and _is_due_at(tx, name, due):
-            spawned += (count := spawn_due(tx, name))
-            if not count and _is_due_at(tx, name, due):
-                raise _missing(tx, name)  # The column disagrees with the JSON.
-
-
-def _is_due_at(tx: Transaction, name: str, due: str) -> bool:
-    return bool(
-        tx.execute("SELECT 1 FROM dura_schedules WHERE name = ? AND due_at = ?", (name, due)).fetchall()
+    rows = fetch(
+        tx.connection,
+        "SELECT s.name, s.due_at, s.value FROM json_each(?) pick CROSS JOIN dura_schedules s ON s.name = pick.value",
+        (json.dumps(list(names)),),
     )
+    now, due = tx.now, {}
+    for name, due_at, text in rows:
+        if due_at is not None and due_at <= now:
+            schedule = _readable(text, added=True)
+            if schedule is None or schedule.paused or to_text(schedule.next_at) != due_at:
+                raise _missing(tx, name)
+            due[name] = schedule
+    _serve(tx, due, from_text(now))
 
 
 # --- actions of operators ---------------------------------------------------------------------------------------------
@@ -267,6 +257,21 @@ def _replace(tx: Transaction, app: str, name: str, definition: Definition, *, ad
             new = replace(new, next_at=min(old.next_at, new.next_at))
     _write(tx, name, new)
     return new
+
+
+def _serve(tx: Transaction, due: Mapping[str, Schedule], now: datetime) -> None:
+    """Spawn the tasks of schedules that are due, until there are `BATCH` of them."""
+    spawned, times_of = 0, cache(times_to_run)
+    for name, schedule in due.items():
+        times, next_at = times_of(schedule.timing, schedule.next_at, now)
+        served = replace(schedule, next_at=next_at)
+        for time in times:
+            # After the clock was set back, this time may have a task already, under the task's former name.
+            with suppress(KeyConflict):
+                served, _ = _spawn(tx, served, schedule_key(name, time.isoformat()), to_text(time))
+        _write(tx, name, served)
+        if (spawned := spawned + len(times)) >= BATCH:
+            return
 
 
 def _spawn(tx: Transaction, schedule: Schedule, key: str, due: str) -> tuple[Schedule, TaskRef]:
