@@ -3,6 +3,8 @@ PYTHON ?= python3
 OLDEST_PYTHON ?= python3.11
 NEWEST_PYTHON ?= python3.14
 TEST_PROCESSES ?= 4
+# On a server, tests with the mark `sampled` run only some of their cases. `SAMPLE=` runs all, as `make soak` does.
+SAMPLE ?= --sample
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
@@ -15,7 +17,7 @@ PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention
 SEARCHES := tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
     tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
 QUICK_SCREENS := $(patsubst %,tests/tui/test_%.py,actions every_view first_screen once views)
-LONG := $(SEARCHES) tests/docs/test_programs.py tests/project/test_benchmarks.py \
+LONG := $(SEARCHES) $(wildcard tests/examples) tests/docs/test_programs.py tests/project/test_benchmarks.py \
     $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
 # These screens exercise a server's queries and actions. `make soak` runs the others there.
 SERVER_SCREENS := $(patsubst %,tests/tui/test_%.py,actions approvals audit failures families filter numbers once schedules \
@@ -26,7 +28,7 @@ OTHER_SCREENS := $(filter-out $(SERVER_SCREENS),$(wildcard tests/tui/test_*.py))
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-long test-postgres test-hosted test-versions lowest postgres check suites suites-as-nobody test-root fmt format lint type imports compat images pictures keys soak counts bench bench-quick clean
+.PHONY: help demo test test-long test-postgres test-hosted test-versions lowest postgres check suites suites-as-nobody static test-root fmt format lint type imports compat images pictures keys soak counts bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -55,14 +57,14 @@ test-long: $(STAMP) ## Run the others: searches for faults, and the rest of the 
 	@$(PYTEST) $(LONG)
 
 test-postgres: postgres ## Run those that depend on the database on PostgreSQL, with a server of their own
-	$(PYTEST) --postgres $(addprefix --ignore=,tests/app $(OTHER_SCREENS))
+	$(PYTEST) --postgres $(SAMPLE) $(addprefix --ignore=,tests/app $(OTHER_SCREENS))
 
 test-hosted: postgres ## Run the application tests on a PostgreSQL that is set up like a hosted one
 	@command -v pgbouncer >/dev/null || test -x /usr/sbin/pgbouncer || { \
 	    echo "These tests need PgBouncer: apt install pgbouncer, on Debian and Ubuntu; brew install pgbouncer, on macOS." >&2; \
 	    exit 1; \
 	}
-	$(PYTEST) --hosted tests/app
+	$(PYTEST) --hosted $(SAMPLE) tests/app
 
 # Two environments, since the lowest versions have no wheels for the newest Python. Pydantic AI needs a later pydantic.
 test-versions: ## Run all tests on the newest Python, and on the oldest with the lowest version of each dependency
@@ -84,20 +86,23 @@ postgres: $(STAMP)
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null || \
 	    $(INSTALL) --group postgres-server
 
-check: $(STAMP) ## Run everything that a change must pass
-	$(MAKE) -j2 imports format lint
+# For root, the two virtual environments are set up side by side.
+check: ## Run everything that a change must pass
 ifeq ($(shell id -u),0)
-	$(MAKE) -j2 suites-as-nobody type test-root
+	$(MAKE) -j2 suites-as-nobody static test-root
 else
-	$(MAKE) type suites
+	$(MAKE) -j2 static
+	$(MAKE) suites
 endif
+
+static: imports format lint type
 
 # Side by side: many tests wait for processes, leases or the disk, and one suite alone leaves the cores idle then.
 # Collecting first compiles the tests and their imports once, not in each process. The suites report its errors.
-# The longest come first. Make would put off a target whose prerequisite has yet to run, hence `-o postgres`.
+# The long tests end last, since they keep the cores busy alone. Make would put off a target whose prerequisite has yet to run, hence `-o postgres`.
 suites: postgres
 	@$(BIN)/pytest --collect-only >/dev/null || true
-	$(MAKE) -j2 -o postgres test-postgres test-long test test-hosted compat TEST_PROCESSES=3
+	$(MAKE) -j2 -o postgres test-postgres test test-long test-hosted compat TEST_PROCESSES=3
 
 suites-as-nobody:
 	tests/support/as_ordinary_user.sh suites
@@ -124,9 +129,10 @@ imports: $(STAMP) ## Check imports
 	$(BIN)/lint-imports
 
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP $(SEARCHES)
+	DURA_TEST_SOAK=1 $(BIN)/pytest -rP $(SEARCHES) tests/tui/test_any_task.py
 	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/programs tests/model tests/interleavings tests/crash tests/soak tests/postgres \
 	    tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
+	$(MAKE) SAMPLE= test-postgres test-hosted
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json

@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import time
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -26,15 +27,26 @@ from support.stores import Address, NewStore, rows
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+_QUICK_SERVER = {
+    "fsync": "off",
+    "autovacuum": "off",
+    "full_page_writes": "off",
+    "shared_preload_libraries": "plpgsql",  # Or each session would load it.
+}
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--postgres", action="store_true", help="run the tests that take a store on PostgreSQL")
     parser.addoption("--hosted", action="store_true", help="the same, on a server that is like a hosted one")
+    parser.addoption(
+        "--sample", action="store_true", help="run only some cases of the tests marked `sampled`"
+    )
     parser.addoption("--counts", metavar="FILE", help="add what the tests counted to what this file holds")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.option.postgres |= config.option.hosted
+    config.addinivalue_line("markers", "sampled(every): with --sample, only every n-th of its cases runs")
     # Its assertions are to say what they compared, as those in tests do, whoever imports it first.
     pytest.register_assert_rewrite("model")
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -61,7 +73,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """`tests/sqlite` is about files, and `tests/postgres` about servers."""
+    """`tests/sqlite` is about files, and `tests/postgres` about servers. Integrations and examples name their files for servers."""
+    of_integration = collection_path.parent.name in ("contrib", "examples") and collection_path.match(
+        "test_*.py"
+    )
+    if of_integration and config.getoption("--postgres"):
+        return "postgres" not in collection_path.name or None
     other = "sqlite" if config.getoption("--postgres") else "postgres"
     return collection_path == Path(__file__).with_name(other) or None
 
@@ -69,6 +86,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def _runs_on_postgres(item: pytest.Item) -> bool:
     takes_a_store = "server" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("sqlite")
     return takes_a_store or item.path.parent.name == "postgres"
+
+
+def _sample(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """Of a test with the mark `sampled`, the first case and every n-th after it; all cases of the others."""
+    cases: Counter[str] = Counter()
+    for item in items:
+        mark, test = item.get_closest_marker("sampled"), item.nodeid.partition("[")[0]
+        if mark is None or cases[test] % mark.kwargs["every"] == 0:
+            yield item
+        cases[test] += 1
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduler:
@@ -80,6 +107,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = filter(_runs_on_postgres, items)
     if not config.getoption("--hosted"):
         items[:] = [item for item in items if not item.get_closest_marker("hosted")]
+    if config.getoption("--sample"):
+        items[:] = _sample(items)
     if os.geteuid() != 0:
         for item in items:
             if item.get_closest_marker("root"):
@@ -118,13 +147,13 @@ def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
     if request.config.getoption("--hosted"):
         from postgres.hosted import HostedServer
 
-        with HostedServer(fsync="off", autovacuum="off") as hosted:
+        with HostedServer(**_QUICK_SERVER) as hosted:
             yield hosted
         return
     from postgres.kept_sessions import kept_sessions
     from postgres.server import LocalServer
 
-    with LocalServer(fsync="off", autovacuum="off") as started, kept_sessions.shared():
+    with LocalServer(**_QUICK_SERVER) as started, kept_sessions.shared():
         yield started
 
 

@@ -14,6 +14,7 @@ from support.stores import Address
 PROGRAM = Path(__file__).with_name("order.py")
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.crash
 @pytest.mark.session
 @pytest.mark.parametrize("kind", ["sync", "async"])

@@ -10,6 +10,7 @@ import pytest
 from app.stored import stored
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Question, StepFailed
 from dura.testing import Sandbox
+from support.stores import rounds
 
 
 def test_a_poll_asks_until_there_is_an_answer_and_keeps_one_row(
@@ -151,6 +152,8 @@ def test_questions_that_nobody_answers_in_time_have_their_defaults(
 def test_a_task_that_restarts_itself_forgets_its_steps_and_keeps_its_id(
     app: Dura, sandbox: Sandbox, done: list[object]
 ) -> None:
+    days = rounds(app.engine.db_path, 200)
+
     @app.task
     def daily(ctx: Context, day: int, word: str = "a") -> str:
         ctx.step("work", done.append, (day, word))
@@ -158,7 +161,7 @@ def test_a_task_that_restarts_itself_forgets_its_steps_and_keeps_its_id(
         ctx.sleep("night", timedelta(days=1))
         if day == 2:
             ctx.restart(3, word="b")
-        if day == 200:
+        if day == days:
             return "done"
         return ctx.restart(day + 1, word)
 
@@ -166,11 +169,11 @@ def test_a_task_that_restarts_itself_forgets_its_steps_and_keeps_its_id(
     def job() -> None: ...
 
     handle = daily.spawn(1)
-    sandbox.advance(days=201)
+    sandbox.advance(days=days + 1)
     assert handle.result() == "done"
     assert done[:4] == [(1, "a"), (2, "a"), (3, "b"), (4, "b")]
-    assert len(done) == 200
-    assert app.engine.task_counts_by_name_and_state()["job"]["completed"] == 200
+    assert len(done) == days
+    assert app.engine.task_counts_by_name_and_state()["job"]["completed"] == days
     kept = stored(app, f"SELECT count(*) FROM runs WHERE task_id = '{handle.task_id}'")
     assert kept[0][0] <= 21
     assert stored(app, f"SELECT count(*) FROM checkpoints WHERE task_id = '{handle.task_id}'") == [(3,)]

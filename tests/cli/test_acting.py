@@ -161,6 +161,7 @@ def test_several_tasks_are_each_reported_and_one_refusal_decides_the_code(dura: 
     assert again.json["action"] == "cancel"
 
 
+@pytest.mark.sqlite
 def test_a_reader_that_leaves_does_not_spare_the_tasks_that_are_left(shop: Shop) -> None:
     engine = DurableEngine(shop.path, synchronous="NORMAL")
     ids = [engine.spawn_task(name="remind", params=None).task_id for _ in range(150)]
@@ -205,6 +206,7 @@ def test_every_action_says_who_acted_and_why(
     assert [entry["reason"] for entry in entries] == [None, None, "bank is back", "slow bank"]
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     ("answer", "code", "state"), [("y\n", 0, "cancelled"), ("n\n", 1, "pending"), ("\n", 1, "pending")]
 )
@@ -225,6 +227,7 @@ def test_several_tasks_are_confirmed_on_a_terminal(shop: Shop, answer: str, code
     assert state_of(shop, shop.pending) == state
 
 
+@pytest.mark.sqlite
 def test_one_task_and_yes_are_not_asked_about(shop: Shop) -> None:
     for ids in ([shop.pending], [shop.delayed, shop.backing_off, "--yes"]):
         master, slave = pty.openpty()

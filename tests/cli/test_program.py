@@ -160,6 +160,7 @@ def test_the_module_and_the_command_are_the_same_program(shop: Shop) -> None:
     assert missing.returncode == 3
 
 
+@pytest.mark.sqlite
 def test_a_reader_that_leaves_ends_the_program_quietly(path: Address) -> None:
     engine = DurableEngine(path, synchronous="NORMAL")
     engine.set_state_many(namespace="many", items={f"key-{number:05}": "x" * 300 for number in range(1_000)})
@@ -187,6 +188,7 @@ def test_a_result_that_cannot_be_written_is_reported(shop: Shop) -> None:
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     "words", [["status", "PATH"], ["cancel", "PATH", "ID"], ["--help"], ["status", "--help"]]
 )
@@ -244,6 +246,7 @@ def unread(pipe: IO[str]) -> bool:
     return fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)) != bytes(4)
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(("form", "loaded"), [(["--json"], "False"), ([], "True")])
 def test_rich_is_loaded_only_to_print_a_table(shop: Shop, form: list[str], loaded: str) -> None:
     script = (
@@ -276,6 +279,7 @@ def on_a_terminal(columns: int, *arguments: str | Path) -> str:
     return re.sub(r"\x1b\[[0-9;]*m", "", shown.decode().replace("\r\n", "\n"))
 
 
+@pytest.mark.sqlite
 def test_on_a_terminal_tables_fit_and_ids_are_short(shop: Shop) -> None:
     for command in ("status", "tasks", "events"):
         shown = on_a_terminal(80, command, shop.path)

@@ -1,4 +1,4 @@
-"""A process is killed between the transactions in which it spawns, runs or cancels a thousand children."""
+"""A process is killed between the transactions in which it spawns, runs or cancels more children than fit into one."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ app.use(DurableEngine(path, clock=clock, synchronous="NORMAL"))
 
 @app.task
 def nightly(ctx: Context) -> list[list[int]]:
-    imported = ctx.try_map("import", page, range(1000))
+    imported = ctx.try_map("import", page, range(520))
     return [list(imported.results), [failure.index for failure in imported.failures]]
 
 @app.task
 def page(number: int) -> int:
-    if number == 700:
+    if number == 510:
         raise GiveUp("no title")
     return number
 
@@ -61,12 +61,12 @@ def test_an_import_that_is_killed_again_and_again_has_each_result_once(
 ) -> None:
     run(path, 1, "rowid = 2")
     assert rows(path, "SELECT count(*) FROM tasks") == [(501,)]
-    run(path, 2, "rowid = 600 AND state = 'running'")
+    run(path, 2, "rowid = 505 AND state = 'running'")
     run(path, 3, "rowid = 1 AND state = 'running'")
     run(path, 4)
     [(parent, children)] = rows(path, "SELECT max(parent_id), count(parent_id) FROM tasks")
-    assert children == 1000
-    assert engine.get_task(parent).result == [[*range(700), *range(701, 1000)], [700]]
+    assert children == 520
+    assert engine.get_task(parent).result == [[*range(510), *range(511, 520)], [510]]
 
 
 def test_workers_finish_a_cancellation_whose_process_was_killed(engine: DurableEngine, path: Address) -> None:

@@ -89,7 +89,8 @@ def test_counts_of_tests_are_added_up_by_folder_and_over_runs(tmp_path: Path) ->
     for runs in (1, 2):
         subprocess.run(
             [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "tests/crash"],
-            cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT / "tests")}, check=False, capture_output=True, timeout=60,
+            cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT / "tests"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+            check=False, capture_output=True, timeout=60,
         )  # fmt: skip
         found = json.loads((tmp_path / "out" / "counts.json").read_text("utf-8"))
         assert found["counts"] == {"crash": {"kills": 3 * runs, "tests that passed": runs}}

@@ -158,6 +158,7 @@ def run_pytest(folder: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.crash
 @pytest.mark.parametrize(("answer", "printed"), [("yes", ""), ("no", "refunding ch_o1\n")])
 def test_readme_example_survives_a_kill_and_takes_an_answer(

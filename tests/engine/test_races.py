@@ -27,7 +27,8 @@ def batches(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.usefixtures("batches")
 def test_threads_never_claim_a_run_twice(path: Address) -> None:
     engine = DurableEngine(path)
-    for number in range(400):
+    tasks = rounds(path, 400)
+    for number in range(tasks):
         engine.spawn_task(name="job", params=number, priority=number % 3)
     claims: list[ClaimedTask] = []
 
@@ -38,7 +39,7 @@ def test_threads_never_claim_a_run_twice(path: Address) -> None:
         engine.close()
 
     together(*[work] * 8)
-    assert sorted(task.params for task in claims) == list(range(400))
+    assert sorted(task.params for task in claims) == list(range(tasks))
     assert engine.check() == ()
     engine.close()
 
@@ -110,7 +111,7 @@ def test_no_wake_is_lost_when_emit_and_wait_race(path: Address, engines: int) ->
 @pytest.mark.usefixtures("batches")
 def test_of_threads_that_emit_one_event_exactly_one_is_first(path: Address) -> None:
     engine = DurableEngine(path)
-    for number in range(30):
+    for number in range(rounds(path, 30)):
         engine.spawn_task(name="job", params=None)
         task = engine.claim_task(worker_id="w")
         assert task is not None

@@ -35,7 +35,7 @@ from support.scheduling import scheduled
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ONE: Final = os.environ.get("DURA_TEST_SEED")
-SEEDS: Final = int(os.environ.get("DURA_TEST_SEEDS", "3000" if SOAK else "40"))
+SEEDS: Final = int(os.environ.get("DURA_TEST_SEEDS", "3000" if SOAK else "20"))
 """On a server, where a play takes much longer, a tenth of them."""
 
 

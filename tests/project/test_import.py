@@ -60,8 +60,8 @@ def test_no_module_of_the_engine_loads_the_user_interface() -> None:
     modules = [
         found.name for found in pkgutil.iter_modules(dura.__path__) if found.name not in ("cli", "__main__")
     ]
-    for module in [f"dura.{name}" for name in modules]:
-        assert not packages(loaded_by(f"import {module}")) & {"textual", "rich", "dura_tui"}, module
+    loaded = loaded_by("; ".join(f"import dura.{name}" for name in modules))
+    assert not packages(loaded) & {"textual", "rich", "dura_tui"}
 
 
 def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp_path: Path) -> None:

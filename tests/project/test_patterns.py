@@ -14,6 +14,8 @@ ROOT = Path(__file__).parents[2]
 
 ESCAPE_OR_SET = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]", re.DOTALL)
 POSSESSIVE_OR_ATOMIC = re.compile(r"[*+?}]\+|\(\?>")
+SUSPECT = re.compile(r"""[*+?}](?:["']\s*r?f?["'])?\+|\(\?>""")
+"""The same in a source file, where a pattern may go on in the next literal. Parsing the other files would take seconds."""
 
 
 def patterns(source: str) -> list[str]:
@@ -44,8 +46,8 @@ def test_no_regular_expression_has_a_possessive_quantifier_or_an_atomic_group(fo
     found = [
         (str(file.relative_to(ROOT)), pattern)
         for file in (ROOT / folder).rglob("*.py")
-        if file != Path(__file__)
-        for pattern in patterns(file.read_text("utf-8"))
+        if file != Path(__file__) and SUSPECT.search(source := file.read_text("utf-8"))
+        for pattern in patterns(source)
         if wrong_before_3_11_5(pattern)
     ]
     assert found == []

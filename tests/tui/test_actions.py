@@ -234,6 +234,7 @@ async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_button_that_acts
     assert [entry["reason"] for entry in audit(path)] == ["yesterday"]
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize("typed", ["yesterday", "no, 4 ?"])
 async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
     typed: str,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import types
 import warnings
@@ -52,6 +53,8 @@ from support.stores import Address, plain
 from tui.harness import go_to, monitor, running, table, text, until
 
 pytestmark = pytest.mark.sqlite
+
+SOAK: Final = "DURA_TEST_SOAK" in os.environ
 
 FEW: Final[Any] = {
     "deadline": None,
@@ -215,7 +218,7 @@ async def test_every_view_shows_any_look_at_a_store(
         views = monitor(pilot).main.panes.views
         assert set(views) == {*VIEWS, "detail"}
 
-        @settings(max_examples=25, **FEW)
+        @settings(max_examples=100 if SOAK else 10, **FEW)
         @given(any_of(Snapshot), MOMENTS.filter(bool))
         def shown(snapshot: Snapshot, now: datetime) -> None:
             for view in views.values():
@@ -234,7 +237,7 @@ async def test_every_view_shows_any_look_at_a_store(
 
 
 @pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning")
-@settings(max_examples=100, **FEW)
+@settings(max_examples=1_000 if SOAK else 40, **FEW)
 @given(any_of(TaskDetail), MOMENTS.filter(bool), st.booleans(), st.integers(0, 90))
 def test_any_task_is_drawn_to_scale_and_told_in_lines(
     detail: TaskDetail, now: datetime, latest: bool, width: int

@@ -67,7 +67,9 @@ def test_start_that_fails_half_way_leaves_nothing(folder: Path, monkeypatch: pyt
 
 UNCLOSED = """
 import signal, sys, time
-from dura_tui.demo import DemoStore
+from datetime import timedelta
+from dura_tui.demo import DemoStore, history
+history.LENGTH = timedelta(minutes=1)
 signal.signal(signal.SIGINT, signal.default_int_handler)  # A test run in the background ignores it, and so would we.
 demo = DemoStore()
 demo.start()

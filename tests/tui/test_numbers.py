@@ -67,6 +67,7 @@ def as_file(address: Address, folder: Path) -> Path:
     return folder / "rows.db"
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("size", SIZES)
 async def test_every_number_is_what_sql_finds(
     path: Address, engine: DurableEngine, clock: ManualClock, size: int, tmp_path: Path

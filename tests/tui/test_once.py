@@ -61,6 +61,7 @@ def test_tables_are_printed_without_textual(path: Address, shop: Shop) -> None:
     assert "\x1b" not in done.stdout
 
 
+@pytest.mark.sqlite
 def test_output_that_is_not_a_terminal_is_one_look_anyway_with_nothing_cut(path: Address, shop: Shop) -> None:
     done = run(str(path), COLUMNS="80")
     assert done.returncode == 0
@@ -85,6 +86,7 @@ def test_json_has_the_fields_of_the_dura_command(path: Address, shop: Shop) -> N
     assert (document["next_page"], document["truncated"], document["as_text"]) == (None, [], [])
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("view", "line", "words", "without"),
     [
@@ -148,6 +150,7 @@ def test_the_json_of_a_view_holds_what_the_view_shows(path: Address, shop: Shop)
     assert "leases" not in document
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -212,6 +215,7 @@ def test_the_demo_says_where_its_store_was_and_removes_it() -> None:
     assert not Path(path).parent.exists()
 
 
+@pytest.mark.sqlite
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="there is no device that is full")
 @pytest.mark.parametrize("form", ["--once", "--json", "--help", "--version", "--print-config"])
 def test_output_that_cannot_be_written_is_one_line_of_trouble(path: Address, shop: Shop, form: str) -> None:
@@ -230,6 +234,7 @@ def test_output_that_cannot_be_written_is_one_line_of_trouble(path: Address, sho
     assert len(done.stderr.splitlines()) == 1
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize("form", ["--once", "--help", "--version", "--print-config", "--watch=x"])
 def test_a_closed_output_is_one_line_of_trouble(path: Address, shop: Shop, form: str) -> None:
     done = subprocess.run(
@@ -243,6 +248,7 @@ def test_a_closed_output_is_one_line_of_trouble(path: Address, shop: Shop, form:
     assert done.stderr == "dura-tui: standard output is closed: there is nowhere to print to\n"
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "<&- >&- 2>&-"])
 def test_streams_that_were_closed_before_it_began_are_no_traceback(
     path: Address, shop: Shop, closed: str
@@ -258,6 +264,7 @@ def test_streams_that_were_closed_before_it_began_are_no_traceback(
     assert done.returncode == (0 if closed == "<&-" else 1)
 
 
+@pytest.mark.sqlite
 def test_an_encoding_without_the_signs_gets_escapes(path: Address, shop: Shop) -> None:
     done = run(str(path), "--once", COLUMNS="160", PYTHONIOENCODING="ascii")
     assert (done.returncode, done.stderr) == (0, "")

@@ -135,6 +135,7 @@ def test_each_process_has_worker_ids_of_its_own_and_stops_by_the_event(
     assert not Path(f"{path}-wal").exists()
 
 
+@pytest.mark.sqlite
 def test_signals_end_the_programs_and_children_that_handlers_start(
     store: DurableEngine, pool: Callable[..., Pool]
 ) -> None:
@@ -196,6 +197,7 @@ def frail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     return frail_module.frail
 
 
+@pytest.mark.sqlite
 def test_a_process_that_cannot_import_the_handlers_fails_the_pool_and_says_why(
     tmp_path: Path, pool: Callable[..., Pool], frail: Any
 ) -> None:
@@ -221,6 +223,7 @@ def test_a_system_without_room_for_a_process_fails_the_pool(
     )
 
 
+@pytest.mark.sqlite
 def test_a_pool_whose_processes_cannot_be_replaced_drains_and_fails(
     store: DurableEngine,
     tmp_path: Path,
@@ -248,6 +251,7 @@ def test_a_pool_whose_processes_cannot_be_replaced_drains_and_fails(
     assert store.get_task(task).state == "completed"
 
 
+@pytest.mark.sqlite
 def test_a_process_that_hangs_past_the_grace_is_killed_and_named(
     store: DurableEngine,
     pool: Callable[..., Pool],
@@ -264,6 +268,7 @@ def test_a_process_that_hangs_past_the_grace_is_killed_and_named(
     assert store.get_task(task).state == "running"
 
 
+@pytest.mark.sqlite
 def test_the_parent_beats_for_processes_whose_workers_are_alive(pool: Callable[..., Pool]) -> None:
     beats = iter(range(10**9))
     heartbeat = Heartbeat(clock=lambda: float(next(beats)))
@@ -292,6 +297,7 @@ def test_a_process_whose_workers_hang_reports_no_beat(
     theirs.close()
 
 
+@pytest.mark.sqlite
 def test_a_process_whose_parent_is_killed_while_it_starts_exits(
     store: DurableEngine, capfd: pytest.CaptureFixture[str]
 ) -> None:

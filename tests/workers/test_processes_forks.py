@@ -21,6 +21,7 @@ pytestmark = [pytest.mark.crash, pytest.mark.skipif(not hasattr(os, "fork"), rea
 PROGRAM = Path(__file__).with_name("forking.py")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "what",
     [

@@ -30,6 +30,7 @@ def begun(program: Program, processes: int, ledger: Ledger) -> None:
     ledger.wait_for("begins")
 
 
+@pytest.mark.sqlite
 @THREADS_OR_PROCESSES
 def test_ctrl_c_in_a_terminal_drains(
     store: DurableEngine, start_pool: Callable[..., Program], ledger: Ledger, processes: int
@@ -50,6 +51,7 @@ def test_ctrl_c_in_a_terminal_drains(
     assert "Traceback" not in program.log
 
 
+@pytest.mark.sqlite
 def test_ctrl_c_while_the_processes_start_causes_no_traceback(start_pool: Callable[..., Program]) -> None:
     program = start_pool(processes=2)
     program.wait_for("starts")
@@ -58,6 +60,7 @@ def test_ctrl_c_while_the_processes_start_causes_no_traceback(start_pool: Callab
     assert "Traceback" not in program.log
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(("processes", "number"), [(1, signal.SIGTERM), (2, signal.SIGINT)])
 def test_a_second_signal_gives_the_run_back_and_exits(
     store: DurableEngine,
@@ -138,6 +141,7 @@ thread = threading.Thread(target=run_workers, args=(engine,), kwargs=dict(pool, 
 """
 
 
+@pytest.mark.sampled(every=2)
 @THREADS_OR_PROCESSES
 def test_ctrl_c_in_an_application_that_handles_signals_gives_the_run_back(
     store: DurableEngine, start: Callable[..., Program], ledger: Ledger, processes: int
@@ -163,6 +167,7 @@ def test_a_program_that_exits_around_its_pool_gives_the_run_back(
     assert store.get_task(task).state == "pending"
 
 
+@pytest.mark.sampled(every=3)
 @THREADS_OR_PROCESSES
 @pytest.mark.parametrize("settles", [False, True], ids=["in handlers", "settling"])
 def test_a_pool_ends_though_the_store_stays_locked(

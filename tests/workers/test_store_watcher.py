@@ -73,6 +73,7 @@ engine.close()
 """
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     ("wait", "said"),
     [
