@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -111,7 +112,7 @@ def test_workers_drain_and_restart_with_the_new_code_and_survive_errors(tmp_path
         os.killpg(worker.process.pid, signal.SIGINT)
         (tmp_path / "second").touch()
         assert worker.end() == 0
-    assert [line[-1] for line in worker.output.splitlines() if line.startswith("ran")] == ["1", "2", "3"]
+    assert re.findall(r"ran version (\d)", worker.output) == ["1", "2", "3"]
     assert "changes detected" not in worker.output
 
 
