@@ -71,7 +71,10 @@ class Hooks:
         return nullcontext()
 
     def ended(self, ctx: Any, info: FullTaskInfo, error: BaseException | None, /) -> None:
-        """After the commit by which a worker has ended a task. `error` is why it has failed. A crash can lose this call."""
+        """After the commit by which a worker has ended a task. A crash can lose this call.
+
+        `error` is why it has failed. If that was in an earlier run, it is what the replay has raised, or else a `TaskFailed`.
+        """
 
 
 class HookLists:
@@ -100,6 +103,8 @@ class HookLists:
                 raise InvalidValue(
                     f"the hook {name} must be an ordinary function, also for async tasks. Remove its `async`."
                 )
+        if isgeneratorfunction(found.get("ended")):
+            raise InvalidValue("the hook ended surrounds nothing, so it must not yield. Remove its `yield`.")
         if any(each is hooks for each in self._added):
             return
         self._added.append(hooks)
@@ -128,9 +133,15 @@ class Around:
         """Enter hooks. Without `may_fail`, their exceptions are only logged."""
         for hook in hooks:
             try:
-                if (manager := hook(*args)) is not None:
-                    manager.__enter__()
-                    self._open.append(manager)
+                if (manager := hook(*args)) is None:
+                    continue
+                if not isinstance(manager, AbstractContextManager):
+                    raise InvalidValue(
+                        f"the hook {getattr(hook, '__qualname__', shown(hook))} must yield once or return a context manager, "
+                        f"not {type(manager).__name__}"
+                    )
+                manager.__enter__()
+                self._open.append(manager)
             except Exception:
                 if may_fail:
                     raise
@@ -145,11 +156,14 @@ class Around:
             try:
                 self._open.pop().__exit__(*seen)
             except BaseException as raised:
-                if raised is error:
-                    continue
                 if isinstance(raised, KeyboardInterrupt):
                     raise
-                logger.exception("a hook has failed after the call that it surrounds, whose outcome stands")
+                if raised is not error:
+                    logger.exception(
+                        "a hook has failed after the call that it surrounds, whose outcome stands"
+                    )
+            if seen[1] is not None:
+                seen[1].__traceback__ = seen[2]  # Without the frames of the hook.
 
 
 class AroundSpawn(Around):

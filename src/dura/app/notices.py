@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from dura.app.definition import Application
 from dura.app.task import Task
-from dura.errors import InvalidValue, NotStorable, shown
+from dura.checks import timeout_of
+from dura.errors import InvalidValue, Unfit, shown
 from dura.store.lifecycle.notices import NoticeKind
 
 
@@ -38,16 +39,21 @@ def rule_for(app: Application, kind: NoticeKind, task: Task[..., [Notice], Any])
     """What the store needs to spawn a task for each notice of a kind."""
     if not isinstance(task, Task) or task.definition.app is not app:
         raise InvalidValue(f"on_{kind} takes a task of {app!r}, not {shown(task)}. Make one with @app.task.")
+    sample, definition = Notice(kind=kind, task_id="", name="", queue=""), task.definition
+    unfit = f"on_{kind} needs a task that takes one argument, with its type: def {task.name}(notice: Notice)"
     try:
-        new = task.new((Notice(kind=kind, task_id="", name="", queue=""),), {})
-    except (TypeError, NotStorable) as error:
-        raise InvalidValue(
-            f"on_{kind} needs a task that takes one argument, with its type: def {task.name}(notice: Notice)"
-        ) from error
+        new = task.new((sample,), {})
+        [parameter] = json.loads(new.params)
+        arguments, _ = definition.parameters.load({parameter: asdict(sample)})
+    except (TypeError, Unfit) as error:
+        raise InvalidValue(unfit) from error
+    if arguments[0] != sample:  # Without the type, the function would get a dict.
+        raise InvalidValue(unfit)
     if new.idempotency_key or new.debounce_key or new.delay_seconds or new.not_before or new.meta:
         raise InvalidValue(
             f"on_{kind} spawns {task.name} at once for each notice, so it cannot have a key, a delay, meta or debouncing. "
             "Let it spawn another task that has them."
         )
-    [parameter] = json.loads(new.params)
+    if new.deadline_seconds != timeout_of(definition.deadline):
+        raise InvalidValue(f"on_{kind} takes no deadline from options(). Give it to @app.task(deadline=...).")
     return {"name": new.task_name, "parameter": parameter, "queue": new.queue, "priority": new.priority}

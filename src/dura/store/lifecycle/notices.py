@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
@@ -21,6 +21,8 @@ from dura.store.lifecycle.new_task import NewTask
 from dura.store.lifecycle.spawn import spawn
 
 NoticeKind = Literal["failure", "question"]
+
+_RULE: Final = {"name": str, "parameter": str, "queue": str, "priority": int}
 
 
 def changed_rules(connection: Connection, rules: Mapping[str, str | None]) -> dict[str, str | None]:
@@ -42,7 +44,8 @@ def report_failure(tx: Transaction, task_id: str, name: str, reason: str) -> Non
     """Spawn the notice for a task that has failed for a reason (JSON), if it has one."""
     if rule := _rule(tx, name, "failure"):
         why = _object(reason)
-        facts = {"error": why.get("type"), "message": why.get("message", reason), "step": why.get("step")}
+        text = decode(reason) if reason.startswith('"') else reason  # `fail_run` takes any JSON value.
+        facts = {"error": why.get("type"), "message": why.get("message", text), "step": why.get("step")}
         _spawn(tx, rule, task_id, "failure", {key: str(each) for key, each in facts.items() if each})
 
 
@@ -56,7 +59,7 @@ def report_question(tx: Transaction, task_id: str, name: str, step: str, questio
 
 def _rule(tx: Transaction, name: str, kind: NoticeKind) -> dict[str, Any] | None:
     rule = _object(state.get(tx.connection, StateNamespace.NOTICES, name)).get(kind)
-    is_whole = isinstance(rule, dict) and rule.keys() >= {"name", "parameter", "queue", "priority"}
+    is_whole = isinstance(rule, dict) and all(type(rule.get(key)) is each for key, each in _RULE.items())
     return rule if is_whole else None
 
 
