@@ -1,0 +1,259 @@
+"""OpenTelemetry: one trace from a request through a task's runs, steps and children. It needs the extra `opentelemetry`.
+
+The trace travels in the task's metadata, so it outlives processes. No span stays open while a task waits: each run has its own.
+"""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import time
+import traceback
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from opentelemetry import context, metrics, propagate, trace
+from opentelemetry.trace import Link, Span, SpanKind, StatusCode
+
+from dura import (
+    AsyncContext,
+    Context,
+    FullTaskInfo,
+    RetryAfter,
+    Spawning,
+    StepFailed,
+    StepInfo,
+    current_context,
+)
+from dura.redaction import Redaction
+
+_PREFIX: Final = "otel."
+"""What the keys of metadata begin with that hold the fields of the propagators."""
+
+_MOST_KEYS: Final = 32
+_LONGEST_VALUE: Final = 2000
+
+_RUN: Final = context.create_key("dura.run")
+"""In OpenTelemetry's context: the span of the run that the code belongs to. In `ctx.locals`: the context of that span."""
+
+_BUCKETS: Final = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
+"""Seconds, as the conventions advise. The default buckets are meant for milliseconds."""
+
+
+class Tracing:
+    """Hooks that record spans and metrics: `app.hook(Tracing())`, both in programs that spawn and in workers.
+
+    Args:
+        tracer_provider: By default the global one, which may be set later.
+        meter_provider: The same for metrics.
+    """
+
+    def __init__(
+        self,
+        *,
+        tracer_provider: trace.TracerProvider | None = None,
+        meter_provider: metrics.MeterProvider | None = None,
+    ) -> None:
+        self._provider = tracer_provider
+        self._tracer = trace.get_tracer("dura", tracer_provider=tracer_provider)
+        self._redaction = Redaction.from_environment()
+        meter = metrics.get_meter("dura", meter_provider=meter_provider)
+        self._counters = {
+            "send": meter.create_counter("messaging.client.sent.messages", "{message}", "Tasks spawned"),
+            "process": meter.create_counter("messaging.client.consumed.messages", "{message}", "Runs begun"),
+        }
+        self._durations = {
+            operation: meter.create_histogram(name, "s", text, explicit_bucket_boundaries_advisory=_BUCKETS)
+            for operation, name, text in (
+                ("send", "messaging.client.operation.duration", "Duration of a spawn"),
+                ("process", "messaging.process.duration", "Duration of a run"),
+            )
+        }
+
+    @contextmanager
+    def spawning(self, spawn: Spawning) -> Iterator[None]:
+        """Record `send QUEUE`, and store its context in the metadata of the new tasks."""
+        ctx, labels = current_context(), _labels("send", spawn.name, spawn.queue)
+        parent = context.get_current() if ctx is None else _within_run(ctx)
+        if ctx is None and not trace.get_current_span().get_span_context().is_valid:
+            parent = _extract(
+                spawn.meta, parent
+            )  # For `ctx.spawn` on a thread that the function has started.
+        batch = {} if spawn.count == 1 else {"messaging.batch.message_count": spawn.count}
+        span = self._tracer.start_span(f"send {spawn.queue}", parent, SpanKind.PRODUCER, {**labels, **batch})
+        with self._measured(labels, spawn.count), self._current(span, parent):
+            _inject(spawn.meta)
+            yield
+            if spawn.task_id is not None:
+                span.set_attribute("messaging.message.id", spawn.task_id)
+
+    @contextmanager
+    def running(self, ctx: Context | AsyncContext) -> Iterator[None]:
+        """Record `process QUEUE`, below the spawn."""
+        parent, labels = _extract(ctx.meta), _labels("process", ctx.name, ctx.queue)
+        span = self._below_spawn(ctx, parent, f"process {ctx.queue}", SpanKind.CONSUMER, labels)
+        with self._measured(labels, 1), self._current(span, context.set_value(_RUN, span, parent)):
+            ctx.locals[_RUN] = context.get_current()
+            yield
+
+    @contextmanager
+    def stepping(self, ctx: Context | AsyncContext, step: StepInfo) -> Iterator[None]:
+        """Record `step NAME`, below the run."""
+        parent = _within_run(ctx)
+        attributes: dict[str, str | int] = {
+            "dura.task.name": ctx.name,
+            "dura.task.id": ctx.task_id,
+            "dura.step.name": step.name,
+            "dura.step.attempt": step.attempt,
+        }
+        with self._current(
+            self._tracer.start_span(f"step {step.name}", parent, attributes=attributes), parent
+        ):
+            yield
+
+    def ended(self, ctx: Context | AsyncContext, info: FullTaskInfo, _error: BaseException | None, /) -> None:
+        """Record `fail QUEUE` for a task that has failed for good. Some such failures, like a deadline, are raised in no run."""
+        if info.state == "failed":
+            labels = _labels("fail", ctx.name, ctx.queue) | {"messaging.operation.type": "settle"}
+            span = self._below_spawn(ctx, _extract(ctx.meta), f"fail {ctx.queue}", SpanKind.CLIENT, labels)
+            last = info.runs[-1]
+            span.set_attribute("error.type", (last.error_class or "_OTHER").removeprefix("builtins."))
+            span.set_status(StatusCode.ERROR, self._redaction.text(last.error_message or ""))
+            span.end()
+
+    def _below_spawn(
+        self,
+        ctx: Context | AsyncContext,
+        parent: context.Context,
+        name: str,
+        kind: SpanKind,
+        labels: dict[str, str],
+    ) -> Span:
+        facts: dict[str, str | int] = {
+            "messaging.message.id": ctx.task_id,
+            "dura.task.id": ctx.task_id,
+            "dura.task.attempt": ctx.attempt,
+        }
+        spawn = trace.get_current_span(parent).get_span_context()
+        if spawn.is_valid:
+            return self._tracer.start_span(name, parent, kind, {**labels, **facts}, [Link(spawn)])
+        # A made-up parent would be missing from the trace, and would take the decision away from the sampler.
+        tracer = trace.get_tracer("dura", tracer_provider=self._provider)
+        if hasattr(tracer, "id_generator"):
+            tracer = copy.copy(tracer)
+            tracer.id_generator = _IdsOfTask(ctx.task_id, tracer.id_generator)
+        return tracer.start_span(name, parent, kind, {**labels, **facts})
+
+    @contextmanager
+    def _current(self, span: Span, parent: context.Context) -> Iterator[None]:
+        """Make a span the current one for a block, and end it."""
+        token = context.attach(trace.set_span_in_context(span, parent))
+        try:
+            yield
+        except Exception as error:
+            if span.is_recording() and not isinstance(error, RetryAfter):
+                self._record(span, error)
+            raise
+        finally:
+            context.detach(token)
+            span.end()
+
+    def _record(self, span: Span, error: Exception) -> None:
+        message = self._redaction.text(_message(error))
+        span.set_attribute("error.type", _class_name(error))
+        span.set_status(StatusCode.ERROR, message)
+        if not isinstance(error, StepFailed):  # The step's own span has the exception.
+            stack = self._redaction.text("".join(traceback.format_exception(error)))
+            span.add_event(
+                "exception",
+                {
+                    "exception.type": _class_name(error),
+                    "exception.message": message,
+                    "exception.stacktrace": stack,
+                },
+            )
+
+    @contextmanager
+    def _measured(self, labels: dict[str, str], count: int) -> Iterator[None]:
+        operation, began = labels["messaging.operation.name"], time.perf_counter()
+        try:
+            yield
+        except Exception as error:
+            if not isinstance(error, RetryAfter):
+                labels = labels | {"error.type": _class_name(error)}
+            raise
+        finally:
+            self._counters[operation].add(count, labels)
+            self._durations[operation].record(time.perf_counter() - began, labels)
+
+
+class _IdsOfTask:
+    """An id generator of the SDK that gives all runs of a task the same trace, in any process."""
+
+    def __init__(self, task_id: str, generator: Any) -> None:
+        self._task_id, self._generator = task_id, generator
+
+    def generate_trace_id(self) -> int:
+        # Samplers need evenly spread bits, which a task's id does not have.
+        return int.from_bytes(hashlib.sha256(self._task_id.encode()).digest()[:16])
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._generator, name)
+
+
+def _labels(operation: str, task: str, queue: str) -> dict[str, str]:
+    """The attributes that spans share with metrics."""
+    return {
+        "messaging.system": "dura",
+        "messaging.operation.name": operation,
+        "messaging.operation.type": operation,
+        "messaging.destination.name": queue,
+        "dura.task.name": task,
+    }
+
+
+def _within_run(ctx: Context | AsyncContext) -> context.Context:
+    """The current context; that of the run on a thread that has not inherited it."""
+    of_run = ctx.locals.get(_RUN)
+    if of_run is None or context.get_value(_RUN) is context.get_value(_RUN, of_run):
+        return context.get_current()
+    return of_run  # type: ignore[no-any-return]
+
+
+def _inject(meta: dict[str, str]) -> None:
+    """Replace the inherited fields. What does not fit is left out, baggage first: tracing must not fail a spawn."""
+    for key in [key for key in meta if key.startswith(_PREFIX)]:
+        del meta[key]
+    fields: dict[str, str] = {}
+    propagate.inject(fields)
+    if "baggage" in fields:
+        fields["baggage"] = _whole_entries(fields.pop("baggage"))
+    for name, value in fields.items():
+        if 0 < len(value) <= _LONGEST_VALUE and len(meta) < _MOST_KEYS:
+            meta[_PREFIX + name] = value
+
+
+def _whole_entries(baggage: str) -> str:
+    """The entries that fit into one value."""
+    kept = ""
+    for entry in baggage.split(","):
+        if len(longer := f"{kept},{entry}" if kept else entry) <= _LONGEST_VALUE:
+            kept = longer
+    return kept
+
+
+def _extract(meta: Mapping[str, str], into: context.Context | None = None) -> context.Context:
+    fields = {key.removeprefix(_PREFIX): value for key, value in meta.items() if key.startswith(_PREFIX)}
+    return propagate.extract(fields, into or context.Context())
+
+
+def _class_name(error: BaseException) -> str:
+    return f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
+
+
+def _message(error: BaseException) -> str:
+    try:
+        return str(error)
+    except Exception:  # noqa: BLE001 - the exception's class is the application's
+        return ""

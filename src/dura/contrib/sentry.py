@@ -1,0 +1,113 @@
+"""Sentry: one event for each task that fails for good. It needs the extra `sentry`."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any, Final
+
+import sentry_sdk
+from sentry_sdk.scope import Scope, use_isolation_scope, use_scope
+from sentry_sdk.types import Event
+from sentry_sdk.utils import event_from_exception
+
+from dura import AsyncContext, AttemptInfo, Context, FullTaskInfo, StepFailed, TaskFailed
+from dura.redaction import Redaction
+
+_MECHANISM: Final = {"type": "dura", "handled": False}
+
+_FRAME: Final = re.compile(r'^[ |]+File "(.+)", line (\d+), in (.+)$', re.MULTILINE)
+
+
+class Sentry:
+    """Hooks that report failed tasks, and give each run scopes of its own: `app.hook(Sentry())`."""
+
+    def __init__(self) -> None:
+        # Runs start from these, not from those of their thread, which inherits from the run that happened to start it.
+        self._isolation, self._current = sentry_sdk.get_isolation_scope(), sentry_sdk.get_current_scope()
+        self._redaction = Redaction.from_environment()
+        _ignore_logged_failures()
+
+    @contextmanager
+    def running(self, ctx: Context | AsyncContext) -> Iterator[None]:
+        """Keep the tags and breadcrumbs of a run apart from those of others."""
+        if Sentry not in ctx.locals:
+            ctx.locals[Sentry] = self._new_scopes(ctx)
+        isolation, current = ctx.locals[Sentry]
+        with use_isolation_scope(isolation), use_scope(current):
+            yield
+
+    def ended(self, ctx: Context | AsyncContext, info: FullTaskInfo, error: BaseException | None) -> None:
+        """Send the exception of a failed task; for a failed step, that of the step's function."""
+        if error is None:
+            return
+        with self.running(ctx):
+            if isinstance(error, StepFailed):
+                sentry_sdk.set_tag("dura.step.name", error.step)
+                error = error.__cause__
+            if error is None or (isinstance(error, TaskFailed) and error.task_id == info.task_id):
+                sentry_sdk.capture_event(_stored_failure(info.runs[-1]))
+            else:
+                sentry_sdk.capture_event(*event_from_exception(error, mechanism=dict(_MECHANISM)))
+
+    def _new_scopes(self, ctx: Context | AsyncContext) -> tuple[Scope, Scope]:
+        isolation, current = self._isolation.fork(), self._current.fork()
+        isolation.clear_breadcrumbs()
+        isolation.set_new_propagation_context()
+        current.set_new_propagation_context()
+        current.set_transaction_name(ctx.name, "task")
+        for key, value in ctx.meta.items():
+            if not key.startswith("otel.") and not self._redaction.hides(key):
+                isolation.set_tag(key, self._redaction.text(value))
+        isolation.set_tags(
+            {"dura.task.name": ctx.name, "dura.task.queue": ctx.queue, "dura.task.id": ctx.task_id}
+        )
+        isolation.add_event_processor(self._without_secrets)
+        return isolation, current
+
+    def _without_secrets(self, event: Event, _: object) -> Event:
+        for exception in event.get("exception", {}).get("values", []):
+            exception["value"] = self._redaction.text(exception.get("value") or "")
+            for frame in exception.get("stacktrace", {}).get("frames", []):
+                variables = frame.pop("vars", None)
+                # The variables of dura's own frames hold arguments without the names by which secrets are found.
+                if variables and not (frame.get("module") or "").startswith("dura."):
+                    frame["vars"] = json.loads(self._redaction.json(json.dumps(variables, default=str)))
+        return event
+
+
+def _stored_failure(attempt: AttemptInfo) -> Event:
+    """The event for an exception of an earlier run, perhaps in another process: undo steps have run since, for example."""
+    *causes, trace = (attempt.traceback or "").split("\nThe above exception was the direct cause of")
+    if causes and f"\n{StepFailed.__module__}.{StepFailed.__name__}: " in trace:
+        trace = causes[-1]
+    frames = [
+        {"filename": path, "abs_path": path, "lineno": int(line), "function": function}
+        for path, line, function in _FRAME.findall(trace.rpartition("Traceback (most recent call last):")[2])
+    ]
+    module, _, name = (attempt.error_class or "").removeprefix("builtins.").rpartition(".")
+    exception = {
+        "module": module or None,
+        "type": name,
+        "value": attempt.error_message,
+        "mechanism": dict(_MECHANISM),
+    }
+    if frames:
+        exception["stacktrace"] = {"frames": frames}
+    return {"level": "error", "exception": {"values": [exception]}}
+
+
+@cache
+def _ignore_logged_failures() -> None:
+    """Drop the events that a `LoggingIntegration` makes of the same failures. Other errors in dura's log still count."""
+
+    def unless_logged_failure(event: Event, _: Any) -> Event | None:
+        message = str(event.get("logentry", {}).get("formatted"))
+        return None if event.get("logger") == "dura.app" and " failed for good: " in message else event
+
+    # An error processor runs before Sentry notes an exception as sent, but only for records that have one.
+    sentry_sdk.get_global_scope().add_error_processor(unless_logged_failure)
+    sentry_sdk.get_global_scope().add_event_processor(unless_logged_failure)

@@ -1,0 +1,249 @@
+"""What the real SDK of Sentry would send about tasks."""
+
+from __future__ import annotations
+
+import json
+import logging
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import sentry_sdk
+from sentry_sdk.envelope import Envelope
+from sentry_sdk.integrations.dedupe import DedupeIntegration
+from sentry_sdk.integrations.logging import LoggingIntegration
+from sentry_sdk.integrations.threading import ThreadingIntegration
+
+from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step
+from dura.contrib.sentry import Sentry
+from dura.testing import Sandbox
+from support.kinds import both_kinds, task_of
+from support.sandboxes import sandbox_on
+from support.waiting import wait_until
+
+SECRET = "hunter2"
+
+
+class Outbox(sentry_sdk.Transport):
+    """Keeps events instead of sending them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.events: list[Any] = []
+
+    def capture_envelope(self, envelope: Envelope) -> None:
+        self.events += filter(None, [envelope.get_event()])
+
+
+class DeclinedError(Exception):
+    pass
+
+
+@pytest.fixture(scope="module", autouse=True)
+def unpatched() -> Iterator[None]:
+    """The SDK replaces these methods for good."""
+    with pytest.MonkeyPatch.context() as patch:
+        for owner, name in (
+            (threading.Thread, "start"),
+            (ThreadPoolExecutor, "submit"),
+            (logging.Logger, "callHandlers"),
+        ):
+            patch.setattr(owner, name, getattr(owner, name))
+        yield
+
+
+@pytest.fixture
+def events(request: pytest.FixtureRequest) -> Iterator[list[Any]]:
+    """With a client that also makes events of logged errors."""
+    client = sentry_sdk.Client(
+        transport=(outbox := Outbox()),
+        default_integrations=False,
+        integrations=[DedupeIntegration(), ThreadingIntegration(), LoggingIntegration(None, logging.ERROR)],
+        data_collection=getattr(request, "param", {}),
+        release="test",
+    )
+    sentry_sdk.get_global_scope().set_client(client)
+    with sentry_sdk.isolation_scope():
+        yield outbox.events
+    sentry_sdk.get_global_scope().set_client(None)
+    client.close()
+
+
+@pytest.fixture
+def sandbox() -> Iterator[Sandbox]:
+    with sandbox_on(None) as sandbox:
+        yield sandbox
+
+
+@pytest.fixture
+def app(sandbox: Sandbox, events: list[Any]) -> Dura:
+    app = Dura("app.db")
+    app.hook(Sentry())
+    return app
+
+
+def charge() -> None:
+    raise DeclinedError("no funds")
+
+
+def summary(event: Any) -> tuple[str, str, str | None]:
+    """The class and the text of the exception, and the function that has raised it."""
+    exception = event["exception"]["values"][-1]
+    frames = exception.get("stacktrace", {}).get("frames", [{}])
+    return exception["type"], exception["value"], frames[-1].get("function")
+
+
+@both_kinds
+@pytest.mark.parametrize("undoes", [False, True])
+@pytest.mark.parametrize("in_step", [False, True])
+def test_final_failure_is_one_event_with_the_real_exception(
+    app: Dura, sandbox: Sandbox, events: list[Any], kind: str, undoes: bool, in_step: bool
+) -> None:
+    @task_of(app, kind, attempts=2, queue="orders")
+    async def order(ctx: AsyncContext) -> None:
+        if undoes:
+            ctx.on_failure("refund", str)
+        await ctx.sleep("nap", 1)
+        await ctx.step(Step("charge", attempts=2), charge) if in_step else charge()
+
+    handle = order.options(meta={"tenant": "acme", "otel.baggage": "user=ann"}).spawn()
+    sandbox.advance(hours=1)
+    [event] = events
+    assert summary(event) == ("DeclinedError", "no funds", "charge")
+    assert (event["transaction"], event["exception"]["values"][-1]["module"]) == ("order", __name__)
+    tags = {
+        "dura.task.name": "order",
+        "dura.task.queue": "orders",
+        "dura.task.id": handle.task_id,
+        "tenant": "acme",
+    }
+    assert event["tags"] == tags | ({"dura.step.name": "charge"} if in_step else {})
+
+
+@both_kinds
+def test_retries_pauses_waits_and_cancellations_send_nothing(
+    app: Dura, sandbox: Sandbox, events: list[Any], kind: str
+) -> None:
+    errors = [OSError(), RetryAfter(1)]
+
+    def call() -> None:
+        if errors:
+            raise errors.pop()
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", str)
+        await ctx.step("call", call)
+        await ctx.wait_for_event("never")
+
+    handle = job.spawn()
+    sandbox.advance(hours=1)
+    handle.cancel()
+    sandbox.drain()
+    assert (handle.status(), errors, events) == ("cancelled", [], [])
+
+
+def test_failed_undo_step_and_missed_deadline_are_one_event_each(
+    app: Dura, sandbox: Sandbox, events: list[Any]
+) -> None:
+    @app.task
+    def stuck(ctx: Context) -> None:
+        ctx.on_failure("refund", charge)
+        raise GiveUp("no")
+
+    @app.task(deadline="2h")
+    def late(ctx: Context) -> None:
+        ctx.on_failure("refund", str)
+        ctx.sleep("nap", "1d")
+
+    stuck.spawn()
+    late.spawn()
+    sandbox.advance(hours=2)
+    assert [(summary(event)[0], event["tags"].get("dura.step.name")) for event in events] == [
+        ("DeclinedError", "refund"),
+        ("DeadlineExceeded", None),
+    ]
+
+
+@both_kinds
+def test_tags_and_breadcrumbs_stay_in_their_run(
+    app: Dura, sandbox: Sandbox, events: list[Any], kind: str
+) -> None:
+    def call(name: str) -> None:
+        sentry_sdk.set_tag(name, "yes")
+        sentry_sdk.add_breadcrumb(message=name, category="shop")
+        raise GiveUp(name)
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext, name: str) -> None:
+        await ctx.step("call", call, name)
+
+    sentry_sdk.set_tag("region", "eu")
+    sentry_sdk.add_breadcrumb(message="start", category="shop")
+    job.spawn("a")
+    job.spawn("b")
+    sandbox.drain()
+    sentry_sdk.capture_message("outside")
+    assert [[tag for tag in event["tags"] if "." not in tag] for event in events] == [
+        ["region", "a"], ["region", "b"], ["region"],
+    ]  # fmt: skip
+    crumbs = [
+        [each["message"] for each in event["breadcrumbs"]["values"] if each["category"] == "shop"]
+        for event in events
+    ]
+    assert crumbs == [["a"], ["b"], ["start"]]
+    assert len({event["contexts"]["trace"]["trace_id"] for event in events}) == 3
+
+
+def test_worker_that_replaces_a_hanging_one_has_none_of_its_tags(app: Dura, events: list[Any]) -> None:
+    released = threading.Event()
+
+    @app.task(priority=1)
+    def hanging(ctx: Context) -> None:
+        ctx.step(Step("slow", attempts=1, timeout=0.05), released.wait, 60)
+
+    hanging.options(meta={"tenant": "acme"}).spawn()
+    app.task(attempts=1)(charge).spawn()
+    with app.workers(1):
+        try:
+            wait_until(lambda: len(events) >= 2)
+        finally:
+            released.set()
+    assert {summary(event)[0]: event["tags"].get("tenant") for event in events} == {
+        "StepTimeout": "acme",
+        "DeclinedError": None,
+    }
+
+
+@pytest.mark.parametrize(
+    ("events", "has_arguments"), [({}, True), ({"stack_frame_variables": False}, False)], indirect=["events"]
+)
+def test_secrets_are_not_sent_and_arguments_only_as_local_variables(
+    app: Dura, sandbox: Sandbox, events: list[Any], has_arguments: bool
+) -> None:
+    @app.task(attempts=1)
+    def login(user: str, password: str) -> None:
+        raise OSError(f"cannot open postgres://app:{password}@db/shop")
+
+    login.options(meta={"api_key": SECRET}).spawn("love" + "lace", SECRET)
+    sandbox.drain()
+    [event] = events
+    assert SECRET not in json.dumps(event)
+    assert ("lovelace" in json.dumps(event)) == has_arguments
+
+
+def test_other_errors_in_the_log_are_still_events(app: Dura, events: list[Any]) -> None:
+    app.hook(SimpleNamespace(ended=lambda *_: charge()))
+    app.task(name="job")(lambda: None).spawn().result()
+    assert [summary(event)[0] for event in events] == ["DeclinedError"]
+
+
+def test_tasks_run_if_sentry_is_not_set_up(sandbox: Sandbox, caplog: pytest.LogCaptureFixture) -> None:
+    app = Dura("app.db")
+    app.hook(Sentry())
+    handle = app.task(attempts=1)(charge).spawn()
+    sandbox.drain()
+    assert (handle.status(), len(caplog.records)) == ("failed", 1)
