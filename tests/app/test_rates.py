@@ -6,7 +6,18 @@ from datetime import timedelta
 
 import pytest
 
-from dura import AsyncContext, Context, InvalidValue, Limit, Rate, Step, TaskFailed, Transaction
+from dura import (
+    AsyncContext,
+    Context,
+    Dura,
+    InvalidValue,
+    Limit,
+    Rate,
+    RetryAfter,
+    Step,
+    TaskFailed,
+    Transaction,
+)
 
 TEN_A_SECOND = Rate("api", 10, per=1)
 
@@ -34,23 +45,32 @@ def busiest(times, period, costs=None):
 
 
 @pytest.fixture(params=["task", "async task", "step", "async step"])
-def fetch(request, app, call):
-    """A task that calls once under the rate."""
+def deploy(request, sandbox, call):
+    """Makes a task that calls once under a rate, in place of its former version."""
 
-    def plain(page: int) -> None:
-        call()
+    def deploy(rate):
+        def plain(page: int) -> None:
+            call()
 
-    async def plain_async(page: int) -> None:
-        call()
+        async def plain_async(page: int) -> None:
+            call()
 
-    def with_step(ctx: Context, page: int) -> None:
-        ctx.step(Step("get", rate=TEN_A_SECOND), call)
+        def step(ctx: Context, page: int) -> None:
+            ctx.step(Step("get", rate=rate), call)
 
-    async def with_async_step(ctx: AsyncContext, page: int) -> None:
-        await ctx.step(Step("get", rate=TEN_A_SECOND), call)
+        async def step_async(ctx: AsyncContext, page: int) -> None:
+            await ctx.step(Step("get", rate=rate), call)
 
-    function = {"task": plain, "async task": plain_async, "step": with_step, "async step": with_async_step}
-    return app.task(rate=None if "step" in request.param else TEN_A_SECOND)(function[request.param])
+        function = {"task": plain, "async task": plain_async, "step": step, "async step": step_async}
+        sandbox.add(app := Dura("app.db"))
+        return app.task(name="fetch", rate=None if "step" in request.param else rate)(function[request.param])
+
+    return deploy
+
+
+@pytest.fixture
+def fetch(deploy):
+    return deploy(TEN_A_SECOND)
 
 
 def test_the_rate_is_kept_and_used_with_two_runs_per_task_and_no_failure(sandbox, fetch, calls):
@@ -92,6 +112,18 @@ def test_each_key_has_a_rate_of_its_own_which_tasks_and_steps_share(sandbox, app
     assert [each.status() for each in handles] == ["completed", "completed", "sleeping", "completed"]
     sandbox.advance(seconds=1)
     assert calls == [0, 0, 0, 60.5]
+
+
+@pytest.mark.parametrize("url", [random.Random(1).randbytes(4000).hex(), "a\0"], ids=["long", "nul"])
+def test_any_argument_can_be_a_key(sandbox, app, call, calls, url):
+    @app.task(rate=Rate("{url}", 1, per=10))
+    def fetch(url: str) -> None:
+        call()
+
+    for end in "aab":
+        fetch.spawn(url + end)
+    sandbox.advance(seconds=11)
+    assert calls == [0, 0, 10.25]
 
 
 def test_each_attempt_pays_and_a_stored_result_does_not(sandbox, app, call, calls):
@@ -160,16 +192,100 @@ def test_parallel_steps_take_turns(sandbox, app, call, calls):
     assert (len(calls), busiest(calls, 1)) == (25, 10)
 
 
-def test_cancelled_tasks_give_up_their_turns(sandbox, app, call, calls):
-    fetch = app.task(name="fetch", rate=Rate("api", 1, per=10))(lambda: call())
-    handles = [fetch.spawn() for _ in range(20)]
+def test_the_turns_of_cancelled_tasks_go_to_those_behind_them(sandbox, fetch, calls):
+    handles = [fetch.spawn(page) for page in range(40)]
     sandbox.drain()
-    for handle in handles[1:-1]:
+    for handle in handles[10:-1]:
         handle.cancel()
-    sandbox.advance(seconds=11)
-    assert fetch.spawn().result() is None  # Although the last one still has its late turn.
-    sandbox.advance(seconds=200)
-    assert len(calls) == 3
+    for page in range(10):
+        fetch.spawn(page)
+    sandbox.advance(seconds=2.2)
+    assert (len(calls), busiest(calls, 1)) == (21, 10)
+
+
+def test_tasks_that_wait_get_the_higher_rate_of_a_deploy(sandbox, deploy, calls):
+    slow = deploy(Rate("api", 1, per=3600))
+    for page in range(40):
+        slow.spawn(page)
+    sandbox.drain()
+    deploy(TEN_A_SECOND).spawn(40)
+    runs = sandbox.advance(seconds=5.5)
+    assert (len(calls), busiest(calls, 1)) == (41, 10)
+    assert runs < 1.5 * 41
+
+
+def test_tasks_that_wait_keep_the_lower_rate_of_a_deploy(sandbox, deploy, calls):
+    fast = deploy(TEN_A_SECOND)
+    for page in range(20):
+        fast.spawn(page)
+    sandbox.drain()
+    deploy(Rate("api", 2, per=1))
+    sandbox.advance(seconds=8)
+    assert (len(calls), busiest(calls[9:], 1)) == (20, 2)
+
+
+def test_waking_a_task_lets_it_ask_again_and_never_exceeds_the_rate(sandbox, app, deploy, calls):
+    fetch = deploy(Rate("api", 1, per=3600))
+    _, second, third = (fetch.spawn(page) for page in range(3))
+    sandbox.drain()
+    app.engine.wake_task(second.task_id)
+    sandbox.drain()
+    assert calls == [0]
+    deploy(None)
+    app.engine.wake_task(third.task_id)
+    sandbox.drain()
+    assert (third.status(), calls) == ("completed", [0, 0])
+
+
+def test_a_paused_queue_does_not_hold_up_others_nor_start_all_at_once(sandbox, app, fetch, calls):
+    for page in range(25):
+        fetch.options(queue="bulk").spawn(page)
+    sandbox.drain()
+    app.engine.pause_queue("bulk")
+    sandbox.advance(seconds=60)
+    fetch.spawn(25)
+    sandbox.drain()
+    assert calls[10:] == [60]
+    app.engine.resume_queue("bulk")
+    sandbox.advance(seconds=2)
+    assert (len(calls), busiest(calls, 1)) == (26, 10)
+
+
+def test_requeued_tasks_keep_the_rate(sandbox, app, fetch, calls):
+    handles = [fetch.spawn(page) for page in range(25)]
+    sandbox.drain()
+    for handle in handles[10:]:
+        handle.cancel()
+        sandbox.drain()
+        app.engine.requeue_task(handle.task_id)
+    sandbox.advance(seconds=3)
+    assert (len(calls), busiest(calls, 1)) == (25, 10)
+
+
+def test_a_replay_that_checks_a_task_does_not_pay(sandbox, deploy, calls):
+    fetch = deploy(Rate("api", 1, per=3600))
+    assert [sandbox.check_replay(fetch, page).status() for page in range(2)] == ["completed"] * 2
+    assert calls == [0, 3600.5]
+
+
+def test_checking_a_task_with_a_rate_pays_once(sandbox, app, call, calls):
+    @app.task(rate=Rate("api", 1, per=3600))
+    def fetch(ctx: Context) -> None:
+        ctx.step("get", call)
+
+    assert [sandbox.check_replay(fetch).status() for _ in range(2)] == ["completed"] * 2
+    assert calls == [0, 3600.5]
+
+
+def test_waiting_for_a_turn_is_no_part_of_the_timeout_of_a_step(sandbox, app, call, calls):
+    @app.task
+    def fetch(ctx: Context) -> None:
+        ctx.step(Step("get", attempts=1, timeout=600, rate=Rate("api", 1, per=3600)), call)
+
+    fetch.spawn()
+    fetch.spawn()
+    sandbox.advance(hours=2)
+    assert calls == [0, 3600.5]
 
 
 def test_a_step_that_loses_a_race_gives_up_its_turn(sandbox, app, call, calls):
@@ -202,6 +318,37 @@ def test_a_task_that_ends_while_it_waits_has_nothing_to_undo(sandbox, app, done)
     with pytest.raises(TaskFailed, match="DeadlineExceeded"):
         late.result()
     assert (cancelled.status(), done) == ("cancelled", [])
+
+
+def test_a_task_that_has_begun_and_waits_again_is_undone(sandbox, app, done):
+    def book() -> None:
+        raise RetryAfter(1)
+
+    @app.task(rate=Rate("api", 1, per=3600))
+    def order(ctx: Context) -> None:
+        ctx.on_failure("release", done.append, "released")
+        ctx.step("book", book)
+
+    handle, began = order.spawn(), sandbox.now
+    sandbox.advance(seconds=2)
+    assert handle.info().started_at == began
+    handle.cancel()
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["released"])
+
+
+def test_each_round_of_a_task_that_restarts_pays(sandbox, app, call, calls, done):
+    @app.task(rate=Rate("api", 1, per=100))
+    def watch(ctx: Context, number: int) -> None:
+        ctx.on_failure("release", done.append, number)
+        ctx.step("get", call)
+        ctx.restart(number + 1)
+
+    handle = watch.spawn(0)
+    sandbox.advance(seconds=250)
+    handle.cancel()
+    sandbox.drain()
+    assert (calls, handle.status(), done) == ([0, 100.5, 201], "cancelled", [])
 
 
 def test_a_task_spawned_by_its_name_has_the_rate_and_the_limit(sandbox, app, call, calls):

@@ -16,6 +16,9 @@ _LONGEST_SECONDS: Final = 366 * 86_400.0
 _MOST_CALLS: Final = 10**12
 """In one period. The sum of all costs has to fit into 64 bits."""
 
+_LONGEST_KEY: Final = 400
+"""Characters. PostgreSQL cannot index every key, and a rate's key is only stored when the task runs, too late to refuse it."""
+
 _QUIET_PERIODS: Final = 10
 """How many of its quiet periods a debounced task waits at most, by default."""
 
@@ -63,6 +66,10 @@ class Rate:
 
     def demand(self, key: str, cost: int = 1) -> Demand:
         """What a call with this key needs of the store."""
+        if len(key) > _LONGEST_KEY or "\0" in key:
+            from hashlib import sha256  # Takes long to load.
+
+            key = key[:100].replace("\0", "") + "…" + sha256(key.encode()).hexdigest()
         return Demand(key, self.count, seconds_of(self.per, "per"), cost)
 
 
@@ -70,7 +77,8 @@ class Rate:
 class Debounce:
     """Lets one task stand for a burst of spawns: `@app.task(debounce=Debounce("index:{page}", 30, at_most=300))`.
 
-    Until the task begins, each spawn with its key replaces its arguments and moves its start. After that, a spawn makes a new task.
+    Until the task begins, each spawn with its key replaces its arguments and moves its start and its deadline. After that, a
+    spawn makes a new task.
 
     Args:
         key: A format string that may name parameters of the task's function.

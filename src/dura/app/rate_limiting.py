@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
@@ -20,6 +21,9 @@ from dura.store.operations.rates import Demand, Turn
 _PATIENCE: Final = 0.05
 """Seconds for which a thread waits for a slot itself, since parking the run would not be more exact."""
 
+is_free: Final[ContextVar[Callable[[str], bool]]] = ContextVar("dura_is_free", default=lambda _: False)
+"""Whether a step, or with `RATE_STEP` the task, need not pay in this run. `dura.testing` sets it for the replays that it adds."""
+
 
 def admit_task(run: TaskRun, demand: Demand) -> None:
     """Let a task's function begin. One that resumes, with steps or waits behind it, has paid before.
@@ -29,8 +33,10 @@ def admit_task(run: TaskRun, demand: Demand) -> None:
     """
     history = run.memory.history
     history.waits.pop(RATE_STEP, None)
-    if not (history.outcomes or history.waits):
-        turn = _take(run, demand, partial(rates.start_or_park, holder=run.store.holder, demand=demand))
+    if not (history.outcomes or history.waits or is_free.get()(RATE_STEP)):
+        has_begun = history.owed is not None or not run.memory.is_empty()
+        start = partial(rates.start_or_park, holder=run.store.holder, demand=demand, has_begun=has_begun)
+        turn = _take(run, demand, start)
         if turn.position is None:
             run.claim.ended = True
             raise run.stop()
@@ -38,6 +44,8 @@ def admit_task(run: TaskRun, demand: Demand) -> None:
 
 def admit_step(run: TaskRun, step: str, demand: Demand) -> Wait | None:
     """Let a step's function be called now, or return the wait for its turn."""
+    if is_free.get()(step):
+        return None
     database, turn = run.engine.database, None
     if step in run.memory.history.waits:  # It may be one of many that wait, and a read is cheaper.
         find = partial(rates.waiting_turn, task_id=run.task_id, step=step, event=demand.event)

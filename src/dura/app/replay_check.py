@@ -22,10 +22,12 @@ from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from dura.app.attempt import current_attempt
+from dura.app.rate_limiting import is_free
 from dura.app.run import current_run
 from dura.app.steps import StepCall, Undo, watching_calls
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
+from dura.reserved import RATE_STEP
 from dura.store.core.settlement import Settlement
 from dura.values import as_json
 
@@ -100,6 +102,7 @@ class ReplayCheck:
         self._events, self._lines, self._step_at, self._thread = [], [], 0.0, get_ident()
         self._own_file = getattr(getattr(unwrap(function), "__code__", None), "co_filename", "")
         tracer, profiler, reset = sys.gettrace(), sys.getprofile(), watching_calls.set(self._note_call)
+        paying = is_free.set(self._is_free)
         sys.settrace(self._trace)
         sys.setprofile(self._profile)
         try:
@@ -108,6 +111,7 @@ class ReplayCheck:
             sys.settrace(tracer)
             sys.setprofile(profiler)
             watching_calls.reset(reset)
+            is_free.reset(paying)
         has_returned = settlement is not None and settlement.result is not None
         if settlement is not None and has_returned:
             self._events.append(_Event("returned", json.loads(settlement.result or ""), self._lines))
@@ -117,6 +121,10 @@ class ReplayCheck:
             self._ends -= 1
             return Settlement.of(task, interrupted=True)
         return settlement
+
+    def _is_free(self, step: str) -> bool:
+        """Under a rate, the task pays for its first call only, and a step only in a run that lets it begin."""
+        return bool(self._longest if step == RATE_STEP else self._replays)
 
     def _compare(self, name: str) -> None:
         if self._clock_read is not None:

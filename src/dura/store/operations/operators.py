@@ -17,7 +17,7 @@ from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused, TaskNotFound
 from dura.ids import new_id
 from dura.records import TaskRef
-from dura.reserved import LIMIT_EVENT, StateNamespace
+from dura.reserved import LIMIT_EVENT, RATE_EVENT, StateNamespace
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.counts import count_failure, uncount_failure
@@ -29,7 +29,7 @@ from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
-from dura.store.operations import attempts
+from dura.store.operations import attempts, rates
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import Member, follow_replacements, last_failures
@@ -220,12 +220,14 @@ def _drop_steps_from(tx: Transaction, task_id: str, step: str) -> None:
 
 
 def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
-    """Make a delayed, backed-off or deferred task due now."""
+    """Make a delayed, backed-off or deferred task due now. One that waits for its turn under a rate asks again."""
     task = find_task(tx, task_id)
     task.check(seen, "wake")
     if task.state != State.SLEEPING:
         raise task.refused("wake", f"it is {task.state}, not sleeping")
-    if task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
+    if (task.wake_event or "").startswith(RATE_EVENT):
+        rates.end_turns(tx, task_id)
+    elif task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
         waits = task.sleep_cause == SleepCause.EVENT
         what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
         if (task.wake_event or "").startswith(LIMIT_EVENT):

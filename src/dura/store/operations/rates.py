@@ -3,7 +3,8 @@
 Two things are stored. A **slot** is a call that has begun, and only slots decide whether the next one may. So the limit holds however
 late a task wakes up. A **turn** is a wait with the time at which a call will probably find a slot. Turns are evenly spaced, a little
 wider than the limit demands, so a task that waits needs only one more run. A call that finds no slot at its turn, as after downtime,
-gets a new turn after all others.
+gets a new turn after all others. Each call moves the next turns forward if they are later than they need be, as after cancellations or a
+deploy with a higher rate, and those calls move the next ones.
 
 Each slot has a position, which is the sum of the costs before it. So the slots that must be free are found without adding any up.
 """
@@ -14,7 +15,7 @@ import json
 from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds, seconds_between
-from dura.reserved import RATE_EVENT, RATE_STEP
+from dura.reserved import ANY_EVENT, RATE_EVENT, RATE_STEP
 from dura.states import SleepCause
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
@@ -31,9 +32,13 @@ twice as much, since tasks wake up late."""
 _CLOCK_SECONDS: Final = 5.0
 """A slot that is taken for so much longer than a new one shows that the clock was set back, or the period shortened."""
 
-_FIRST_AND_LAST_TURN: Final = with_fragments("""
-    SELECT (SELECT timeout_at FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY @wait_order LIMIT 1),
-           (SELECT timeout_at FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY w.event_name DESC, w.rowid DESC LIMIT 1)
+_LAST_TURN: Final = with_fragments("""
+    SELECT timeout_at FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY w.event_name DESC, w.rowid DESC LIMIT 1
+""")
+
+_FIRST_TURNS: Final = with_fragments("""
+    SELECT run_id, task_id, step_name, timeout_at, rate
+    FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY @wait_order LIMIT 32
 """)
 
 
@@ -54,6 +59,10 @@ class Demand(NamedTuple):
     def margin(self) -> float:
         """Seconds by which the call may begin after the time of its slot."""
         return min(self.per * _MARGIN_PART, _LONGEST_MARGIN)
+
+    def spacing(self, cost: int) -> float:
+        """Seconds between the turn of a call with this cost and the one before it."""
+        return (self.per + 2 * self.margin) / max(self.count // cost, 1)
 
 
 class Turn(NamedTuple):
@@ -83,38 +92,44 @@ def take_slot(tx: Transaction, holder: Holder, step: str, demand: Demand, patien
         return turn
     has_waited = tx.changes("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
     position, at = _next_slot(tx, demand)
-    first, last = tx.execute(_FIRST_AND_LAST_TURN, (demand.event, demand.event)).fetchone()
-    # Cancelled tasks can leave a long time in which nobody has a turn.
-    takes_no_turn = last is None or last <= tx.now or first > add_seconds(tx.now, 2 * demand.per)
-    if (has_waited or takes_no_turn) and (seconds := seconds_between(tx.now, at)) <= patience:
+    (last,) = tx.execute(_LAST_TURN, (demand.event,)).fetchone() or ("",)
+    if (has_waited or last <= tx.now) and (seconds := seconds_between(tx.now, at)) <= patience:
         tx.execute(
             "INSERT INTO dura_rate_slots (rate_key, position, cost, free_at) VALUES (?, ?, ?, ?)",
             (demand.key, position, demand.cost, _end_of_slot(at, demand)),
         )
+        if last > tx.now:
+            _close_gap(tx, demand)
         return Turn(at, seconds, position)
-    if last is not None:
-        spacing = (demand.per + 2 * demand.margin) / (demand.count // demand.cost)
-        at = max(at, add_seconds(last, spacing))
-    rate = json.dumps({"count": demand.count, "per": demand.per, "cost": demand.cost})
+    if last:
+        at = max(at, add_seconds(last, demand.spacing(demand.cost)))
     tx.execute(
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, rate) VALUES (?, ?, ?, ?, ?, ?)",
-        (holder.run_id, step, task_id, demand.event, at, rate),
+        (holder.run_id, step, task_id, demand.event, at, _stored(demand, demand.cost)),
     )
+    if last > tx.now:
+        at = _close_gap(tx, demand).get((task_id, step), at)
     return Turn(at, seconds_between(tx.now, at))
 
 
-def start_or_park(tx: Transaction, holder: Holder, demand: Demand, patience: float) -> Turn:
-    """`take_slot` for the start of a task's function. Without a slot, the run is parked, and a first one counts as not begun."""
+def start_or_park(
+    tx: Transaction, holder: Holder, demand: Demand, patience: float, *, has_begun: bool
+) -> Turn:
+    """`take_slot` for the start of a task's function. Without a slot, the run is parked, and a first one counts as not begun.
+
+    `has_begun`: whether the task's history shows that the function was called before.
+    """
     turn = take_slot(tx, holder, RATE_STEP, demand, patience)
     if turn.position is None:
         run = require_held(tx, holder.run_id, holder.token)
         refuse_ending(tx.connection, run.task_id)
-        deadline, reclaims = tx.execute(
-            "SELECT t.deadline_at, r.reclaims FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
+        deadline, is_first = tx.execute(
+            "SELECT t.deadline_at, r.reclaims = 0 AND r.started_at = t.first_started_at "
+            "FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
             (run.run_id,),
         ).fetchone()
         put_to_sleep(tx, run, SleepCause.SLEEP, min(turn.at, deadline or FOREVER), wake_event=demand.event)
-        if run.attempt == 1 and not reclaims:
+        if is_first and not has_begun:
             tx.execute("UPDATE runs SET started_at = NULL WHERE run_id = ?", (run.run_id,))
             tx.execute("UPDATE tasks SET first_started_at = NULL WHERE task_id = ?", (run.task_id,))
     return turn
@@ -127,6 +142,57 @@ def delay_slot(tx: Transaction, demand: Demand, position: int, seconds: float) -
         "UPDATE dura_rate_slots SET free_at = max(free_at, ?) WHERE rate_key = ? AND position = ?",
         (_end_of_slot(add_seconds(tx.now, seconds), demand), demand.key, position),
     )
+
+
+def end_turns(tx: Transaction, task_id: str) -> None:
+    """Let the calls of a task that wait for their turns ask for a slot now."""
+    tx.execute(
+        "UPDATE waits SET timeout_at = min(timeout_at, ?) WHERE task_id = ? AND rate IS NOT NULL",
+        (tx.now, task_id),
+    )
+
+
+def _close_gap(tx: Transaction, demand: Demand) -> dict[tuple[str, str], str]:
+    """Move the next turns forward, if the first of them is later than it need be. Returns their new times, by task and step."""
+    turns = [row for row in tx.execute(_FIRST_TURNS, (demand.event,)).fetchall() if row[3] > tx.now]
+    if not turns:
+        return {}
+    first, cost = turns[0][3], _cost_in(turns[0][4])
+    at, slack = add_seconds(tx.now, demand.spacing(cost)), demand.spacing(cost) / 4
+    if first <= add_seconds(at, slack):
+        return {}
+    at = max(at, _next_slot(tx, demand._replace(cost=min(cost, demand.count)))[1])
+    if first <= add_seconds(at, slack):
+        return {}
+    # Waiting for another task's lock would hold up all calls with this key.
+    locked, moved = tx.lock_free_runs([row[0] for row in turns]), {}
+    for index, (run_id, task_id, step, before, rate) in enumerate(turns):
+        cost = _cost_in(rate)
+        at = add_seconds(at, demand.spacing(cost)) if index else at
+        if at < before and run_id not in locked:
+            moved[task_id, step] = at
+            tx.execute(
+                "UPDATE waits SET timeout_at = min(timeout_at, ?), rate = ? WHERE task_id = ? AND step_name = ? AND +event_name = ?",
+                (at, _stored(demand, cost), task_id, step, demand.event),
+            )
+            tx.execute(
+                "UPDATE runs SET available_at = min(available_at, ?) WHERE run_id = ? AND +state = 'sleeping' AND wake_event IN (?, ?)",
+                (at, run_id, demand.event, ANY_EVENT),
+            )
+    tx.workers_to_wake += bool(moved)
+    return moved
+
+
+def _stored(demand: Demand, cost: int) -> str:
+    return json.dumps({"count": demand.count, "per": demand.per, "cost": cost})
+
+
+def _cost_in(rate: str) -> int:
+    """The cost in a turn's JSON. A damaged one must not stop the other calls."""
+    try:
+        return max(int(json.loads(rate)["cost"]), 1)
+    except (ArithmeticError, LookupError, TypeError, ValueError):
+        return 1
 
 
 def _next_slot(tx: Transaction, demand: Demand) -> tuple[int, str]:
