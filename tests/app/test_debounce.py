@@ -1,10 +1,11 @@
 """One task for a burst of spawns."""
 
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 
-from dura import Context, Debounce, InvalidValue, Limit, Rate, TaskFailed
+from dura import Context, Debounce, InvalidValue, Limit, Rate, RetryAfter, TaskFailed
 
 
 @pytest.fixture
@@ -82,6 +83,85 @@ def test_a_spawn_never_joins_a_task_that_waits_for_another_attempt_or_was_cancel
     assert build.spawn(2).created
     sandbox.advance(seconds=10)
     assert done == [0, 0, 2]
+
+
+def test_a_spawn_never_joins_a_task_that_has_begun_and_waits_for_its_rate_again(sandbox, app, done):
+    @app.task(debounce=Debounce("build", 1), rate=Rate("ci", 1, per=100))
+    def build(commit: int) -> None:
+        done.append(commit)
+        if done == [0]:
+            raise RetryAfter(1)
+
+    build.spawn(0)
+    sandbox.advance(seconds=10)
+    assert build.spawn(1).created
+    sandbox.advance(seconds=300)
+    assert done == [0, 0, 1]
+
+
+def test_a_spawn_never_joins_a_task_that_has_restarted(sandbox, app, done):
+    @app.task(debounce=Debounce("build", 1), rate=Rate("ci", 1, per=100))
+    def build(ctx: Context, commit: int) -> None:
+        ctx.step("build", done.append, commit)
+        if commit == 0:
+            ctx.restart(1)
+
+    build.spawn(0)
+    sandbox.advance(seconds=10)
+    assert build.spawn(2).created
+    sandbox.advance(seconds=300)
+    assert done == [0, 1, 2]
+
+
+def test_the_deadline_counts_from_the_latest_spawn(sandbox, app, done):
+    @app.task(debounce=Debounce("build", 30), deadline=60)
+    def build(commit: int) -> None:
+        done.append(commit)
+
+    for commit in range(3):
+        build.spawn(commit)
+        sandbox.advance(seconds=20)
+    sandbox.advance(seconds=10)
+    assert done == [2]
+
+
+@pytest.mark.parametrize("is_due", [False, True])
+def test_a_spawn_is_not_lost_in_a_task_whose_deadline_has_passed_during_downtime(sandbox, app, done, is_due):
+    @app.task(debounce=Debounce("build", 30), deadline=60)
+    def build(commit: int) -> None:
+        done.append(commit)
+
+    first = build.spawn(0)
+    if is_due:
+        app.engine.wake_task(first.task_id)
+    sandbox.now += timedelta(hours=1)
+    build.spawn(1)
+    sandbox.advance(seconds=30)
+    assert done == [1]
+
+
+@pytest.mark.parametrize(
+    ("delays", "start"), [([0, 500], 500), ([500, 0], 30), ([timedelta(seconds=5)], 30), (["past"], 30)]
+)
+def test_the_delay_of_the_latest_spawn_counts_if_it_is_longer_than_the_quiet_time(
+    sandbox, build, done, delays, start
+):
+    for delay in delays:
+        build.options(delay=sandbox.now - timedelta(days=1) if delay == "past" else delay).spawn("a", 1)
+    sandbox.advance(seconds=start - 1)
+    assert done == []
+    sandbox.advance(seconds=1)
+    assert done == [("a", 1)]
+
+
+def test_a_task_in_a_paused_queue_takes_the_arguments_of_all_later_spawns(sandbox, app, build, done):
+    app.engine.pause_queue("default")
+    for commit in range(3):
+        build.spawn("a", commit)
+        sandbox.advance(hours=1)
+    app.engine.resume_queue("default")
+    sandbox.drain()
+    assert done == [("a", 2)]
 
 
 def test_tasks_of_different_names_do_not_replace_each_other(sandbox, app, build, done):

@@ -89,7 +89,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
 
 def _spawn_debounced(tx: Transaction, new: NewTask) -> TaskRef:
     """Insert the first task of a burst at once, since the next spawn of this transaction may join it."""
-    [[ref]] = spawn(tx, [[debouncing.as_first(new)]])
+    [[ref]] = spawn(tx, [[debouncing.as_first(tx, new)]])
     debouncing.open_key(tx, new)
     return ref
 
