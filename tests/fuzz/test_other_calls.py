@@ -1,12 +1,13 @@
-"""Opening stores, retry strategies, pools, and very large values, with arguments of all kinds."""
+"""Opening stores, retry strategies, rates, pools, and very large values, with arguments of all kinds."""
 
 from __future__ import annotations
 
+import json
 import math
 import threading
 from collections import Counter
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +17,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import dura
-from dura import DurableEngine, EngineError, Heartbeat, InvalidValue, RetryStrategy, StoreError
+from dura import (
+    Debounce,
+    Dura,
+    DurableEngine,
+    EngineError,
+    Heartbeat,
+    InvalidValue,
+    Rate,
+    RetryStrategy,
+    Step,
+    StoreError,
+)
 from dura.address import is_server
 from dura.errors import NotStorable
 from dura.monitor import Monitor
@@ -108,6 +120,46 @@ def test_a_clock_that_takes_arguments_is_refused_by_name(path: Path) -> None:
     with pytest.raises(InvalidValue, match="clock must return a datetime, and raised TypeError"):
         DurableEngine(path, clock=len)  # type: ignore[arg-type]
     assert not Path(path).exists()
+
+
+@SETTINGS
+@given(
+    st.sampled_from(["api", "{page}", "{page.x}", "{page[0]}", "{page:d}", "{page!z}", "{}", "{page:{x}}"])
+    | WILD,
+    st.integers(1, 3) | WILD,
+    st.floats(0, 1e8) | WILD,
+    some(cost=st.integers(1, 3), retry=st.just(RetryStrategy()), give_up_on=st.just(ValueError)),
+)
+def test_a_rate_or_a_step_with_it_is_refused_or_can_be_kept(
+    key: Any, count: Any, per: Any, more: Any
+) -> None:
+    with suppress(InvalidValue):
+        demand = Step("get", rate=Rate(key, count, per=per), **more).demand(lambda page: None, ("one",), {})
+        assert demand is not None
+        assert 1 <= demand.cost <= demand.count
+        assert 0 <= demand.spacing(demand.cost) < math.inf
+        assert demand.event.encode()
+
+
+@SETTINGS
+@given(st.just("{page}") | WILD, st.floats(0, 1e8) | WILD, some(at_most=st.floats(0, 1e8)))
+def test_a_debounce_is_refused_or_has_a_longest_delay(key: Any, quiet: Any, more: dict[str, Any]) -> None:
+    with suppress(InvalidValue):
+        shortest, longest = Debounce(key, quiet, **more).seconds()
+        assert 0 < shortest <= longest < math.inf
+
+
+@SETTINGS
+@given(
+    st.dictionaries(TEXTS, TEXTS | WILD, max_size=3) | WILD,
+    some(rate=OTHERS, debounce=OTHERS, retry=OTHERS, give_up_on=OTHERS),
+)
+def test_the_options_of_a_task_are_refused_or_can_be_stored(meta: Any, options: dict[str, Any]) -> None:
+    with suppress(InvalidValue):
+        Dura("unopened.db").task(name="a", **options)(lambda: None).new((), {})
+    with suppress(InvalidValue):
+        stored = Dura("unopened.db").task(name="a")(lambda: None).options(meta=meta).new((), {}).meta
+        assert json.loads((stored or "{}").encode()) == dict(meta or {})
 
 
 @SETTINGS

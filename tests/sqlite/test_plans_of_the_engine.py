@@ -27,8 +27,10 @@ OWN_ROWS = re.compile(
 """Rows that a statement makes itself: constant ones, one a queue or name of a walk over an index, those of a list that it was
 given."""
 
-SORTS_ONE_TASK = re.compile(r"(WHERE (task_id|parent_id) = '\w+'.* ORDER BY rowid|ORDER BY one\.key)\s*$")
-"""Statements that return all outcomes or children of one task, in their order."""
+SORTS_ONE_TASK = re.compile(
+    r"(WHERE (task_id|parent_id) = '\w+'.* ORDER BY rowid|ORDER BY one\.key|WHERE t\.task_id = '\w+'\s+ORDER BY r\.attempt)\s*$"
+)
+"""Statements that return all outcomes, runs or children of one task, in their order."""
 
 
 def costs(statement: str, step: str) -> bool:

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 from dura import DurableEngine, EngineError, RetryStrategy
+from dura.ids import new_id
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import holders, transitions
+from dura.store.lifecycle import holders, notices, transitions
 from dura.store.lifecycle.outcomes import Stored, of_group
-from dura.store.operations import attempts, children, definitions, events, history, operators
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.operations import attempts, children, definitions, events, history, operators, rates
 from dura.store.operations.checkpoints import Holder, Result, keep_all
 from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.passing import Search
+from dura.store.operations.task_info import full_info
 from dura.workers import takeover
 from model.limits import spawn_limited
 from support.clocks import ManualClock
@@ -142,6 +146,7 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     engine.delete_schedule("nightly")
     _steps(engine)
     _passing(engine)
+    _pacing(engine, clock)
     clock.advance(10**7)
     batches: list[int] = []
     engine.cleanup(progress=batches.append, stopped=lambda: len(batches) > 1)
@@ -154,6 +159,40 @@ def _passing(engine: DurableEngine) -> None:
     engine.spawn_task(name="wanted", params=None, queue="passing", priority=-1)
     request = ClaimRequest(worker_id="w", lease_seconds=10, queues=("passing",), max_priority=None)
     assert engine.claim_next(replace(request, only=Search(engine.database, {"wanted"}, bool).find(request)))
+
+
+def _pacing(engine: DurableEngine, clock: ManualClock) -> None:
+    """The statements of rates, debouncing, metadata and notices."""
+    write = engine.database.write
+    rule = {"name": "notice", "parameter": "notice", "queue": "notices", "priority": 0}
+    write(lambda tx: notices.store_rules(tx, {"paced": json.dumps({"failure": rule}), "other": None}))
+    engine.spawn_many([{"name": "paced", "params": None, "queue": "paced", "max_attempts": 1}] * 3)
+    tasks = [task for _ in range(3) if (task := engine.claim_task(worker_id="w", queue="paced"))]
+    first, second, third = (Holder(task.run_id, task.claim_token or 0, False) for task in tasks)
+    slow, fast = rates.Demand("api", 1, 3600, 1), rates.Demand("api", 1, 1, 1)
+
+    def debounced(tx: Transaction, step: str) -> None:
+        new = NewTask(new_id(), new_id(), "burst", "1", None, None, None, "burst", None, None, 0)
+        new = new._replace(meta='{"a": "b"}', debounce_key="key", debounce_seconds=5, debounce_at_most=50)
+        children.spawn_children(tx, first, {step: (new, None)}, in_step=False)
+
+    def record(tx: Transaction) -> None:
+        rates.take_slot(tx, first, "a", slow, 0)
+        rates.delay_slot(tx, slow, 0, 1)
+        for holder in (second, third):
+            rates.start_or_park(tx, holder, slow, 0, has_begun=False)
+        rates.take_slot(tx, first, "b", fast, 0)
+        debounced(tx, "opens")
+        debounced(tx, "joins")
+        notices.changed_rules(tx.connection, {})
+        full_info(tx.connection, tasks[0].task_id)
+
+    write(record)
+    engine.wake_task(tasks[1].task_id)
+    clock.advance(5)
+    engine.claim_task(worker_id="w", queue="burst")
+    write(lambda tx: debounced(tx, "comes too late"))
+    engine.fail_run(run_id=first.run_id, claim_token=first.token, reason={})
 
 
 def _steps(engine: DurableEngine) -> None:
