@@ -70,7 +70,7 @@ class Batch:
         job, random = f"{name}/main", Random(name)
         (self._interpreter.folder / f"{name}.py").write_text(source)
         self._ledgers[name].file.touch()
-        handle = self._interpreter.task(job).spawn(job)
+        handle = self._interpreter.task(job).options(meta={"program": name}).spawn(job)
         if random.random() < 0.2:
             self._cancels[name] = handle.task_id, random.randrange(2000)
         self._emit([f"{job}/{event}" for event in sorted(set(re.findall(r"early\d+", source)))])
@@ -108,7 +108,8 @@ class Batch:
                 value = task["unfit"] or json.loads(task["completed_payload"] or "null")
                 if task["state"] == "failed":
                     value = "{type}: {message}".format_map(json.loads(task["failure_reason"]))
-                self._interpreter.write(Entry("end", task["state"], value, json.loads(task["params"])["job"]))
+                if job := json.loads(task["params"]).get("job"):  # A notice has none.
+                    self._interpreter.write(Entry("end", task["state"], value, job))
         return live
 
     def _replace_workers(self) -> None:

@@ -19,6 +19,8 @@ FEATURES: Final = {
     "retries": "failing steps in concurrent branches",
     "shuffles": "items of a map in changing order",
     "spawns": "spawns without a scope or key, and inside steps",
+    "rates": "rates of tasks and steps",
+    "bursts": "debounced spawns",
 }
 """What can be left out of programs, to narrow down a fault."""
 
@@ -79,7 +81,7 @@ class _Writer:
         if self.chance(0.08):
             lines += _under("if not run.job.endswith('+'):", [f"{self.wait}ctx.restart(run.job + '+')"])
         if self.chance(0.25):
-            lines.append("raise GiveUp('no')")
+            lines.append(f"raise {self.random.choice(['GiveUp', 'Fatal'])}('no')")
         self.functions.append("\n".join(_under(f"{'async ' * self.is_async}def {name}(ctx, run):", lines)))
 
     def block(self) -> Lines:
@@ -92,6 +94,8 @@ class _Writer:
             self.sleep: 2, self.event: 2.5, self.ask: 0.7, self.ask_all: 0.5,
         }  # fmt: skip
         nested = {self.scope: 1.0, self.branch: 1, self.spawn: 2.5, self.map: 3}
+        if "bursts" not in self.without:
+            nested[self.burst] = 1.5
         if self.is_async and "concurrency" not in self.without:
             nested |= {self.gather: 3, self.task_group: 2}
             if "races" not in self.without:
@@ -129,9 +133,15 @@ class _Writer:
     def step(self, *then: str, call: str = "step", method: str = "", **effect: object) -> Lines:
         name, errors, attempts = self.name(call), self.errors(), self.random.choice([None, 1, 2, 2, 3])
         options = self.random.choice(["", "", ", returns=str", f", was='old {name}'"])
+        if attempts and self.chance(0.3, "rates"):
+            effect["cost"] = cost = self.random.choice([1, 1, 2])
+            options += f", rate=run.rate(), cost={cost}"
+        if attempts and errors and self.chance(0.3):
+            options += ", **POLICY"
+            errors = [{"Flaky": "Busy", "GiveUp": "Fatal"}.get(error, error) for error in errors]
         if call == "step" and attempts and errors and self.chance(0.15):
             options += ", timeout=0.01"
-            effect = {"hangs": True, "takes": 0.05}
+            effect = {"hangs": True, "takes": 0.05, "cost": effect.get("cost")}
         else:
             options += ", timeout=1e6" * (call == "step" and self.chance(0.1))
             effect["errors"] = errors
@@ -182,8 +192,11 @@ class _Writer:
         name = self.name(self.random.choice(["event", "event", "early"]))
         return self.echo(name, f"wait_for_event(run.item({name!r}), str{self.patience()})")
 
+    def question(self) -> str:
+        return self.name("ask_in_branch" if self.concurrent else "ask")
+
     def ask(self) -> Lines:
-        name = self.name("ask")
+        name = self.question()
         return self.echo(name, f"ask({name!r}, run.item({name!r}), str{self.patience()})")
 
     def echo(self, name: str, call: str) -> Lines:
@@ -191,7 +204,7 @@ class _Writer:
         return self.caught(name, line) if "timeout" in call and "default" not in call else [line]
 
     def ask_all(self) -> Lines:
-        name, timeout = self.name("ask"), self.random.choice([None, self.seconds()])
+        name, timeout = self.question(), self.random.choice([None, self.seconds()])
         questions = f"*[Question(item, item, str, default=None) for item in {name}]"
         return [
             f"{name} = run.items({name!r}, 2)",
@@ -213,10 +226,11 @@ class _Writer:
     def either(self, condition: str) -> Lines:
         return _under(f"if {condition}:", self.block()) + _under("else:", self.block())
 
-    def child(self) -> str:
+    def child(self, options: str = "") -> str:
+        options += "paced_" * self.chance(0.3, "rates")
         if self.chance(0.4):
-            return self.name("plain")
-        name = self.name("child")
+            return self.name(options + self.random.choice(["plain", "async_plain"]))
+        name = self.name(f"{options}child")
         inner = replace(self, is_async=self.chance(0.5), depth=self.depth + 2, concurrent=False, scopes=())
         inner.function(name, self.random.randint(1, 2))
         return name
@@ -243,6 +257,22 @@ class _Writer:
             [f"{self.wait}ctx.gather(*{name})", f"[{self.wait}each.{a}result({timeout}) for each in {name}]"]
         )
         return lines + self.caught(child, self.seen(child, f"run.got({items}, {results})"))
+
+    def burst(self) -> Lines:
+        """Spawns with one key. After a pause, the next one may come before, during or after the run."""
+        child, name, lines = self.child("burst_"), self.name("handle"), []
+        for letter in "abcd"[: self.random.randint(2, 4)]:
+            if lines and self.chance(0.4):
+                lines.append(
+                    f"{self.wait}{self.ctx}.sleep({self.name('sleep')!r}, {self.random.choice([1, 2, 3])})"
+                )
+            job = f"run.item('{child}:{letter}')"
+            spawn = (
+                f"{self.ctx}.scope('{child}:{letter}').spawn(run.task({child!r}), {job}, run.item({child!r}))"
+            )
+            lines.append(f"{name} = run.joined({job}, {self.wait}{spawn})")
+        result = f"{self.wait}{name}.{'a' * self.is_async}result()"
+        return lines + self.caught(child, self.seen(child, f"run.got([{job}], [{result}])"))
 
     def map(self) -> Lines:
         child, name, call = self.child(), self.name("map"), self.random.choice(["map", "try_map"])

@@ -1,6 +1,6 @@
 """Executes generated programs as tasks, and writes their ledgers.
 
-Every task has one argument, its job (`Entry.job`), and returns it. The job names the program and its function.
+Every task takes its job (`Entry.job`), and returns it. The job names the program and its function.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
@@ -24,31 +25,60 @@ from typing import Any, Final
 from dura import (
     AsyncContext,
     Context,
+    Debounce,
     Dura,
     DurableEngine,
+    FullTaskInfo,
     GiveUp,
     Handle,
+    Notice,
     Question,
+    Rate,
     RetryAfter,
+    RetryStrategy,
+    Spawning,
     Step,
     StepFailed,
+    StepInfo,
     TaskFailed,
     Transaction,
+    current_context,
 )
-from programs.judge import PAUSES
+from programs.judge import PAUSES, RATE_COUNT, RATE_SECONDS
 from programs.ledger import Entry, Ledger
 
 SPEED: Final = 50
 """How much faster the store's clock is than the machine's."""
 
-_GLOBALS: Final = {
-    "asyncio": asyncio, "islice": itertools.islice, "GiveUp": GiveUp, "Question": Question, "Step": Step,
-    "coin": lambda value: Random(value).random() < 0.5,
-}  # fmt: skip
+_PROGRAM_LETTERS: Final = 8
+"""So many letters are the same in all jobs of a program."""
+
+_hooked: Final[ContextVar[tuple[Mapping[str, str], list[Run]]]] = ContextVar("hooked")
+"""Set by the hook around a run: the task's metadata, and the `Run` once the function has begun."""
 
 
 class Flaky(Exception):  # noqa: N818 - named as programs and ledgers show it
     """The failure of an attempt."""
+
+
+class Busy(Exception):  # noqa: N818
+    """The same, in a function with a retry policy."""
+
+
+class Fatal(Exception):  # noqa: N818
+    """What that policy gives up on."""
+
+
+_POLICY: Final[dict[str, Any]] = {
+    "retry": RetryStrategy(kind="fixed", base_seconds=PAUSES["Busy"]),
+    "give_up_on": Fatal,
+}
+
+_GLOBALS: Final[dict[str, Any]] = {
+    "asyncio": asyncio, "islice": itertools.islice, "GiveUp": GiveUp, "Question": Question, "Step": Step,
+    "Flaky": Flaky, "Busy": Busy, "Fatal": Fatal, "POLICY": _POLICY,
+    "coin": lambda value: Random(value).random() < 0.5,
+}  # fmt: skip
 
 
 class Interpreter:
@@ -69,25 +99,53 @@ class Interpreter:
             if schema
             else sqlite3.connect(store, timeout=60, check_same_thread=False)
         )
+        self._define_tasks()
 
-        @self.app.task(attempts=3)
-        def ordinary(ctx: Context, job: str) -> str:
-            with self._running(job, ctx.task_id) as run:
+    def _define_tasks(self) -> None:
+        def ordinary(ctx: Context, job: str, burst: str = "") -> str:
+            with self._running(job) as run:
                 self._function(job)(ctx, run)
             return job.rstrip("+")
 
-        @self.app.task(attempts=3)
-        async def asynchronous(ctx: AsyncContext, job: str) -> str:
-            with self._running(job, ctx.task_id) as run:
+        async def asynchronous(ctx: AsyncContext, job: str, burst: str = "") -> str:
+            with self._running(job) as run:
                 await self._function(job)(ctx, run)
             return job.rstrip("+")
 
-        @self.app.task
-        def plain(job: str) -> str:
-            with self._running(job, None):
+        def plain(job: str, burst: str = "") -> str:
+            with self._running(job) as run:
+                if job.endswith(":b") and run.count("run", "") == 1:
+                    raise Busy
                 if job.endswith(":c"):
-                    raise GiveUp("no")
+                    raise Fatal
             return job
+
+        async def async_plain(job: str, burst: str = "") -> str:
+            return plain(job)
+
+        def tell(notice: Notice) -> None:
+            context = current_context()
+            assert context is not None
+            if notice.kind == "question":
+                about, job = notice.message, notice.message.rpartition("/")[0]
+            else:
+                runs = Ledger(self.folder, context.meta["program"]).read("run")
+                about, job = "failure", [entry.job for entry in runs if entry.value == notice.task_id][-1]
+            self.write(Entry("notice", about, context.task_id, job))
+
+        rate = Rate(f"{{job:.{_PROGRAM_LETTERS}}}", RATE_COUNT, per=RATE_SECONDS)
+        functions: list[Any] = [ordinary, asynchronous, plain, async_plain]
+        for function, paced, burst in itertools.product(functions, (False, True), (False, True)):
+            self.app.task(
+                name=f"{function.__name__} {paced} {burst}",
+                attempts=3,
+                rate=rate if paced else None,
+                debounce=Debounce("{burst}", 2, at_most=5) if burst else None,
+                **_POLICY,
+            )(function)
+        self.app.on_failure(teller := self.app.task(tell))
+        self.app.on_question(teller)
+        self.app.hook(_Hooks(self))
 
     def close(self) -> None:
         self._connection.close()
@@ -110,9 +168,13 @@ class Interpreter:
             return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
 
     def task(self, job: str) -> Any:
+        """The name of the job's function begins with the task's options: `paced_burst_child3`."""
+        name = job.rpartition("/")[2]
         if (function := self._function(job)) is None:
-            return self.app.tasks["plain"]
-        return self.app.tasks["asynchronous" if iscoroutinefunction(function) else "ordinary"]
+            kind = "async_plain" if "async" in name else "plain"
+        else:
+            kind = "asynchronous" if iscoroutinefunction(function) else "ordinary"
+        return self.app.tasks[f"{kind} {'paced' in name} {'burst' in name}"]
 
     def _function(self, job: str) -> Any:
         program, *_, last = job.split("/")
@@ -123,9 +185,14 @@ class Interpreter:
         return self._programs[program].get(last.rstrip("+").partition(":")[0])
 
     @contextmanager
-    def _running(self, job: str, task_id: str | None) -> Iterator[Run]:
-        run = Run(self, job, task_id, next(self._runs))
-        run.write("run", "", task_id)
+    def _running(self, job: str) -> Iterator[Run]:
+        context, (meta, runs) = current_context(), _hooked.get()
+        assert context is not None
+        runs.append(run := Run(self, job, context.task_id, next(self._runs)))
+        run.write("run", "", run.task_id)
+        run.write("meta", "", f"{meta['program']} {meta['depth']}")
+        if "paced" in job.rpartition("/")[2] and not job.endswith("+") and run.count("run", "") == 1:
+            run.write("paid", "", [float(meta["spawned"]), 1])
         try:
             yield run
             run.write("exit")
@@ -136,13 +203,39 @@ class Interpreter:
             run.ended = True
 
 
+class _Hooks:
+    def __init__(self, interpreter: Interpreter) -> None:
+        self._interpreter = interpreter
+
+    def spawning(self, spawn: Spawning) -> Iterator[None]:
+        spawn.meta["depth"] = str(int(spawn.meta.get("depth", 0)) + 1)
+        spawn.meta["spawned"] = str(self._interpreter.seconds())
+        yield
+
+    def running(self, ctx: Context) -> Iterator[None]:
+        token = _hooked.set((ctx.meta, []))
+        try:
+            yield
+        finally:
+            _hooked.reset(token)
+
+    def stepping(self, ctx: Context, step: StepInfo) -> Iterator[None]:
+        for run in _hooked.get()[1]:
+            run.write("hook", step.name)
+        yield
+
+    def ended(self, ctx: Context, info: FullTaskInfo, error: BaseException | None) -> None:
+        if "job" in info.params:
+            self._interpreter.write(Entry("ended", info.state, job=info.params["job"]))
+
+
 @dataclass
 class Run:
     """What a generated function is given beside its context."""
 
     interpreter: Interpreter
     job: str
-    task_id: str | None
+    task_id: str
     number: int
     ended: bool = False
     """What branches see after the end of their function does not count."""
@@ -176,7 +269,7 @@ class Run:
             raise Flaky
 
     def effect(self, name: str, **options: Any) -> Effect:
-        return Effect(self, name, **options)
+        return Effect(self, name, self.interpreter.seconds(), **options)
 
     def item(self, name: str) -> str:
         return f"{self.job}/{name}"
@@ -193,6 +286,14 @@ class Run:
     def spawned(self, *jobs: str) -> None:
         for job in jobs:
             self.write("spawned", job)
+
+    def joined(self, job: str, handle: Handle[str]) -> Handle[str]:
+        self.write("joined", job, handle.task_id)
+        return handle
+
+    def rate(self) -> Rate:
+        """The one that the program's tasks have."""
+        return Rate(self.job[:_PROGRAM_LETTERS], RATE_COUNT, per=RATE_SECONDS)
 
     def cancel(self, handle: Handle[str], job: str) -> None:
         self.interpreter.write(Entry("cancel", job=job))
@@ -218,6 +319,8 @@ class Effect:
 
     run: Run
     name: str
+    since: float
+    """When the function came to the step."""
     attempts: int = 5
     errors: Sequence[str] = ()
     """What its first calls raise."""
@@ -228,6 +331,8 @@ class Effect:
     hangs: bool = False
     spawns: str = ""
     earns: str = ""
+    cost: int = 0
+    """Under the program's rate."""
 
     def call(self) -> str | None:
         number = self._begin()
@@ -262,6 +367,8 @@ class Effect:
         run = self.run
         number = run.count("call", self.name)
         run.write("hang" if self.hangs else "call", self.name, self.attempts)
+        if self.cost:
+            run.write("paid", self.name, [self.since, self.cost])
         stored = run.interpreter.select(
             f"SELECT * FROM checkpoints WHERE task_id = '{run.task_id}' AND checkpoint_name = '{self.name}'"
         )
@@ -279,9 +386,7 @@ class Effect:
         if number < len(self.errors):
             error = self.errors[number]
             self.run.write("raise", self.name, error)
-            raise {"Flaky": Flaky(), "GiveUp": GiveUp("no"), "RetryAfter": RetryAfter(PAUSES["RetryAfter"])}[
-                error
-            ]
+            raise RetryAfter(PAUSES[error]) if error == "RetryAfter" else _GLOBALS[error]("no")
         result = None if number < len(self.errors) + self.unanswered else f"{self.name}#{number}"
         self.run.write("return", self.name, result)
         if self.earns:
@@ -296,9 +401,9 @@ def _plain(value: object) -> object:
             return [_plain(each) for each in value]
         case ExceptionGroup():
             return _plain(value.exceptions)
-        case StepFailed(kind="Flaky" | "GiveUp" | "StepTimeout"):
+        case StepFailed(kind="Flaky" | "Busy" | "Fatal" | "GiveUp" | "StepTimeout"):
             return f"StepFailed: {value.step}: {value.kind}"
-        case TaskFailed() | TimeoutError() | GiveUp() | Flaky():
+        case TaskFailed() | TimeoutError() | GiveUp() | Flaky() | Busy() | Fatal():
             return type(value).__name__
         case Exception():
             return f"unexpected {value!r}"

@@ -12,20 +12,51 @@ from typing import Final
 
 from programs.ledger import Entry
 
-PAUSES: Final = {"Flaky": 1, "RetryAfter": 10}
-"""The least time between an error and the step's next call, in seconds."""
+PAUSES: Final = {"Flaky": 1, "Busy": 3, "RetryAfter": 10}
+"""The least time between an error and the next call, in seconds. Functions that raise Busy have a retry policy."""
 
-_REASONS: Final = {"Flaky", "GiveUp", "StepTimeout", "TaskFailed", "TimeoutError", "EventTimeout"}
+RATE_COUNT: Final = 2
+RATE_SECONDS: Final = 4
+"""The rate that the tasks and steps of a program share."""
+
+_REASONS: Final = {
+    "Flaky",
+    "Busy",
+    "Fatal",
+    "GiveUp",
+    "StepTimeout",
+    "TaskFailed",
+    "TimeoutError",
+    "EventTimeout",
+}
 """What programs fail with."""
 
 
 def judge(ledger: Sequence[Entry]) -> list[str]:
-    faults = []
+    faults = list(_rate(ledger))
     for job in dict.fromkeys(entry.job for entry in ledger):
         task = _Task(job, ledger)
-        for rules in (task.steps, task.branches, task.children, task.undos, task.ending):
+        for rules in (
+            task.steps, task.branches, task.children, task.undos, task.ending,
+            task.bursts, task.hooks, task.notices, task.policy,
+        ):  # fmt: skip
             faults += [f"{fault} ({job})" for fault in rules()]
     return list(dict.fromkeys(faults))
+
+
+def _rate(ledger: Sequence[Entry]) -> Iterator[str]:
+    """A call may begin long after its slot on a slow machine, so only those count that were certainly within one period."""
+    cancelled = tuple(entry.job for entry in ledger if entry.kind == "cancel")
+    # A run that undoes a task does not pay for the function.
+    paid = [
+        each for each in ledger if each.kind == "paid" and (each.name or not each.job.startswith(cancelled))
+    ]
+    for since, _ in (each.value for each in paid):
+        cost = sum(
+            each.value[1] for each in paid if since <= each.value[0] and each.at < since + RATE_SECONDS
+        )
+        if cost > RATE_COUNT:
+            yield f"rate: calls that cost {cost} began within one period after {since:.2f}"
 
 
 class _Task:
@@ -45,6 +76,10 @@ class _Task:
 
     def was_cancelled(self, job: str) -> bool:
         return any(entry.kind == "cancel" and job.startswith(entry.job) for entry in self.ledger)
+
+    def ends_once(self) -> bool:
+        """A task that has failed because a step still hung is requeued when that returns."""
+        return not (self.of("hang") and self.of("owes"))
 
     def timeouts(self) -> list[Entry]:
         """Timeouts that the function has not caught. Its next attempt may call the steps that they have interrupted."""
@@ -120,6 +155,54 @@ class _Task:
         ):
             if not self.was_cancelled(job):
                 yield f"spawn: {job} never ran"
+
+    def bursts(self) -> Iterator[str]:
+        for entry in self.of("joined"):
+            runs = [each for each in self.ledger if each.kind == "run" and each.value == entry.value]
+            ran = {each.job.rstrip("+") for each in runs}
+            # The jobs of a burst are spawned in alphabetical order.
+            if len(ran) != 1 or min(ran) < entry.name:
+                yield f"debounce: the task that stands for {entry.name} ran as {sorted(ran)}"
+
+    def hooks(self) -> Iterator[str]:
+        for name in {entry.name for entry in self.of("call")}:
+            entries = self.of("hook", "call", "saw", name=name)
+            kinds = [entry.kind for entry in entries]
+            if "saw" in kinds and "hook" in kinds[kinds.index("saw") :]:
+                yield f"hook: it was entered for {name}, whose outcome the function had seen"
+            if kinds.count("hook") < kinds.count("call"):
+                yield f"hook: {name} was called without it"
+        ended = [entry.name for entry in self.of("ended")]
+        states = {entry.name for entry in self.of("ended", "end")}
+        if (len(ended) > 1 or len(states) > 1) and self.ends_once():
+            yield f"hook: it was told that the task has ended as {ended}"
+        for entry in self.of("meta"):
+            if entry.value != f"{self.job.partition('/')[0]} {self.job.count('/')}":
+                yield f"meta: the program and the depth were {entry.value}"
+
+    def notices(self) -> Iterator[str]:
+        tasks = defaultdict(set)
+        for entry in self.of("notice"):
+            tasks[entry.name].add(entry.value)
+        failures = len(tasks.pop("failure", ()))
+        # Cleanup can remove a task before its end is noted.
+        wrong = failures > 1 or any(failures != (end.name == "failed") for end in self.of("end", "ended"))
+        if wrong and self.ends_once():
+            yield f"notice: {failures} of the task's failure"
+        answered = [entry.name for entry in self.of("got") if "/ask" in entry.name.removeprefix(self.job)]
+        for question in {*answered, *tasks}:
+            # A branch that was cancelled may ask again.
+            if not tasks[question] or (len(tasks[question]) > 1 and "in_branch" not in question):
+                yield f"notice: {len(tasks[question])} for the question {question}"
+
+    def policy(self) -> Iterator[str]:
+        """Of a plain task, which has no further runs for waiting or undoing."""
+        for last, run in pairwise(self.of("run", "exit") if "plain" in self.job.rpartition("/")[2] else ()):
+            if last.kind == "exit" and not self.was_killed(last):
+                if last.value != "Busy":
+                    yield f"repeated: the function was called after `exit {last.value}`, without a kill"
+                elif run.at < last.at + PAUSES["Busy"] - 0.01:
+                    yield f"early: the function was called {run.at - last.at:.2f} s after Busy"
 
     def undos(self) -> Iterator[str]:
         registered = list(dict.fromkeys(entry.name for entry in self.of("owes")))

@@ -25,6 +25,12 @@ class Entry(NamedTuple):
     | return | step | result | The function of a step returns; None if a poll has no answer yet. |
     | raise | step | error | It raises an exception, which is CancelledError if it is interrupted. |
     | earns | undo | | It has had an effect, whose undo the next line of the program registers. |
+    | hook | step | | The hook around the function of a step is entered. |
+    | meta | | program, depth | The metadata that the hook around the run has seen. Each spawn's hook adds one to the depth. |
+    | paid | | time, cost | The function of a task or step with the program's rate begins. It got its slot after that time. |
+    | joined | job | task id | The function was told which task stands for this debounced spawn. |
+    | notice | question or `failure` | task id | The task of a notice about this job runs. |
+    | ended | state | | The hook after the end of the task is called. |
     | killed | | | The process has died of SIGKILL. |
     | drained | | | The process has ended after SIGTERM. |
     | cancel | | | The task is about to be cancelled, with its children. |

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import json
+import re
 from inspect import isfunction
 
 import pytest
@@ -13,16 +15,15 @@ from programs.judge import judge
 from programs.ledger import Entry
 
 
-def rules_broken_by(story: str) -> set[str]:
-    """The story has entries as `kind name value`, with `-` for no name. `later` moves the clock."""
+def rules_broken_by(story: str, job: str = "job") -> set[str]:
+    """The story has entries as `kind name value`, with `-` for no name. `later` moves the clock. Calls are hooked, unless `bare`."""
     ledger, process, run, at = [], 1, 0, 0
-    for line in f"run, {story}".split(", "):
-        kind, name, value = [*line.split(" ", 2), "", ""][:3]
+    for line in re.sub(r"(?<=, )call (\w+)", r"hook \1, \g<0>", f"run, {story}").split(", "):
+        kind, name, text = [*line.removeprefix("bare ").split(" ", 2), "", ""][:3]
         run += kind == "run"
         at += 60 * (kind == "later")
-        ledger.append(
-            Entry(kind, name, int(value) if value.isdigit() else value or None, "job", process, run, at)
-        )
+        value = json.loads(text) if text.isdigit() or kind == "paid" else text or None
+        ledger.append(Entry(kind, name, value, job, process, run, at))
         process += kind in ("killed", "drained")
     return {fault.partition(":")[0] for fault in judge(ledger)}
 
@@ -39,8 +40,11 @@ def rules_broken_by(story: str) -> set[str]:
         "call poll 1, return poll, run, call poll 1",
         "saw a, saw b, run, saw a, killed, run, saw a, saw b, saw c",
         "owes undo1, owes undo2, cancel, run, return undo2 #0, return undo1 #0, end cancelled",
-        "owes undo, exit - GiveUp, run, call undo 5, raise undo GiveUp, end failed UndoFailed: no",
+        "owes undo, exit - GiveUp, run, call undo 5, raise undo GiveUp, notice failure 1, end failed UndoFailed: no",
         "earns undo, killed, cancel, run, end cancelled",
+        "paid a [0,2], later, paid b [0,1], paid c [0,1], paid d [0,1]",
+        "exit - Fatal, ended failed, notice failure 1, notice failure 1, end failed Fatal: no",
+        "notice job/ask 1, got job/ask job/ask, notice job/ask_in_branch 2, notice job/ask_in_branch 3",
     ],
 )
 def test_judge_accepts_what_is_promised(story: str) -> None:
@@ -51,7 +55,7 @@ def test_judge_accepts_what_is_promised(story: str) -> None:
     ("rule", "story"),
     [
         ("repeated", "call a 5, return a #0, killed, run, call a 5, committed a"),
-        ("repeated", "call a 5, return a #0, saw a #0, killed, run, call a 5"),
+        ("repeated", "hook a, call a 5, return a #0, saw a #0, killed, run, bare call a 5"),
         ("repeated", "call a 5, drained, run, call a 5"),
         ("repeated", "call a 5, return a #0, run, killed, run, call a 5"),
         ("repeated", "call a 5, raise a GiveUp, run, call a 5"),
@@ -77,12 +81,47 @@ def test_judge_accepts_what_is_promised(story: str) -> None:
         ("stuck", "end sleeping"),
         ("ending", "end cancelled"),
         ("ending", "exit - GiveUp, end completed job"),
-        ("ending", "exit, end failed GiveUp: no"),
-        ("ending", "exit - GiveUp, end failed UndoFailed: no"),
+        ("ending", "exit, notice failure 1, end failed GiveUp: no"),
+        ("ending", "exit - GiveUp, notice failure 1, end failed UndoFailed: no"),
+        ("early", "call a 5, raise a Busy, run, call a 5"),
+        ("repeated", "call a 5, raise a Fatal, later, run, call a 5"),
+        ("rate", "paid a [0,2], paid b [0,1]"),
+        ("debounce", "joined job/burst:a 7"),
+        ("hook", "call a 5, return a #0, saw a #0, run, hook a"),
+        ("hook", "bare call a 5"),
+        ("hook", "ended completed, ended completed"),
+        ("hook", "exit, ended cancelled, end completed job"),
+        ("meta", "meta - other 0"),
+        ("notice", "exit - GiveUp, end failed GiveUp: no"),
+        ("notice", "notice failure 1, notice failure 2"),
+        ("notice", "exit, notice failure 1, end completed job"),
+        ("notice", "got job/ask job/ask"),
+        ("notice", "notice job/ask 1, notice job/ask 2"),
     ],
 )
 def test_judge_names_the_rule_that_is_broken(rule: str, story: str) -> None:
     assert rules_broken_by(story) == {rule}
+
+
+@pytest.mark.parametrize(
+    ("story", "rules"),
+    [
+        ("exit - Busy, later, run, exit", set()),
+        ("exit - Fatal, killed, run", set()),
+        ("exit - Busy, run", {"early"}),
+        ("exit - Fatal, later, run", {"repeated"}),
+    ],
+)
+def test_judge_knows_the_retry_policy_of_a_plain_task(story: str, rules: set[str]) -> None:
+    assert rules_broken_by(story, "plain") == rules
+
+
+@pytest.mark.parametrize(("ran", "is_lost"), [("a", True), ("b", False), ("c", False), ("bc", True)])
+def test_judge_wants_a_debounced_task_to_run_with_its_last_arguments(ran: str, is_lost: bool) -> None:
+    joined = [Entry("joined", f"job/burst:{letter}", "id", "job") for letter in "ab"]
+    assert (
+        bool(judge([*joined, *(Entry("run", "", "id", f"job/burst:{letter}") for letter in ran)])) == is_lost
+    )
 
 
 def test_a_seed_gives_one_program() -> None:

@@ -18,6 +18,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
 
+from dura.store.operations import rates
 from programs.interpreter import Interpreter
 from programs.ledger import Entry
 
@@ -65,4 +66,6 @@ if __name__ == "__main__":
     # Programs leave the losers of races alone on purpose.
     logging.getLogger("asyncio").addFilter(lambda record: "never retrieved" not in record.getMessage())
     threading.Thread(target=_end_with_driver, daemon=True).start()
+    # This clock is never set back, but so fast that it looks so to a transaction that has waited for a lock.
+    vars(rates)["_CLOCK_SECONDS"] = _LEASE
     Worker(*sys.argv[1:]).app.run(concurrency=10, lease=_LEASE)
