@@ -215,11 +215,11 @@ def test_an_interval_may_be_text() -> None:
 def test_the_log_at_the_start_says_what_is_overdue_or_paused(
     engine: DurableEngine, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    scheduled(engine).run_beside(lambda: None)
+    scheduled(engine).announce()
     clock.advance(86_400)
-    scheduled(engine).run_beside(lambda: None)
+    scheduled(engine).announce()
     engine.pause_schedule("nightly")
-    scheduled(engine).run_beside(lambda: None)
+    scheduled(engine).announce()
     assert [(record.levelno, record.getMessage().partition("; ")[2]) for record in caplog.records] == [
         (
             logging.INFO,

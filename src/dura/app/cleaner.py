@@ -11,7 +11,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Final
 
-from dura.app.background import repeat_beside
 from dura.clock import add_seconds
 from dura.engine import DurableEngine
 from dura.log import logger_of
@@ -33,10 +32,6 @@ class Cleaner:
     def __init__(self, engine: DurableEngine, ttl: timedelta) -> None:
         self._engine = engine
         self._ttl = ttl
-
-    def run_beside(self, pool: Callable[[], None]) -> None:
-        """Run a pool, and the cleaner on a thread until the pool ends."""
-        repeat_beside(pool, self._engine, "cleaner", self.turn)
 
     def turn(self, stopped: Callable[[], bool]) -> float:
         """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn."""

@@ -1,4 +1,4 @@
-"""The scheduler: spawns the tasks of an application's schedules. Every pool of an application has one; there is no leader.
+"""The scheduler: spawns the tasks of an application's schedules. Every pool has one if there are any; there is no leader.
 
 A pool registers the schedules of its code when it starts, and goes by the stored rows from then on. So during a rolling deploy, old pools
 follow what the newest one has registered. A pool only serves the names that its own code has, and the added schedules of the tasks that it
@@ -8,12 +8,11 @@ has, so a forgotten row spawns nothing. Of the added ones, an idle pool reads on
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Final
 
-from dura.app.background import repeat_beside
 from dura.clock import add_seconds, from_text, to_text
 from dura.engine import DurableEngine
 from dura.errors import UNREADABLE, DamagedValue, EngineError, StoreBusy, StoreError
@@ -60,13 +59,12 @@ class Scheduler:
                 lambda tx: (schedules.register(tx, app, self.definitions), from_text(tx.now))
             )
 
-    def run_beside(self, pool: Callable[[], None]) -> None:
-        """Run a pool, and the scheduler on a thread until the pool ends."""
+    def announce(self) -> None:
+        """Log the schedules of the code in words."""
         for name, schedule in self._registered.items():
             _start_logger.log(
                 _visible_level(), "schedule %r: %s", name, _announcement(schedule, self._registered_at)
             )
-        repeat_beside(pool, self.engine, "scheduler", self._turn)
 
     def spawn_due(self) -> float | None:
         """Spawn a batch of what is due; if nothing is, it only reads. Returns the seconds until the next due time, if there is one."""
@@ -80,7 +78,8 @@ class Scheduler:
         times = [due for due in found if due is not None]
         return (min(times) - self.engine.now()).total_seconds() if times else None
 
-    def _turn(self, _stopped: Callable[[], bool]) -> float:
+    def turn(self) -> float:
+        """`spawn_due` for a pool. Returns the seconds until the next turn."""
         left = self.spawn_due()
         return _LONGEST_WAIT if left is None else min(max(left, _SHORTEST_WAIT), _LONGEST_WAIT)
 

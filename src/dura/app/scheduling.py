@@ -19,7 +19,7 @@ from dura.errors import InvalidValue, shown
 
 if TYPE_CHECKING:
     from dura.app.scheduler import Scheduler
-    from dura.store.operations import schedules
+    from dura.store.operations.schedules import Definition, Schedule
     from dura.timing import Cron, Every
 
 P = ParamSpec("P")
@@ -28,6 +28,9 @@ _LONGEST_NAME: Final = 500
 """In characters. The keys of a schedule's tasks contain its name, and have to fit into an index of PostgreSQL."""
 
 _PAGE: Final = 500
+
+_WATCH_SECONDS: Final = 1.0
+"""How often a pool looks for the first added schedule."""
 
 _LEAST_BARE_SECONDS: Final = 3600
 """A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
@@ -53,7 +56,7 @@ class Scheduling(ABC):
 
     name: str
     tasks: dict[str, Task[..., ..., Any]]
-    schedules: dict[str, schedules.Definition]
+    schedules: dict[str, Definition]
     """The schedules of the code, by their names."""
     retention: timedelta | None
     """How long workers keep a task after its end; None: for ever."""
@@ -66,8 +69,7 @@ class Scheduling(ABC):
     def _init_upkeep(self, retention: Duration | None) -> None:
         self.schedules = {}
         self.retention = None if retention is None else _checked_retention(retention)
-        self._pool_schedulers: list[Scheduler] = []
-        """Of the pools that run in this process."""
+        self._running_pools: list[object] = []
         self._sandbox_scheduler: Scheduler | None = None
 
     def schedule(
@@ -93,7 +95,7 @@ class Scheduling(ABC):
         """
         if check_name(name, "name") in self.schedules:
             raise InvalidValue(f"there are two schedules with the name {name!r}. Give one of them another.")
-        if self._pool_schedulers:
+        if self._running_pools:
             raise InvalidValue(
                 f"schedule {name!r} comes too late: the workers have started without it. Call app.schedule before they start, "
                 "or call app.add_schedule with the same arguments, which works at any time."
@@ -189,7 +191,7 @@ class Scheduling(ABC):
         task: Task[..., ..., Any],
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-    ) -> schedules.Definition:
+    ) -> Definition:
         from dura.timing import Cron, Every
 
         if isinstance(when, str) and re.search(r"[*@?]|^[\d\s,/-]{9}", when):
@@ -214,28 +216,41 @@ class Scheduling(ABC):
 
     def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
         """Register the schedules of the code. Returns a function that runs the pool, its scheduler and its cleaner."""
-        from dura.app.scheduler import Scheduler
+        from dura.app.background import repeat_beside
+        from dura.store.upkeep.watching import has_added_schedules
 
-        # Also without schedules, since another process may add the first one.
-        scheduler = Scheduler(self.engine, self.name, self.schedules, self.tasks)
+        engine, scheduler = self.engine, self._new_scheduler() if self.schedules else None
+
+        def turn(_stopped: Callable[[], bool]) -> float:
+            nonlocal scheduler
+            # Another process may add the first schedule at any time. Until then, nothing of schedules is loaded.
+            if scheduler is None and engine.database.read(has_added_schedules):
+                scheduler = self._new_scheduler()
+            return _WATCH_SECONDS if scheduler is None else scheduler.turn()
+
         if self.retention is not None:
             from dura.app.cleaner import Cleaner
 
-            pool = partial(Cleaner(self.engine, self.retention).run_beside, pool)
-        self._pool_schedulers.append(scheduler)
+            pool = partial(repeat_beside, pool, engine, "cleaner", Cleaner(engine, self.retention).turn)
+        if scheduler is not None:
+            scheduler.announce()
+        self._running_pools.append(pool)
 
         def run() -> None:
             try:
-                scheduler.run_beside(pool)
+                repeat_beside(pool, engine, "scheduler", turn)
             finally:
-                self._pool_schedulers.remove(scheduler)
+                self._running_pools.remove(pool)
 
         return run
 
-    def _upkeep_now(self) -> float | None:
-        """Do on this thread what a pool does in the background. Returns the seconds until the next due time of a schedule, if any."""
+    def _new_scheduler(self) -> Scheduler:
         from dura.app.scheduler import Scheduler
 
+        return Scheduler(self.engine, self.name, self.schedules, self.tasks)
+
+    def _upkeep_now(self) -> float | None:
+        """Do on this thread what a pool does in the background. Returns the seconds until the next due time of a schedule, if any."""
         engine, scheduler = self.engine, self._sandbox_scheduler
         if (
             scheduler is None
@@ -243,7 +258,7 @@ class Scheduling(ABC):
             or scheduler.definitions != self.schedules
             or len(scheduler.task_names) != len(self.tasks)
         ):
-            scheduler = self._sandbox_scheduler = Scheduler(engine, self.name, self.schedules, self.tasks)
+            scheduler = self._sandbox_scheduler = self._new_scheduler()
         while (left := scheduler.spawn_due()) is not None and left <= 0:
             pass  # They come in batches.
         if self.retention is not None:
@@ -269,7 +284,7 @@ def _checked_retention(retention: Duration) -> timedelta:
     return timedelta(seconds=min(seconds, _LONGEST_RETENTION.total_seconds()))
 
 
-def _info(name: str, schedule: schedules.Schedule) -> ScheduleInfo:
+def _info(name: str, schedule: Schedule) -> ScheduleInfo:
     return ScheduleInfo(
         name=name,
         when=schedule.timing,
