@@ -1,0 +1,59 @@
+# mypy: disable-error-code="import-untyped"
+"""What happens when Django starts, and in `migrate`."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import Any
+
+from django.apps import AppConfig
+from django.db.models.signals import pre_migrate
+from django.utils.module_loading import autodiscover_modules
+
+from dura import InvalidValue
+from dura.contrib.django.backend import DuraBackend
+from dura.contrib.django.framework import InvalidTask, base, task_backends
+from dura.contrib.django.store import database_of, in_tests
+
+
+class DuraConfig(AppConfig):  # type: ignore[misc]
+    """The entry `dura.contrib.django` in `INSTALLED_APPS`."""
+
+    name = "dura.contrib.django"
+    label = verbose_name = "dura"
+
+    def ready(self) -> None:
+        """Import the module `tasks` of each app, so that every process has the same tasks, hooks and schedules."""
+        pre_migrate.connect(_open_stores)
+        autodiscover_modules("tasks")
+        if len(list(task_backends)) > 1:
+            modules = filter(
+                None, (sys.modules.get(f"{app.name}.tasks") for app in self.apps.get_app_configs())
+            )
+            for task in (
+                each
+                for module in modules
+                for each in vars(module).values()
+                if issubclass(type(each), base.Task)
+            ):
+                _offer_to_other_backends(task)
+
+
+def _offer_to_other_backends(task: Any) -> None:
+    """Let workers know a task that a request may send them with `task.using(backend=...)`."""
+    for backend in _backends():
+        with suppress(InvalidTask, InvalidValue):  # Then `using` raises it.
+            backend.app.register(task)
+
+
+def _open_stores(using: str, **_kwargs: Any) -> None:
+    """Create or upgrade the stores in a database, which cannot be done inside the transaction of a request or a migration."""
+    if not in_tests():
+        for backend in _backends():
+            if database_of(backend.options) == using:
+                _ = backend.app.engine
+
+
+def _backends() -> list[DuraBackend]:
+    return [backend for backend in task_backends.all() if isinstance(backend, DuraBackend)]

@@ -1,0 +1,148 @@
+# mypy: disable-error-code="import-untyped"
+"""The backend for `django.tasks`, and the class of its tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.utils import timezone
+
+from dura import Debounce, Dura, InvalidValue, Limit, Rate, RetryStrategy, TaskNotFound
+from dura.contrib.django.application import ProjectApp
+from dura.contrib.django.framework import InvalidTask, backends, base, exceptions, signals, task_backends
+from dura.contrib.django.results import CALL, as_json, describe_call
+from dura.contrib.django.store import address_of, database_of, in_tests
+
+_apps: dict[str, ProjectApp] = {}
+"""By alias, since Django makes a backend for each thread."""
+
+
+def get_app(alias: str = "default") -> Dura:
+    """The `Dura` of a backend in `TASKS`, for hooks, schedules and answers. This does not open the store."""
+    if not isinstance(backend := task_backends[alias], DuraBackend):
+        raise ImproperlyConfigured(
+            f'the backend {alias!r} is not dura\'s. Set TASKS = {{"{alias}": {{"BACKEND": "dura.contrib.django.DuraBackend"}}}}.'
+        )
+    return backend.app
+
+
+@dataclass(frozen=True, kw_only=True)
+class DuraTask(base.Task):  # type: ignore[misc, name-defined]
+    """What Django's `@task` returns. It also takes these options of `Dura.task`; `attempts` is 1 by default."""
+
+    attempts: int | None = None
+    retry: RetryStrategy | None = None
+    give_up_on: tuple[type[BaseException], ...] | None = None
+    rate: Rate | None = None
+    debounce: Debounce | None = None
+    limit: Limit | None = None
+    deadline: Any = None
+    was: str | None = None
+
+    @property
+    def dura(self) -> Any:
+        """The task as dura has it, for `app.schedule`, `ctx.map` and `spawn`."""
+        return get_app(self.backend).tasks[self.module_path]
+
+
+class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
+    """Keeps tasks in the project's database, or in the store that the option `path` names."""
+
+    task_class = DuraTask
+    supports_defer = supports_async_task = supports_get_result = supports_priority = True
+
+    @property
+    def app(self) -> ProjectApp:
+        """Its `Dura`."""
+        return _apps.get(self.alias) or _apps.setdefault(self.alias, ProjectApp(self.alias))
+
+    def validate_task(self, task: Any) -> None:
+        """Check a task, and register it. Django has no list of tasks, but calls this for each one that is defined."""
+        super().validate_task(task)
+        try:
+            self.app.register(task)
+        except InvalidValue as error:
+            raise InvalidTask(f"{task.module_path}: {error}") from None
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
+        """Spawn the task, in the current transaction if the store is in the project's database."""
+        self.validate_task(task)
+        args, kwargs = as_json([args, kwargs])
+        # A duration, so that it also holds for the clock of a server or a sandbox.
+        delay = task.run_after and max(task.run_after.timestamp() - timezone.now().timestamp(), 0)
+        ours = self.app.tasks[task.module_path].options(
+            queue=task.queue_name,
+            priority=int(task.priority),
+            delay=delay,
+            meta={CALL: describe_call(task, list(args))},
+        )
+        with self._writer() as writer:
+            handle = writer.spawn(ours, *args, **kwargs)
+            result = self.app.result(writer.info(handle.task_id))
+        if handle.created:
+            signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Any:
+        """The result with this id, also if the current transaction has enqueued it."""
+        connection = self._connection()
+        reader = self.app.using(connection) if connection else self.app
+        try:
+            result = self.app.result(reader.info(str(result_id)))
+        except (TaskNotFound, InvalidValue):
+            result = None
+        if result is None:
+            raise exceptions.TaskResultDoesNotExist(result_id)
+        return result
+
+    def check(self, **_: Any) -> Iterator[Any]:
+        """Report settings that do not work, or that are unsafe when workers share a SQLite file."""
+        try:
+            alias = database_of(self.options)
+            if alias is None or in_tests():
+                return
+            address_of(self.options)
+        except ImproperlyConfigured as error:
+            yield checks.Error(str(error), id="dura.E001")
+            return
+        if (connection := connections[alias]).vendor != "sqlite":
+            return
+        given, where = connection.settings_dict["OPTIONS"], f'DATABASES["{alias}"]["OPTIONS"]'
+        if str(given.get("transaction_mode")).upper() not in ("IMMEDIATE", "EXCLUSIVE"):
+            yield checks.Warning(
+                "A transaction that reads before it writes fails if a worker has written in between.",
+                hint=f'Add "transaction_mode": "IMMEDIATE" to {where}.', id="dura.W001",
+            )  # fmt: skip
+        if connection.Database.sqlite_version_info < (3, 51, 3) and "wal_autocheckpoint" not in given.get(
+            "init_command", ""
+        ):
+            yield checks.Warning(
+                "Before SQLite 3.51.3, automatic checkpoints can lose commits of other connections.",
+                hint=f'Add "init_command": "PRAGMA wal_autocheckpoint=0" to {where}.', id="dura.W002",
+            )  # fmt: skip
+
+    def _connection(self) -> Any:
+        """Django's connection to the store's database; None if it has none."""
+        if (alias := database_of(self.options)) is None:
+            return None
+        connection = connections[alias]
+        if not in_tests():
+            return connection
+        # Only the store of a sandbox can follow a transaction on the test database.
+        in_sandbox = self.app.engine.db_path != self.app.path
+        return connection if in_sandbox and connection.in_atomic_block else None
+
+    @contextmanager
+    def _writer(self) -> Iterator[Any]:
+        """Inside another task, a writer spawns an independent task, and only once for the same arguments."""
+        if connection := self._connection():
+            yield self.app.using(connection)
+        else:
+            with self.app.transaction() as tx:
+                yield tx

@@ -1,0 +1,72 @@
+# mypy: disable-error-code="import-untyped"
+"""`manage.py dura`: the commands of dura, and its monitor, on the project's store."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from argparse import REMAINDER, ArgumentParser
+from pathlib import Path
+from typing import Any
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import BaseCommand, CommandError
+from django.utils.module_loading import import_string
+
+from dura import Dura
+from dura.cli import main
+from dura.contrib.django.backend import get_app
+from dura.contrib.django.framework import task_backends
+from dura.contrib.django.store import address_of
+
+app: Dura
+"""Where `dura worker` finds the application."""
+
+
+class Command(BaseCommand):  # type: ignore[misc]
+    """Passes its words on to `dura` or `dura-tui`."""
+
+    help = "Runs `worker`, `monitor`, or another command of `dura --help`, without the module or the path."
+    requires_system_checks = ()
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        """Django's own options and `--backend` may also follow the command."""
+        parser.add_argument("--backend", default="default", help="its alias in TASKS")
+        parser.add_argument("command", help="worker, monitor, tasks, questions, answer, ...")
+        parser.add_argument("words", nargs=REMAINDER, help="the command's arguments")
+
+    def handle(self, *_: str, backend: str, command: str, words: list[str], **__: Any) -> None:
+        """Run the command, and exit with its code if it fails."""
+        global app
+        ours = ArgumentParser(add_help=False, allow_abbrev=False)
+        for option in ("--backend", "--settings", "--pythonpath"):
+            ours.add_argument(option, default=backend)
+        given, words = ours.parse_known_args(words)
+        try:
+            app, address = get_app(given.backend), address_of(task_backends[given.backend].options)
+        except ImproperlyConfigured as error:
+            raise CommandError(error) from None
+        if command == "monitor":
+            code = import_string("dura_tui.cli.main")([address, *words])
+        elif command != "worker":
+            code = main([command, address, *words])
+        elif "--reload" in words:
+            code = _reload()
+        else:
+            self.check()  # This also imports the views, and the tasks that they use.
+            if settings.DEBUG and not settings.LOGGING:
+                logging.getLogger("django").propagate = False  # It prints its messages itself.
+            code = main(["worker", f"{__name__}:app", *words])
+        if code:
+            sys.exit(code)
+
+
+def _reload() -> int:
+    from dura.workers import run_reloading
+
+    command = [sys.executable, *(word for word in sys.orig_argv[1:] if word != "--reload")]
+    try:
+        return run_reloading(command, [getattr(settings, "BASE_DIR", Path.cwd())])
+    except ImportError as error:
+        raise CommandError(error) from None

@@ -1,0 +1,81 @@
+# mypy: disable-error-code="import-untyped"
+"""Converts what dura knows of a task to Django's `TaskResult`."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
+
+from django.conf import settings
+from django.utils import timezone
+
+from dura import FullTaskInfo
+from dura.contrib.django.framework import InvalidTask, base
+
+CALL: Final = "django.call"
+"""The key in a task's metadata that has the number of its positional arguments, and its `run_after`."""
+
+_ENDED: Final = {"completed": "SUCCESSFUL", "failed": "FAILED", "cancelled": "FAILED"}
+
+
+def as_json(value: Any) -> Any:
+    """The value as it is after a round trip through JSON, by Django's rules."""
+    return json.loads(json.dumps(base.normalize_json(value)))
+
+
+def describe_call(task: Any, args: list[Any]) -> str:
+    """What a result needs besides the parameters, which dura stores by name."""
+    return json.dumps([len(args), task.run_after and task.run_after.isoformat()])
+
+
+def result_of(info: FullTaskInfo, task: Any, signature: inspect.Signature, alias: str) -> Any:
+    """The `TaskResult`. `signature` has the parameters that are stored."""
+    count, run_after = json.loads(info.meta.get(CALL, "[0, null]"))
+    run_after = run_after and datetime.fromisoformat(run_after)
+    with suppress(InvalidTask):  # An operator may have set a priority or a queue that Django refuses.
+        task = task.using(priority=info.priority, queue_name=info.queue, run_after=run_after, backend=alias)
+    args, kwargs = _arguments(dict(info.params or {}), signature, count)
+    begun = [run for run in info.runs if run.started_at]
+    # A task that sleeps or asks has begun its attempt, so it counts as running.
+    status = _ENDED.get(info.state, "RUNNING" if info.runs[-1].started_at else "READY")
+    errors = [
+        base.TaskError(exception_class_path=run.error_class, traceback=run.traceback or run.error_message)
+        for run in info.runs
+        if run.error_class
+    ]
+    if info.state == "cancelled":
+        errors.append(base.TaskError(exception_class_path="dura.TaskCancelledError", traceback=""))
+    result = base.TaskResult(
+        task=task, id=info.task_id, status=base.TaskResultStatus[status], backend=alias, args=args, kwargs=kwargs,
+        enqueued_at=_time(info.enqueued_at), started_at=_time(info.started_at), finished_at=_time(info.ended_at),
+        last_attempted_at=_time(begun[-1].started_at) if begun else None,
+        errors=errors, worker_ids=[run.worker_id or "" for run in begun],
+    )  # fmt: skip
+    object.__setattr__(result, "_return_value", info.result)  # As Django's own backends do.
+    return result
+
+
+def _arguments(
+    params: dict[str, Any], signature: inspect.Signature, count: int
+) -> tuple[list[Any], dict[str, Any]]:
+    """The arguments as they were passed: the first `count` by position."""
+    args: list[Any] = []
+    for name, parameter in signature.parameters.items():
+        if name not in params:
+            count = 0
+        elif parameter.kind is parameter.VAR_POSITIONAL:
+            args += params.pop(name)
+        elif parameter.kind is parameter.VAR_KEYWORD:
+            params.update(params.pop(name))
+        elif len(args) < count and parameter.kind is not parameter.KEYWORD_ONLY:
+            args.append(params.pop(name))
+    return args, params
+
+
+def _time(moment: datetime | None) -> datetime | None:
+    if moment is None or settings.USE_TZ:
+        return moment
+    return timezone.make_naive(moment, timezone.get_default_timezone())  # type: ignore[no-any-return]

@@ -1,0 +1,67 @@
+# mypy: disable-error-code="import-untyped"
+"""Finds the store of a backend in the settings."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import shutil
+import sys
+import tempfile
+from functools import cache
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections
+
+_OF_PSYCOPG: Final = ("context", "cursor_factory", "prepare_threshold")
+"""Parameters of a connection that libpq does not know."""
+
+_USE_PATH: Final = 'Give the backend a store of its own: "OPTIONS": {"path": BASE_DIR / "tasks.db"}.'
+
+
+def database_of(options: dict[str, Any]) -> str | None:
+    """The alias of the project's database that holds the store; None if the store has a path of its own."""
+    if options.keys() - {"database", "path"} or len(options) > 1 or not all(options.values()):
+        raise ImproperlyConfigured(
+            'the OPTIONS of DuraBackend take either "database", an alias in DATABASES, or "path", a file or a '
+            f"postgresql:// address. The value must not be empty. They have: {', '.join(options)}."
+        )
+    alias: str | None = None if "path" in options else options.get("database", DEFAULT_DB_ALIAS)
+    if alias is not None and alias not in connections:
+        raise ImproperlyConfigured(f"DuraBackend names the database {alias!r}, which is not in DATABASES.")
+    return alias
+
+
+def address_of(options: dict[str, Any]) -> str:
+    """The path or address of the store."""
+    if (alias := database_of(options)) is None:
+        return str(options["path"])
+    connection = connections[alias]
+    if connection.vendor == "sqlite" and not connection.is_in_memory_db():
+        return str(connection.settings_dict["NAME"])
+    if connection.vendor != "postgresql" or connection.Database.__name__ != "psycopg":
+        raise ImproperlyConfigured(
+            f"the database {alias!r} is neither a SQLite file nor PostgreSQL with psycopg 3, so it cannot hold "
+            f"dura's tasks. {_USE_PATH}"
+        )
+    given = {key: value for key, value in connection.get_connection_params().items() if value is not None}
+    given = {key: value for key, value in given.items() if key not in _OF_PSYCOPG}
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
+        given["options"] = f"{given.get('options', '')} -c role={role}"
+    name = quote(given.pop("dbname", ""), safe="")
+    return f"postgresql:///{name}?{urlencode(given, quote_via=quote)}"
+
+
+def in_tests() -> bool:
+    """Whether `manage.py test` or pytest-django has set up tests. Django has no public way to ask."""
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+
+
+@cache
+def scratch_path(alias: str) -> str:
+    """A store that lasts as long as the tests."""
+    folder = tempfile.mkdtemp(prefix="dura-test-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return os.path.join(os.path.realpath(folder), f"{alias}.db")

@@ -1,0 +1,7 @@
+SECRET_KEY = "test"
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+INSTALLED_APPS = ["dura.contrib.django", "shop"]
+TASKS = {
+    "default": {"BACKEND": "dura.contrib.django.DuraBackend", "QUEUES": ["default", "mail"]},
+    "apart": {"BACKEND": "dura.contrib.django.DuraBackend", "OPTIONS": {"path": "own.db"}},
+}

@@ -1,0 +1,109 @@
+"""The backend for Django, in a project of its own. The programs in `django_project` have most of the assertions."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from dura import DurableEngine
+from dura.ids import new_ids
+from support.stores import own_connection, rows
+from support.waiting import wait_until
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+
+@dataclass
+class Project:
+    folder: Path
+    store: str
+
+    def python(self, *words: str, code: int = 0) -> str:
+        done = subprocess.run(
+            [sys.executable, *words],
+            cwd=self.folder,
+            capture_output=True,
+            text=True,
+            timeout=100,
+            check=False,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def manage(self, *words: str, code: int = 0) -> str:
+        return self.python("manage.py", *words, code=code)
+
+    @contextmanager
+    def worker(self, *words: str) -> Iterator[subprocess.Popen[bytes]]:
+        with subprocess.Popen(
+            [sys.executable, "manage.py", "dura", "worker", *words], cwd=self.folder
+        ) as process:
+            try:
+                yield process
+            finally:
+                process.terminate()
+        assert process.returncode == 0
+
+
+@pytest.fixture
+def project(tmp_path: Path, server: LocalServer | None) -> Project:
+    """With a database of its own."""
+    folder = shutil.copytree(Path(__file__).with_name("django_project"), tmp_path / "project")
+    if server is None:
+        store = str(folder / "site.db")
+        options = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA wal_autocheckpoint=0"}
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": store, "OPTIONS": options}
+    else:
+        name = f"site_{new_ids(1)[0][-12:].lower()}"
+        with own_connection(server.url, autocommit=True) as admin:
+            admin.execute(f"CREATE DATABASE {name}")
+        store = server.url.replace("/postgres?", f"/{name}?") + "&schema=dura_default"
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": name, "HOST": str(server.folder)}
+        database |= {"USER": "dura", "PASSWORD": "p@ss w&rd/%"}
+    with (folder / "settings.py").open("a") as settings:
+        settings.write(f"DATABASES = {{'default': {database!r}}}\n")
+    return Project(folder, store)
+
+
+def test_tests_of_a_project_leave_its_store_alone_and_requests_enqueue_in_their_transactions(
+    project: Project,
+) -> None:
+    project.manage("migrate", "--run-syncdb")
+    plugins = ["--disable-plugin-autoload", "-p", "pytest_django.plugin", "-p", "dura.testing"]
+    project.python("-m", "pytest", *plugins, "-Werror", "--ds=settings", "with_pytest.py")
+    assert "Ran 3 tests" in project.manage("test", "with_unittest")
+    assert rows(project.store, "SELECT count(*) FROM tasks") == [(0,)]
+    assert not (project.folder / "own.db").exists()
+    project.manage("shell", "-c", "import on_the_real_store")
+
+
+@pytest.mark.sqlite
+def test_processes_of_a_worker_set_django_up_and_commands_find_the_store(project: Project) -> None:
+    with (
+        closing(DurableEngine(project.store)) as engine,
+        project.worker("--processes=2", "--settings=settings") as worker,
+    ):
+        task = engine.spawn_task(name="shop.tasks.process_id", params={})
+        wait_until(lambda: engine.get_task(task.task_id).state == "completed")
+        assert engine.get_task(task.task_id).result != worker.pid
+    for words in (["tasks", "--json"], ["monitor", "--once", "--view", "tasks"]):
+        assert "shop.tasks.process_id" in project.manage("dura", *words)
+
+
+@pytest.mark.sqlite
+def test_a_worker_reloads_changed_tasks(project: Project) -> None:
+    with closing(DurableEngine(project.store)) as engine, project.worker("--reload"):
+        old, new = (engine.spawn_task(name=f"shop.tasks.{name}", params={}) for name in ("echo", "new"))
+        wait_until(lambda: engine.get_task(old.task_id).state == "completed")
+        with (project.folder / "shop" / "tasks.py").open("a") as tasks:
+            tasks.write("@task\ndef new(): pass\n")
+        wait_until(lambda: engine.get_task(new.task_id).state == "completed")
