@@ -148,7 +148,9 @@ class Tracing:
     @contextmanager
     def _current(self, span: Span, parent: context.Context) -> Iterator[None]:
         """Make a span the current one for a block, and end it."""
-        token = context.attach(trace.set_span_in_context(span, parent))
+        # Without an SDK, older versions of the API return an invalid span, which would hide the trace from the steps.
+        is_valid = span.get_span_context().is_valid
+        token = context.attach(trace.set_span_in_context(span, parent) if is_valid else parent)
         try:
             yield
         except Exception as error:
