@@ -15,6 +15,7 @@ import pytest
 
 from dura import (
     AsyncContext,
+    Context,
     Dura,
     DurableEngine,
     GiveUp,
@@ -609,8 +610,8 @@ def test_step_that_overruns_its_timeout_ends_the_task_once(live: Dura, kind: str
         finally:
             released.set()
         wait_until(lambda: any(call.startswith("step") for call in seen.calls))
-    calls = [call.partition(":")[0] for call in seen.calls if not call.startswith("run")]
-    assert calls[1:] == ["failed job", "step slow"]
+    calls = [call for call in seen.calls if not call.startswith("run")]
+    assert calls[1:] == ["failed job", "step slow: StepTimeout"]
     assert [error.kind for error in seen.errors] == ["StepTimeout"]
 
 
@@ -637,3 +638,18 @@ def test_deadline_ends_a_task_that_hangs(live: Dura, clock: Any, kind: str) -> N
         finally:
             released.set()
     assert [error.kind for error in seen.errors] == ["DeadlineExceeded"]
+
+
+def test_spawn_on_a_thread_of_the_function_has_the_current_context(app: Dura) -> None:
+    parents = []
+    app.hook(SimpleNamespace(spawning=lambda _: parents.append(current_context() and current_context().name)))
+    child = app.task(name="child")(lambda: None)
+
+    @app.task
+    def parent(ctx: Context) -> None:
+        thread = threading.Thread(target=lambda: (ctx.spawn(child), app.engine.close()))
+        thread.start()
+        thread.join()
+
+    parent.spawn().result()
+    assert parents == [None, "parent"]

@@ -328,3 +328,14 @@ def test_what_cannot_take_a_notice_is_refused(app: Dura) -> None:
     assert app.on_failure(good) is app.on_failure(good) is good
     with pytest.raises(InvalidValue, match="two tasks"):
         app.on_failure(app.task(name="second")(tell))
+
+
+def test_task_that_fails_because_its_params_are_damaged_is_told(
+    app: Dura, sandbox: Sandbox, notices: list[Any]
+) -> None:
+    handle = app.task(name="order")(lambda: None).spawn()
+    app.register_rules()
+    app.engine.database.write(lambda tx: tx.execute("UPDATE tasks SET params = '{'"))
+    sandbox.drain()
+    app.engine.database.write(lambda tx: tx.execute("UPDATE tasks SET params = '{}' WHERE params = '{'"))
+    assert [(each.task_id, each.error) for each in notices] == [(handle.task_id, "DamagedValue")]

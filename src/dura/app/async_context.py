@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
 from dura.app.async_calls import Calls
-from dura.app.base_context import BaseContext, new_params, spawning
+from dura.app.base_context import BaseContext, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.run import Stop, TaskRun
@@ -308,5 +308,5 @@ class AsyncContext(BaseContext):
 
     async def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Spawn another task, once. The same as `await task.aspawn(...)` in a task, but within this scope."""
-        with spawning(self._run, self._prefix):
+        with self._spawning():
             return await task.aspawn(*args, **kwargs)

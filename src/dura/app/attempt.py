@@ -150,7 +150,9 @@ class Attempt:
             raise
         finally:
             if is_over and self.hooks is not None:
-                self.hooks.close(None)
+                # Only a timeout abandons a call and drops its result.
+                timeout = step.timeout if self.is_abandoned and not self._keeps_result else None
+                self.hooks.close(None if timeout is None else self.too_slow(timeout))
             current_attempt.reset(reset)
             if is_over:
                 self.note_return(outcome)

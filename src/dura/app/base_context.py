@@ -30,16 +30,8 @@ from dura.workers.journal import report
 current_prefix: Final[ContextVar[str]] = ContextVar("dura_prefix", default="")
 """What the names of steps begin with that spawn tasks: the scope whose `spawn` was called."""
 
-
-@contextmanager
-def spawning(run: TaskRun, prefix: str) -> Iterator[None]:
-    """Let `task.spawn()` belong to this run and scope, also on a thread that the task's function has started."""
-    before = current_run.set(run), current_prefix.set(prefix)
-    try:
-        yield
-    finally:
-        current_run.reset(before[0])
-        current_prefix.reset(before[1])
+context_of_run: Final[ContextVar[Any]] = ContextVar("dura_context", default=None)
+"""What `current_context` returns."""
 
 
 class BaseContext:
@@ -124,6 +116,17 @@ class BaseContext:
             note: What the task is doing.
         """
         report(self._run.engine, self._run.claim, done, total, note)
+
+    @contextmanager
+    def _spawning(self) -> Iterator[None]:
+        """Let `task.spawn()` belong to this run and scope, also on a thread that the task's function has started."""
+        before = current_run.set(self._run), current_prefix.set(self._prefix), context_of_run.set(self)
+        try:
+            yield
+        finally:
+            current_run.reset(before[0])
+            current_prefix.reset(before[1])
+            context_of_run.reset(before[2])
 
     def _name(self, name: str, what: str = "a step's name") -> str:
         return self._run.engine.database.storable_step(

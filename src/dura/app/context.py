@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
 from dura.app.attempt import Attempt
-from dura.app.base_context import BaseContext, new_params, spawning
+from dura.app.base_context import BaseContext, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.retrying import Retry, pending_retry, step_failed
@@ -375,5 +375,5 @@ class Context(BaseContext):
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope, and from any thread."""
-        with spawning(self._run, self._prefix):
+        with self._spawning():
             return task.spawn(*args, **kwargs)

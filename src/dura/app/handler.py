@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dura.app.attempt import keyed
+from dura.app.base_context import context_of_run
 from dura.app.context import Context
 from dura.app.definition import Definition
 from dura.app.description import describe_task
@@ -33,12 +33,11 @@ from dura.store.operations.definitions import Rules, fill_in
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
 
-_context: Final[ContextVar[Context | AsyncContext | None]] = ContextVar("dura_context", default=None)
-
 
 def current_context() -> Context | AsyncContext | None:
     """The context of the task whose function is executing: for libraries to which it cannot be passed. None outside of tasks."""
-    return _context.get()
+    context: Context | AsyncContext | None = context_of_run.get()
+    return context
 
 
 class Handler:
@@ -170,7 +169,7 @@ class Handler:
     ) -> Callable[[], Any]:
         """Make the run the current one, and return its function with its arguments."""
         current_run.set(run)
-        _context.set(context)
+        context_of_run.set(context)
         run.claim.once = partial(keyed, run)
         task = self.definition
         return partial(task.fn, *([context, *args] if task.takes_context else args), **kwargs)

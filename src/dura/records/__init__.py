@@ -14,6 +14,7 @@ from dura.records.calls import (
 )
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
+from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import (
@@ -88,6 +89,7 @@ __all__ = [
     "ClaimedTask",
     "Condition",
     "CountRow",
+    "Debouncing",
     "DeferredTasks",
     "Descendant",
     "Emitted",
@@ -117,6 +119,7 @@ __all__ = [
     "Question",
     "QueueLimit",
     "QueueRow",
+    "RateWait",
     "Reason",
     "RegisteredTask",
     "Remaining",

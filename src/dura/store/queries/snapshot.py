@@ -63,8 +63,11 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("leases", leases, want.leases, want.where, totals.params)
     if want.sleepers:
         read("sleepers", sleepers, want.sleepers, want.where, totals.params)
+    if want.task_id is not None:
+        read("task", task_detail, want.task_id, totals)
+    has_chain = parts.get("task") is not None and parts["task"].task.state in LIVE
     # The reasons of tasks depend on the pools, the workers and the queues.
-    reasons = want.holdups or want.task_id is not None
+    reasons = want.holdups or has_chain
     if want.deferred or reasons:
         read("deferred", deferred_tasks)
     if want.retrying:
@@ -121,11 +124,10 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.matching:
         read("matching", count_tasks, want.matching)
         parts["matching"], parts["matching_capped"] = parts["matching"]
-    if want.task_id is not None:
-        read("task", task_detail, want.task_id, totals)
-        if parts["task"] is not None and parts["task"].task.state in LIVE:
-            with tx.part("task"):
-                parts["task"] = replace(parts["task"], why=why(tx, want.task_id, _surroundings(parts)))
+    if has_chain:
+        with tx.part("task"):
+            chain = why(tx, parts["task"].task.task_id, _surroundings(parts))
+            parts["task"] = replace(parts["task"], why=chain)
     if want.namespaces:
         read("namespaces", namespaces)
     if want.namespace is not None and want.state_key is None:

@@ -17,6 +17,7 @@ from dura.store.core.counts import counting_trigger, rebuild
 from dura.store.core.damage import Column, any_text, columns_of
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.limits import fill_places
+from dura.store.lifecycle.notices import report_failure
 
 _CHUNK: Final = 1_000
 """Rows that are searched together."""
@@ -123,13 +124,14 @@ def _pass_on_places(tx: Transaction) -> list[DamagedRun]:
 def _fail(tx: Transaction, run: DamagedRun) -> bool:
     message = f"{'; '.join(run.faults)}. Correct the value with SQL and requeue the task; `dura check` lists all such values."
     correct_types(tx, "runs", run.row)
+    reason = json.dumps({"type": "DamagedValue", "message": message})
     failed = tx.changes(
         """
         UPDATE runs SET state = 'failed', failed_at = ?, failure_reason = ?, claim_expires_at = NULL, sleep_cause = NULL,
                         wake_event = NULL
         WHERE rowid = ? AND state IN ('pending', 'running', 'sleeping')
         """,
-        (tx.now, json.dumps({"type": "DamagedValue", "message": message}), run.row),
+        (tx.now, reason, run.row),
     )
     if not failed:
         return False
@@ -169,6 +171,14 @@ def _fail(tx: Transaction, run: DamagedRun) -> bool:
     )
     tx.execute("DELETE FROM waits WHERE task_id = (SELECT task_id FROM tasks WHERE rowid = ?)", (task,))
     tx.execute("DELETE FROM waits WHERE run_id = (SELECT run_id FROM runs WHERE rowid = ?)", (run.row,))
+    with any_text(tx.connection):
+        facts = tx.execute(
+            "SELECT task_id, task_name, queue, COALESCE(parent_id, ''), COALESCE(meta, '') FROM tasks WHERE rowid = ?",
+            (task,),
+        ).fetchone()
+    # A notice cannot name a task by text that is not UTF-8.
+    if facts is not None and all(type(each) is str for each in facts):
+        report_failure(tx, facts[0], facts[1], reason)
     return True
 
 
