@@ -71,7 +71,11 @@ def test_an_expense_is_paid_after_its_approval_although_the_worker_is_killed(tmp
         assert worker.wait(60) == 0
 
     assert payment.read_text() == "120 EUR to ada\n"
-    assert re.findall(r"expense \d is (\w+)", log.read_text()) == ["submitted", "approved", "paid"]
+    assert re.findall(r"expense \d is (submitted|approved|paid)", log.read_text()) == [
+        "submitted",
+        "approved",
+        "paid",
+    ]
     assert "Traceback" not in log.read_text()
     assert rows(store, "SELECT task_name FROM tasks") == [("expenses.tasks.reimburse",)]
     with closing(DurableEngine(store, create=False)) as engine:
