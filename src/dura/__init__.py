@@ -57,6 +57,7 @@ _LAZY: Final = {
     "app.limit": ("Debounce", "Limit", "Rate"),
     "app.notices": ("Notice",),
     "app.questions": ("Question",),
+    "app.scheduling": ("ScheduleInfo",),
     "app.steps": ("Step",),
     "app.transactions": ("Transaction",),
     "engine": ("DurableEngine",),
@@ -91,6 +92,7 @@ if TYPE_CHECKING:
     from dura.app.limit import Debounce, Limit, Rate
     from dura.app.notices import Notice
     from dura.app.questions import Question
+    from dura.app.scheduling import ScheduleInfo
     from dura.app.steps import Step
     from dura.app.transactions import Transaction
     from dura.engine import DurableEngine
@@ -161,6 +163,7 @@ __all__ = [
     "Rate",
     "RetryAfter",
     "RetryStrategy",
+    "ScheduleInfo",
     "Spawning",
     "Step",
     "StepConflict",
