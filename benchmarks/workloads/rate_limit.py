@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
@@ -27,19 +26,26 @@ def run(store: Store, *, processes: int, count: int, per: float, periods: int) -
     store.fill(0)
     with store.open() as system, ExitStack() as stack:
 
-        def start() -> SecondProcess:
-            return stack.enter_context(store.second("rated_pool", count=count, per=per))
+        def start() -> list[SecondProcess]:
+            """The processes and their replacements, each waiting for the word to begin."""
+            started = [
+                stack.enter_context(store.second("rated_pool", count=count, per=per))
+                for _ in range(processes + periods - 1)
+            ]
+            for pool in started:
+                store.watch.add(pool.receive())
+            return started
 
         defined = define_tasks(system.app, store, count, per)
-        pools = _ready([start() for _ in range(processes)], store)
+        pools = start()
         with system.app.transaction() as tx:
             handles = [tx.spawn(task) for _ in range(tasks) for task in defined]
-        before = _kill_in_turn(pools, start, per, periods)
+        before = _kill_in_turn(pools, processes, per)
         for pool in pools:
             pool.kill()
         time.sleep(_DOWNTIME * per)
-        pools = _ready([start() for _ in range(processes)], store)
-        after = _kill_in_turn(pools, start, per, periods)
+        pools = start()
+        after = _kill_in_turn(pools, processes, per)
         for handle in handles:
             handle.result(_PATIENCE)
         metrics = {}
@@ -52,26 +58,16 @@ def run(store: Store, *, processes: int, count: int, per: float, periods: int) -
     return metrics
 
 
-def _ready(pools: list[SecondProcess], store: Store) -> list[SecondProcess]:
-    """Let the pools begin together, once Python has started in each."""
-    for pool in pools:
-        store.watch.add(pool.receive())
-    for pool in pools:
+def _kill_in_turn(pools: list[SecondProcess], processes: int, per: float) -> float:
+    """Let so many pools work, and replace the oldest after each period until all have worked. Returns when the first began."""
+    for pool in pools[:processes]:
         pool.send("begin")
-    return pools
-
-
-def _kill_in_turn(
-    pools: list[SecondProcess], start: Callable[[], SecondProcess], per: float, periods: int
-) -> float:
-    """Replace the oldest process after every period but the last. Returns when the first period began."""
     began = time.monotonic()
-    for period in range(1, periods + 1):
-        time.sleep(max(0.0, began + period * per - time.monotonic()))
-        if period < periods:
-            pools.pop(0).kill()
-            pools.append(start())
-            pools[-1].send("begin")
+    for oldest, replacement in zip(pools, pools[processes:], strict=False):
+        time.sleep(per)
+        oldest.kill()
+        replacement.send("begin")
+    time.sleep(per)
     return began
 
 
