@@ -38,7 +38,7 @@ def cancel(booking: str) -> None:
 
 
 def main():
-    logging.getLogger("dura").setLevel(logging.ERROR)
+    logging.getLogger("dura").setLevel(logging.CRITICAL)
     with app.workers(1):
         print(trip.spawn("ada", camping=True).result())
         try:

@@ -43,7 +43,7 @@ def dashboard(path):
 
 
 def main():
-    logging.getLogger("dura").setLevel(logging.ERROR)
+    logging.getLogger("dura").setLevel(logging.CRITICAL)
     with app.workers(1):
         for number, amount in enumerate([20, 35, 4200, -1], start=1):
             order.spawn(f"ord_{number}", amount)

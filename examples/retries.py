@@ -39,7 +39,7 @@ def push(record: str) -> str:
 
 def main():
     # Do not log the failed attempts.
-    logging.getLogger("dura").setLevel(logging.ERROR)
+    logging.getLogger("dura").setLevel(logging.CRITICAL)
     with app.workers(1):
         flaky, hopeless = sync_customer.spawn("flaky"), sync_customer.spawn("hopeless")
         print(flaky.result())

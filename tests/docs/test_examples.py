@@ -15,7 +15,7 @@ from dura import DurableEngine
 from support.stores import Address
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-GAVE_UP = r"order: task \w+ failed for good: nobody approved it\n"
+GAVE_UP = r"order: task \w+ failed for good: nobody approved it\ndura.errors.GiveUp: nobody approved it\n"
 TOOK_OVER = r"worker \S+ no longer runs; another worker continues run \w+\n"
 NAMES = sorted(path.stem for path in EXAMPLES.glob("*.py"))
 

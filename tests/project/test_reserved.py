@@ -20,7 +20,7 @@ NAMES = {
     for constant, value in (vars(reserved) | dict(StateNamespace.__members__)).items()
     if constant.isupper() and isinstance(value, str) and (found := re.match(NAME, value))
 }
-LOCKS = {"dura.state", "dura.queue"}
+LOCKS = {"dura.debounce", "dura.state", "dura.queue"}
 """They are not stored."""
 
 

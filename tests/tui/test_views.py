@@ -79,9 +79,11 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
         await pilot.press("1")
         engine.requeue_task(shop.failed)
         await says(pilot, "has left the list")
+        await tick(pilot, clock, 1)
+        await says(pilot, "has left the list", "NEEDS ATTENTION")
         await tick(pilot, clock, 6)
         await says(pilot, "all is well")
-        assert "NEEDS ATTENTION" not in text(pilot)
+        await gone(pilot, "NEEDS ATTENTION")
         await pilot.press("enter")
         await says(pilot, "filter name:")
 

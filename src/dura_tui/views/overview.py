@@ -118,8 +118,10 @@ class OverviewView(View):
         """The problems, or the line that there are none."""
         found = problems(snapshot, now)
         had_focus = self.problem_table.has_focus
-        lines = min(len(found), max(self.app.size.height // _LINES_PER_PROBLEM, 1))
         self.problem_table.show_rows([Row(each.key, (each.text,), each) for each in found], now)
+        # The row under the cursor stays for a moment, even if it was the last problem.
+        rows = self.problem_table.row_count if had_focus else len(found)
+        lines = min(rows, max(self.app.size.height // _LINES_PER_PROBLEM, 1))
         self._lines["more"].display = len(found) > lines
         self._lines["more"].put(to_text(_counted(found, lines)))
         self.problem_table.set_class(len(found) > lines, "-more")
