@@ -33,6 +33,7 @@ from dura.app import application
 from dura.app.application import Dura
 from dura.app.replay_check import ReplayCheck
 from dura.app.replay_check import ReplayDiverged as ReplayDiverged
+from dura.app.task import Task, as_task
 from dura.current import CurrentClaim, Pool, current
 from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout, InvalidValue
@@ -51,7 +52,6 @@ from dura.workers.journal import RunLog, write_journals
 
 if TYPE_CHECKING:
     from dura.app.handle import Handle
-    from dura.app.task import Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -198,6 +198,7 @@ class Sandbox:
             ReplayDiverged: A replay made other calls, with other arguments, returned something else, or read the clock. The message names
                 the line.
         """
+        task = as_task(task, "check_replay")
         self._checks = self._checks or {}
         handle, engine = task.spawn(*args, **kwargs), task.definition.app.engine
         self.drain()

@@ -25,7 +25,7 @@ from dura.app.retry_policy import GiveUpOn
 from dura.app.scheduling import Scheduling
 from dura.app.serving import Serving
 from dura.app.steps import ATTEMPTS
-from dura.app.task import Task, TaskOptions, main_module_of
+from dura.app.task import Task, TaskOptions, as_task, main_module_of
 from dura.app.transactions import Transaction, Writer, begin
 from dura.checks import check_integer, check_name, check_optional_name
 from dura.durations import Duration
@@ -154,7 +154,7 @@ class Dura(Scheduling, Serving):
         return begin(self)
 
     def using(self, connection: object) -> Writer:
-        """Spawn and emit in a transaction that the application commits: `app.using(connection).spawn(task, ...)`.
+        """Spawn, emit, answer and so on in a transaction that the application commits: `app.using(connection).spawn(task, ...)`.
 
         Args:
             connection: To the store's database: one of `sqlite3`, psycopg or Django, or a `Connection` or `Session` of SQLAlchemy.
@@ -164,6 +164,13 @@ class Dura(Scheduling, Serving):
             return Writer(self, write_on(self, connection))
         finally:
             lent_connection.reset(before)
+
+    def joined(self) -> Writer | None:
+        """The open transaction of a framework, which the calls of the application, its tasks and handles join. Subclasses find it."""
+        return None
+
+    def _writer(self) -> Writer:
+        return self.joined() or Writer(self, self.engine.database.write)
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 
@@ -299,10 +306,10 @@ class Dura(Scheduling, Serving):
         return self._notify("question", task)
 
     def _notify(self, kind: notices.NoticeKind, task: Task[F, [Notice], R]) -> Task[F, [Notice], R]:
-        rule = rule_for(self, kind, task)
+        rule = rule_for(self, kind, as_task(task, f"on_{kind}"))
         if (before := self._notices.setdefault(kind, rule)) != rule:
             raise InvalidValue(
-                f"on_{kind} has two tasks: {before['name']} and {task.name}. Name one, and let it spawn the other."
+                f"on_{kind} has two tasks: {before['name']} and {rule['name']}. Name one, and let it spawn the other."
             )
         return task
 
@@ -355,7 +362,10 @@ class Dura(Scheduling, Serving):
             event: Its name.
             payload: Any JSON value or dataclass.
         """
-        self.engine.emit_event(event_name=event, payload=as_payload(payload))
+        if writer := self.joined():
+            writer.emit(event, payload)
+        else:
+            self.engine.emit_event(event_name=event, payload=as_payload(payload))
 
     def answer(
         self,
@@ -380,15 +390,7 @@ class Dura(Scheduling, Serving):
             ActionRefused: The task asks no question, or another one by now, or its time for an answer is over.
             TaskNotFound: The task does not exist.
         """
-        task_id = task.task_id if isinstance(task, Handle) else task
-        step, seen = (
-            (question, None)
-            if not isinstance(question, OpenQuestion)
-            else (question.step, question.event_name)
-        )
-        self.engine.answer_question(
-            task_id=task_id, answer=as_payload(answer), step=step, actor=by, seen_event=seen
-        )
+        self._writer().answer(task, answer, question=question, by=by)
 
 
 def import_handler(module: str, path: str, task_modules: tuple[str, ...], name: str) -> Handler:

@@ -18,6 +18,7 @@ from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
+from dura.app.task import Task, as_task
 from dura.app.transactions import Transaction, as_step
 from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from dura.app.handle import Handle
-    from dura.app.task import Task
 P = ParamSpec("P")
 F = ParamSpec("F")
 R = TypeVar("R")
@@ -268,6 +268,7 @@ class AsyncContext(BaseContext):
 
     async def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
         """`map`, which returns failures beside the results instead of raising one."""
+        task = as_task(task, "map")
         run, calls, step = self._run, self._calls, self._name(name)
         try:
             calls.refuse_in_step(step, "step")
@@ -309,4 +310,4 @@ class AsyncContext(BaseContext):
     async def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Spawn another task, once. The same as `await task.aspawn(...)` in a task, but within this scope."""
         with self._spawning():
-            return await task.aspawn(*args, **kwargs)
+            return await as_task(task, "spawn").aspawn(*args, **kwargs)

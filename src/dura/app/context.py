@@ -16,6 +16,7 @@ from dura.app.run import Stop
 from dura.app.skipping import SKIPPED, Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall, Undo
+from dura.app.task import Task, as_task
 from dura.app.timeouts import limited
 from dura.app.transactions import Transaction, as_step
 from dura.bounds import as_list
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from dura.app.handle import Handle
-    from dura.app.task import Task
 P = ParamSpec("P")
 F = ParamSpec("F")
 R = TypeVar("R")
@@ -343,6 +343,7 @@ class Context(BaseContext):
 
     def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
         """`map`, which returns failures beside the results instead of raising one."""
+        task = as_task(task, "map")
         run, step = self._run, self._name(name)
         run.begin(step, arguments=(items := as_list(items, "items")))
         if (stored := run.recorded(step)) is SKIPPED:
@@ -376,4 +377,4 @@ class Context(BaseContext):
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope, and from any thread."""
         with self._spawning():
-            return task.spawn(*args, **kwargs)
+            return as_task(task, "spawn").spawn(*args, **kwargs)

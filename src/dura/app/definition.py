@@ -50,6 +50,9 @@ class Application(Protocol):
     def endings(self) -> WaitsForTasks:
         """Reports when tasks have ended."""
 
+    def joined(self) -> Any:
+        """The `Writer` of a framework's open transaction, or None."""
+
     def importer(self, name: str) -> tuple[Any, ...]:
         """How another process finds the handler of a task."""
 

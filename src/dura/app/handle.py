@@ -127,7 +127,10 @@ class Handle(Generic[R]):
 
     def cancel(self, *, children: bool = True) -> None:
         """Cancel the task, and its children unless `children` is False. If it has registered steps with `on_failure`, they run first."""
-        self._definition.app.engine.cancel_task(self.task_id, children=children)
+        if writer := self._definition.app.joined():
+            writer.cancel(self, children=children)
+        else:
+            self._definition.app.engine.cancel_task(self.task_id, children=children)
 
     async def astatus(self) -> str:
         """`status`, for async code."""

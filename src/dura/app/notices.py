@@ -37,7 +37,7 @@ class Notice:
 
 def rule_for(app: Application, kind: NoticeKind, task: Task[..., [Notice], Any]) -> dict[str, Any]:
     """What the store needs to spawn a task for each notice of a kind."""
-    if not isinstance(task, Task) or task.definition.app is not app:
+    if task.definition.app is not app:
         raise InvalidValue(f"on_{kind} takes a task of {app!r}, not {shown(task)}. Make one with @app.task.")
     sample, definition = Notice(kind=kind, task_id="", name="", queue=""), task.definition
     unfit = f"on_{kind} needs a task that takes one argument, with its type: def {task.name}(notice: Notice)"

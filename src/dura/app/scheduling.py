@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
-from dura.app.task import Task
+from dura.app.task import Task, as_task
 from dura.checks import check_name, check_text, seconds_of
 from dura.codec import decode
 from dura.durations import Duration
@@ -19,6 +19,8 @@ from dura.errors import InvalidValue, shown
 
 if TYPE_CHECKING:
     from dura.app.scheduler import Scheduler
+    from dura.app.transactions import Writer
+    from dura.store.core.transaction import Transaction
     from dura.store.operations.schedules import Definition, Schedule
     from dura.timing import Cron, Every
 
@@ -58,17 +60,28 @@ class Scheduling(ABC):
     tasks: dict[str, Task[..., ..., Any]]
     schedules: dict[str, Definition]
     """The schedules of the code, by their names."""
-    retention: timedelta | None
-    """How long workers keep a task after its end; None: for ever."""
 
     @property
     @abstractmethod
     def engine(self) -> DurableEngine:
         """The store."""
 
+    @abstractmethod
+    def _writer(self) -> Writer:
+        """Writes in the transaction that the calling thread has open, or else in one of its own."""
+
+    @property
+    def retention(self) -> timedelta | None:
+        """How long workers keep a task after its end; None: for ever. Workers read it when they start."""
+        return self._retention
+
+    @retention.setter
+    def retention(self, retention: Duration | None) -> None:
+        self._retention = None if retention is None else _checked_retention(retention)
+
     def _init_upkeep(self, retention: Duration | None) -> None:
         self.schedules = {}
-        self.retention = None if retention is None else _checked_retention(retention)
+        self.retention = retention
         self._running_pools: list[object] = []
         self._sandbox_scheduler: Scheduler | None = None
 
@@ -126,12 +139,22 @@ class Scheduling(ABC):
         Raises:
             InvalidValue: The name belongs to a schedule of the code, or to one of another application.
         """
+        self._writer().add_schedule(name, when, task, *args, **kwargs)
+
+    def _adding(
+        self,
+        name: str,
+        when: Cron | Every | Duration,
+        task: Task[..., ..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> Callable[[Transaction], object]:
         from dura.store.operations import schedules
 
         if len(self._added_name(name)) > _LONGEST_NAME:
             raise InvalidValue(f"a schedule's name can have {_LONGEST_NAME} characters, not {len(name):,}")
         definition = self._definition(name, when, task, args, kwargs)
-        self.engine.database.write(partial(schedules.add, app=self.name, name=name, definition=definition))
+        return partial(schedules.add, app=self.name, name=name, definition=definition)
 
     def remove_schedule(self, name: str) -> bool:
         """Remove a schedule that `add_schedule` has stored. The tasks that it has spawned stay.
@@ -142,9 +165,7 @@ class Scheduling(ABC):
         Returns:
             False if there was none.
         """
-        from dura.store.operations import schedules
-
-        return self.engine.database.write(partial(schedules.remove, name=self._added_name(name)))
+        return self._writer().remove_schedule(name)
 
     def added_schedule(self, name: str) -> ScheduleInfo | None:
         """Read a schedule that `add_schedule` has stored.
@@ -198,7 +219,8 @@ class Scheduling(ABC):
             raise InvalidValue(
                 f"schedule {name!r} needs a Cron or an interval, not a string. Write Cron({shown(when)})."
             )
-        owner: object = task.definition.app if isinstance(task, Task) else None
+        task = as_task(task, f"schedule {name!r}")
+        owner: object = task.definition.app
         if owner is not self:
             raise InvalidValue(
                 f"schedule {name!r} needs a task of {self!r}, not {shown(task)}. Make one with @app.task."

@@ -111,12 +111,15 @@ class Task(Generic[F, P, R]):
         Returns:
             A handle, with `result()`, `status()` and `cancel()`.
         """
-        run, engine = current_run.get(), self.definition.app.engine
+        run = current_run.get()
         if run is not None and self._is_child_of(run):
             return self._spawn_child(run, args, kwargs)
+        if writer := self.definition.app.joined():
+            return writer.spawn(self, *args, **kwargs)  # type: ignore[no-any-return]
         with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             new = hooks.begin(self.new(args, kwargs))
-            [ref] = engine.database.write_together(spawn, [new if run is None else keyed(run, new)])
+            database = self.definition.app.engine.database
+            [ref] = database.write_together(spawn, [new if run is None else keyed(run, new)])
             hooks.spawned(ref.task_id)
         return Handle(self.definition, ref.task_id, created=ref.created)
 
@@ -212,6 +215,16 @@ class Task(Generic[F, P, R]):
         if limit is None:
             return new
         return new._replace(limit_key=self.definition.limit_key(args, kwargs), limit_count=limit.count)
+
+
+def as_task(given: Task[F, P, R], what: str) -> Task[F, P, R]:
+    """The task that was given to the call `what`. The task of a framework has ours as its attribute `dura`."""
+    task = given if isinstance(given, Task) else getattr(given, "dura", None)
+    if not isinstance(task, Task):
+        raise InvalidValue(
+            f"{what} needs a task, not {shown(given)}. Make one with @app.task, or in Django with @task, and pass it without calling it."
+        )
+    return task
 
 
 def _timedelta(duration: Duration | None, what: str) -> timedelta | None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from itertools import islice
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
 from dura.address import is_server
 from dura.app.attempt import meta_of
@@ -18,22 +18,28 @@ from dura.app.handle import Handle
 from dura.app.hooks import AroundSpawn
 from dura.app.run import TaskRun, current_run
 from dura.app.steps import StepCall
-from dura.app.task import Task
-from dura.checks import check_name, check_text, check_unreserved_name
+from dura.app.task import Task, as_task
+from dura.checks import check_name, check_optional_name, check_text, check_unreserved_name
 from dura.codec import encode
 from dura.current import once
+from dura.durations import Duration
+from dura.engine.base import actor_of
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
-from dura.records import FullTaskInfo
+from dura.records import FullTaskInfo, OpenQuestion
 from dura.store.core.sql_tokens import tokens
 from dura.store.core.transaction import Transaction as StoreTransaction
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.spawn import spawn
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
-from dura.store.operations import checkpoints, events, history
+from dura.store.operations import cancelling, checkpoints, events, history
 from dura.store.operations.history import Entry
 from dura.store.operations.insisting import may_last
 from dura.store.operations.task_info import full_info
 from dura.values import as_payload
+
+if TYPE_CHECKING:
+    from dura.app.scheduling import Scheduling
+    from dura.timing import Cron, Every
 
 F = ParamSpec("F")
 P = ParamSpec("P")
@@ -48,7 +54,7 @@ _ENDS_TRANSACTION: Final = re.compile(
 
 
 class Writer:
-    """Spawns tasks and emits events in a transaction. Workers see them when it is committed."""
+    """Changes the store in a transaction. Workers see the changes when it is committed."""
 
     def __init__(self, app: Application, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
         self._app = app
@@ -58,7 +64,8 @@ class Writer:
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`task.spawn(...)` in this transaction. If that is rolled back, the handle's task does not exist."""
-        if not isinstance(task, Task) or task.definition.app.path != self._app.path:
+        task = as_task(task, "spawn")
+        if task.definition.app.path != self._app.path:
             raise InvalidValue(f"spawn takes a task of {self._app!r} first, not {shown(task)}")
         parent = self._parent
         inherited = meta_of(current_run.get() if parent is None else parent[0])
@@ -88,6 +95,59 @@ class Writer:
                 emission = events.finish_wake(tx, event)
 
         self._write(operation)
+
+    def answer(
+        self,
+        task: str | Handle[Any],
+        answer: Any,
+        *,
+        question: str | OpenQuestion | None = None,
+        by: str | None = None,
+    ) -> None:
+        """`app.answer(...)` in this transaction."""
+        from dura.store.operations import questions
+
+        task_id, payload, actor = _id_of(task), as_payload(answer), actor_of(by, None)
+        step, seen = (
+            (question.step, question.event_name) if isinstance(question, OpenQuestion) else (question, None)
+        )
+        check_optional_name(step, "step")
+        encode(payload, "the answer")
+        self._write(lambda tx: questions.answer(tx, task_id, step, payload, actor, seen))
+
+    def cancel(self, task: str | Handle[Any], *, children: bool = True) -> None:
+        """`handle.cancel()` in this transaction, given a handle or an id."""
+        task_id, actor = _id_of(task), actor_of(None, None)
+
+        def operation(tx: StoreTransaction) -> None:
+            more = cancelling.cancel(tx, task_id, cancelling.Seen(), actor, undo=True, children=children)
+            while more:
+                more = cancelling.continue_cancelling(tx)
+
+        self._write(operation)
+
+    def add_schedule(
+        self,
+        name: str,
+        when: Cron | Every | Duration,
+        task: Task[..., P, Any],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """`app.add_schedule(...)` in this transaction."""
+        self._write(cast("Scheduling", self._app)._adding(name, when, task, args, kwargs))  # noqa: SLF001
+
+    def remove_schedule(self, name: str) -> bool:
+        """`app.remove_schedule(...)` in this transaction."""
+        from dura.store.operations import schedules
+
+        cast("Scheduling", self._app)._added_name(name)  # noqa: SLF001
+        return bool(self._write(partial(schedules.remove, name=name)))
+
+
+def _id_of(task: str | Handle[Any]) -> str:
+    return task.task_id if isinstance(task, Handle) else check_text(task, "task_id")
 
 
 class Transaction(Writer):

@@ -2,8 +2,10 @@
 
 from datetime import datetime, timedelta
 from queue import SimpleQueue
+from time import sleep
 
 import pytest
+from django.core.checks import run_checks
 from django.db import transaction
 from django.test import override_settings
 from django.utils import timezone
@@ -73,6 +75,32 @@ with transaction.atomic():
 apart.refresh()
 assert get_app("apart").engine.db_path.endswith("own.db")
 
+assert get_app("apart").retention == timedelta(days=30)
+
+asking = tasks.review.dura.spawn("draft")
+with app.workers(1):
+    while not app.engine.open_questions():  # The test that runs this has a timeout.
+        sleep(0.01)
+app.add_schedule("old", "1d", tasks.echo)
+for rolled_back in (True, False):
+    with transaction.atomic():
+        Note.objects.create(text="takes the lock")
+        app.add_schedule("new", "1d", tasks.echo)
+        assert app.remove_schedule("old")
+        app.answer(asking, True)
+        app.emit("paid")
+        keyed = tasks.echo.dura.options(key="once").spawn()
+        assert keyed.created
+        keyed.cancel()
+        transaction.set_rollback(rolled_back)
+    assert [each.name for each in app.added_schedules()] == ["old" if rolled_back else "new"]
+    assert bool(app.engine.open_questions()) == rolled_back
+assert keyed.status() == "cancelled"
+
+with override_settings(
+    TASKS={"default": {"BACKEND": "dura.contrib.django.DuraBackend", "OPTIONS": {"retention": 30}}}
+):
+    assert [each.id for each in run_checks()] == ["dura.E001"]
 assert list(task_backends["default"].check()) == []
 for options in ({"paht": "x"}, {"database": "other"}, {"database": "default", "path": "x"}, {"path": None}):
     assert [each.id for each in DuraBackend("default", {"OPTIONS": options}).check()] == ["dura.E001"]

@@ -8,7 +8,7 @@ from django.utils import timezone
 from shop import tasks
 from shop.models import Note
 
-from dura import Context, Every, Limit, TaskCancelledError
+from dura import Context, Every, InvalidValue, Limit, TaskCancelledError
 from dura.contrib.django import get_app
 from dura.contrib.django.framework import InvalidTask, exceptions, signals, task_backends
 
@@ -166,3 +166,21 @@ def test_wrong_definitions_are_refused():
     assert tasks.task(plain).enqueue({}).args == [{}]
     with pytest.raises(InvalidTask, match="with other options"):
         tasks.task(attempts=2)(plain)
+
+
+def test_dura_takes_djangos_tasks_and_children_describe_their_own_calls(dura_sandbox):
+    assert dura_sandbox.check_replay(tasks.family, 1).result()[1][0] == 1
+    parent = tasks.family.enqueue(2)
+    dura_sandbox.drain()
+    child = tasks.echo.get_result(value(parent)[0])
+    assert (child.args, child.kwargs["first"]) == ([], 2)
+    with pytest.raises(InvalidValue, match="check_replay needs a task"):
+        dura_sandbox.check_replay(tasks.echo.func)
+
+
+def test_a_task_of_django_gets_notices(dura_sandbox, monkeypatch):
+    monkeypatch.setattr(get_app(), "_notices", {})
+    assert get_app().on_failure(tasks.tell) is tasks.tell
+    tasks.fail.enqueue()
+    dura_sandbox.drain()
+    assert texts() == ["no tea"]

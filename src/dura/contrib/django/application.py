@@ -15,12 +15,13 @@ from weakref import WeakKeyDictionary
 import django
 from asgiref.sync import sync_to_async
 from django.apps import apps
+from django.db import connections
 from django.utils.module_loading import import_string
 
-from dura import Dura, DurableEngine, FullTaskInfo, current_context
+from dura import Dura, DurableEngine, FullTaskInfo, Notice, current_context
 from dura.contrib.django.framework import InvalidTask, base, exceptions, signals, task_backends
 from dura.contrib.django.results import as_json, result_of
-from dura.contrib.django.store import address_of, database_of, in_tests, scratch_path
+from dura.contrib.django.store import address_of, database_of, in_tests, retention_of, scratch_path
 
 OPTIONS: Final = ("attempts", "retry", "give_up_on", "rate", "debounce", "limit", "deadline", "was")
 """The arguments of `Dura.task` that Django's `@task` passes on."""
@@ -48,10 +49,30 @@ class ProjectApp(Dura):
         if (options, testing) != self._chosen_for:
             self.path = scratch_path(self.alias) if testing else address_of(options)
             self.adopt = database_of(options) is not None
+            if "retention" in options:
+                self.retention = retention_of(options)
             self._chosen_for = options, testing
         while self._paths.setdefault(engine := super().engine, self.path) != self.path:
             self.use(None)
         return engine
+
+    def connection(self) -> Any:
+        """Django's connection to the store's database; None if it has none."""
+        if (alias := database_of(task_backends[self.alias].options)) is None:
+            return None
+        connection = connections[alias]
+        if not in_tests():
+            return connection
+        # Only the store of a sandbox can follow a transaction on the test database.
+        in_sandbox = self.engine.db_path != self.path
+        return connection if in_sandbox and connection.in_atomic_block else None
+
+    def joined(self) -> Any:
+        """The current `atomic()` block, unless a transaction of dura's own is open."""
+        if (connection := self.connection()) is None or not connection.in_atomic_block:
+            return None
+        writer = self.using(connection)
+        return None if self.engine.database.in_transaction() else writer
 
     def importer(self, name: str) -> tuple[Any, ...]:
         """Another process has to set Django up before it imports a task."""
@@ -75,7 +96,9 @@ class ProjectApp(Dura):
             )
         # Django ignores annotations, so dura must not check values against them.
         stored = [
-            each if each.annotation is each.empty else each.replace(annotation=Any)
+            each
+            if each.annotation is each.empty
+            else each.replace(annotation=_kept(each.annotation, task.func))
             for each in found[len(contexts) + task.takes_context :]
         ]
         function: Any = self._wrap(task)
@@ -133,6 +156,14 @@ class _Finishing:
         except BaseException:  # noqa: BLE001 - it is the task's
             error.__traceback__ = traceback
             send(sender, task_result=result)
+
+
+def _kept(annotation: object, function: Callable[..., Any]) -> object:
+    """`Notice` if the annotation names it, so that `on_failure` can pass one; otherwise `Any`."""
+    if isinstance(annotation, str):
+        names = getattr(inspect.unwrap(function), "__globals__", {})
+        annotation = Notice if annotation == "dura.Notice" else names.get(annotation)
+    return Notice if annotation is Notice else Any
 
 
 def _options_of(task: Any) -> dict[str, Any]:

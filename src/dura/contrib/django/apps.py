@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from django.apps import AppConfig
+from django.core import checks
 from django.db.models.signals import pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
@@ -26,6 +27,7 @@ class DuraConfig(AppConfig):  # type: ignore[misc]
     def ready(self) -> None:
         """Import the module `tasks` of each app, so that every process has the same tasks, hooks and schedules."""
         pre_migrate.connect(_open_stores)
+        checks.register(_check_backends)
         autodiscover_modules("tasks")
         if len(list(task_backends)) > 1:
             modules = filter(
@@ -38,6 +40,13 @@ class DuraConfig(AppConfig):  # type: ignore[misc]
                 if issubclass(type(each), base.Task)
             ):
                 _offer_to_other_backends(task)
+
+
+def _check_backends(**_kwargs: Any) -> list[Any]:
+    """Check the backends, unless Django does. The backport does so only if it is in `INSTALLED_APPS`."""
+    if f"{base.__package__}.checks" in sys.modules:
+        return []
+    return [message for backend in _backends() for message in backend.check()]
 
 
 def _offer_to_other_backends(task: Any) -> None:

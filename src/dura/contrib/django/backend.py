@@ -17,7 +17,7 @@ from dura import Debounce, Dura, InvalidValue, Limit, Rate, RetryStrategy, TaskN
 from dura.contrib.django.application import ProjectApp
 from dura.contrib.django.framework import InvalidTask, backends, base, exceptions, signals, task_backends
 from dura.contrib.django.results import CALL, as_json, describe_call
-from dura.contrib.django.store import address_of, database_of, in_tests
+from dura.contrib.django.store import address_of, database_of, in_tests, retention_of
 
 _apps: dict[str, ProjectApp] = {}
 """By alias, since Django makes a backend for each thread."""
@@ -47,7 +47,7 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
 
     @property
     def dura(self) -> Any:
-        """The task as dura has it, for `app.schedule`, `ctx.map` and `spawn`."""
+        """The task as dura has it, for `options` and `spawn`."""
         return get_app(self.backend).tasks[self.module_path]
 
 
@@ -91,7 +91,7 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
 
     def get_result(self, result_id: str) -> Any:
         """The result with this id, also if the current transaction has enqueued it."""
-        connection = self._connection()
+        connection = self.app.connection()
         reader = self.app.using(connection) if connection else self.app
         try:
             result = self.app.result(reader.info(str(result_id)))
@@ -105,6 +105,7 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
         """Report settings that do not work, or that are unsafe when workers share a SQLite file."""
         try:
             alias = database_of(self.options)
+            retention_of(self.options)
             if alias is None or in_tests():
                 return
             address_of(self.options)
@@ -127,21 +128,10 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
                 hint=f'Add "init_command": "PRAGMA wal_autocheckpoint=0" to {where}.', id="dura.W002",
             )  # fmt: skip
 
-    def _connection(self) -> Any:
-        """Django's connection to the store's database; None if it has none."""
-        if (alias := database_of(self.options)) is None:
-            return None
-        connection = connections[alias]
-        if not in_tests():
-            return connection
-        # Only the store of a sandbox can follow a transaction on the test database.
-        in_sandbox = self.app.engine.db_path != self.app.path
-        return connection if in_sandbox and connection.in_atomic_block else None
-
     @contextmanager
     def _writer(self) -> Iterator[Any]:
         """Inside another task, a writer spawns an independent task, and only once for the same arguments."""
-        if connection := self._connection():
+        if connection := self.app.connection():
             yield self.app.using(connection)
         else:
             with self.app.transaction() as tx:

@@ -16,7 +16,7 @@ from dura import FullTaskInfo
 from dura.contrib.django.framework import InvalidTask, base
 
 CALL: Final = "django.call"
-"""The key in a task's metadata that has the number of its positional arguments, and its `run_after`."""
+"""The key in a task's metadata that has the number of its positional arguments, its `run_after` and its name."""
 
 _ENDED: Final = {"completed": "SUCCESSFUL", "failed": "FAILED", "cancelled": "FAILED"}
 
@@ -28,12 +28,14 @@ def as_json(value: Any) -> Any:
 
 def describe_call(task: Any, args: list[Any]) -> str:
     """What a result needs besides the parameters, which dura stores by name."""
-    return json.dumps([len(args), task.run_after and task.run_after.isoformat()])
+    return json.dumps([len(args), task.run_after and task.run_after.isoformat(), task.module_path])
 
 
 def result_of(info: FullTaskInfo, task: Any, signature: inspect.Signature, alias: str) -> Any:
     """The `TaskResult`. `signature` has the parameters that are stored."""
-    count, run_after = json.loads(info.meta.get(CALL, "[0, null]"))
+    count, run_after, *name = json.loads(info.meta.get(CALL, "[0, null]"))
+    if info.parent_id or name not in ([], [info.name]):  # It has inherited the description of another call.
+        count, run_after = 0, None
     run_after = run_after and datetime.fromisoformat(run_after)
     with suppress(InvalidTask):  # An operator may have set a priority or a queue that Django refuses.
         task = task.using(priority=info.priority, queue_name=info.queue, run_after=run_after, backend=alias)

@@ -8,12 +8,15 @@ import os
 import shutil
 import sys
 import tempfile
+from datetime import timedelta
 from functools import cache
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
+
+from dura import Dura, InvalidValue
 
 _OF_PSYCOPG: Final = ("context", "cursor_factory", "prepare_threshold")
 """Parameters of a connection that libpq does not know."""
@@ -23,15 +26,24 @@ _USE_PATH: Final = 'Give the backend a store of its own: "OPTIONS": {"path": BAS
 
 def database_of(options: dict[str, Any]) -> str | None:
     """The alias of the project's database that holds the store; None if the store has a path of its own."""
-    if options.keys() - {"database", "path"} or len(options) > 1 or not all(options.values()):
+    store = {key: value for key, value in options.items() if key != "retention"}
+    if store.keys() - {"database", "path"} or len(store) > 1 or not all(store.values()):
         raise ImproperlyConfigured(
-            'the OPTIONS of DuraBackend take either "database", an alias in DATABASES, or "path", a file or a '
-            f"postgresql:// address. The value must not be empty. They have: {', '.join(options)}."
+            'the OPTIONS of DuraBackend take "retention", and either "database", an alias in DATABASES, or "path", a file '
+            f"or a postgresql:// address. The value must not be empty. They have: {', '.join(options)}."
         )
     alias: str | None = None if "path" in options else options.get("database", DEFAULT_DB_ALIAS)
     if alias is not None and alias not in connections:
         raise ImproperlyConfigured(f"DuraBackend names the database {alias!r}, which is not in DATABASES.")
     return alias
+
+
+def retention_of(options: dict[str, Any]) -> timedelta | None:
+    """The option `retention`, by the rules of `Dura`."""
+    try:
+        return Dura("never opened", retention=options.get("retention")).retention
+    except InvalidValue as error:
+        raise ImproperlyConfigured(f"in the OPTIONS of DuraBackend, {error}") from None
 
 
 def address_of(options: dict[str, Any]) -> str:

@@ -48,6 +48,7 @@ def prepare(
     path = database.path
     _check_library(path)
     _check_path(path, create=create)
+    existed = os.path.exists(path)
     if create:
         _make_file(path, mode)
     with (
@@ -65,6 +66,8 @@ def prepare(
             raise NotADuraStore(
                 f"{path}: the file is empty, so it is not a dura store. Check the path.", path=path
             )
+        if empty and existed:
+            _refuse_open_transaction(path)
         if empty:
             # This works only before the first table is made, and before the switch to WAL.
             connection.execute("PRAGMA auto_vacuum=INCREMENTAL")

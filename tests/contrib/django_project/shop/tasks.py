@@ -1,6 +1,6 @@
 import os
 
-from dura import AsyncContext, Context, Debounce, Limit, Rate
+from dura import AsyncContext, Context, Debounce, Limit, Notice, Rate
 from dura.contrib.django import get_app
 from dura.contrib.django.framework import base
 from shop.models import Note
@@ -66,6 +66,16 @@ def index(page, version):
 @task(rate=Rate("api", 1, per=60))
 def call_api():
     pass
+
+
+@task
+def tell(notice: Notice):
+    write.call(notice.message)
+
+
+@task
+def family(ctx: Context, first):
+    return [ctx.spawn(echo, first).task_id, *ctx.map("all", echo, [first])]
 
 
 @get_app().task
