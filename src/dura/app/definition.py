@@ -50,6 +50,12 @@ class Application(Protocol):
     def endings(self) -> WaitsForTasks:
         """Reports when tasks have ended."""
 
+    def _adding(self, name: str, when: Any, task: Any, args: Any, kwargs: Any) -> Callable[[Any], object]:
+        """The operation that adds a schedule."""
+
+    def _added_name(self, name: str) -> str:
+        """Refuse the name of a schedule of the code."""
+
     def joined(self) -> Any:
         """The `Writer` of a framework's open transaction, or None."""
 

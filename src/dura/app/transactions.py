@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from dura.address import is_server
 from dura.app.attempt import meta_of
@@ -38,7 +38,6 @@ from dura.store.operations.task_info import full_info
 from dura.values import as_payload
 
 if TYPE_CHECKING:
-    from dura.app.scheduling import Scheduling
     from dura.timing import Cron, Every
 
 F = ParamSpec("F")
@@ -136,13 +135,13 @@ class Writer:
         **kwargs: P.kwargs,
     ) -> None:
         """`app.add_schedule(...)` in this transaction."""
-        self._write(cast("Scheduling", self._app)._adding(name, when, task, args, kwargs))  # noqa: SLF001
+        self._write(self._app._adding(name, when, task, args, kwargs))  # noqa: SLF001
 
     def remove_schedule(self, name: str) -> bool:
         """`app.remove_schedule(...)` in this transaction."""
         from dura.store.operations import schedules
 
-        cast("Scheduling", self._app)._added_name(name)  # noqa: SLF001
+        self._app._added_name(name)  # noqa: SLF001
         return bool(self._write(partial(schedules.remove, name=name)))
 
 
