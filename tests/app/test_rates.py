@@ -411,3 +411,15 @@ def test_a_key_must_name_parameters_and_have_one_rate(app):
 
     with pytest.raises(TaskFailed, match="not a parameter of step 'get'"):
         export.spawn().result()
+
+
+def test_a_new_call_uses_the_slot_of_a_turn_whose_run_is_stuck_in_the_queue(sandbox, app, call, calls):
+    fetch = app.task(name="fetch", rate=Rate("api", 1, per=10))(lambda: call())
+    for _ in range(4):
+        fetch.spawn()
+    sandbox.drain()
+    app.engine.pause_queue("default")
+    sandbox.advance(seconds=15)
+    fetch.options(queue="other").spawn()
+    sandbox.drain()
+    assert calls == [0, 15]

@@ -17,7 +17,7 @@ from dura.app.metadata import meta_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
-from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall
+from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, demand_of
 from dura.checks import check_name, check_step_name, seconds_of, timeout_of
 from dura.codec import decode, encode
 from dura.durations import Duration
@@ -160,7 +160,7 @@ class BaseContext:
         else:
             codec = returns(fn) if step.returns is NO_TYPE else codec_of(step.returns)
         first_name = name if was is None else self._first_name(name, was)
-        timeout, demand = timeout_of(step.timeout), step.demand(fn, (*first, *args), kwargs)
+        timeout, demand = timeout_of(step.timeout), demand_of(step, fn, (*first, *args), kwargs)
         return StepCall(name, was, first_name, step, timeout, codec, fn, args, kwargs, demand=demand)
 
     def _read_poll(

@@ -69,11 +69,15 @@ def _take(run: TaskRun, demand: Demand, take: Callable[..., Turn]) -> Turn:
     run.claim.notes.forget_steps()
     turn, begins_at = run.holding(lambda: database.write(operation))
     if turn.position is not None:
-        late = database.stopwatch() - begins_at
-        if late < 0:
-            time.sleep(min(-late, patience))
-        elif late > demand.margin:
+        if (early := begins_at - database.stopwatch()) > 0:
+            time.sleep(min(early, patience))
+        # On a busy machine, the sleep and each of these writes can end late too.
+        for _ in range(3):
+            now = database.stopwatch()
+            if (late := now - begins_at) <= demand.margin / 2:
+                break
             # This write may take as long as the last one did.
             with suppress(StoreError):
                 database.write(partial(rates.delay_slot, demand=demand, position=turn.position, seconds=late))
+            begins_at = now + late
     return turn

@@ -95,17 +95,6 @@ class Step:
         if self.rate is not None or self.cost != 1:
             self._check_rate()
 
-    def demand(self, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Demand | None:
-        """What a call of its function needs of its rate; None if it has none."""
-        if self.rate is None:
-            return None
-        key, named = self.rate.key, f"step {self.name!r}"
-        if "{" in key or "}" in key:
-            signature = signature_of(fn)
-            check_parameters(key, "rate", named, list(signature.parameters))
-            key = formatted(key, "rate", named, signature, args, kwargs)
-        return self.rate.demand(key, self.cost)
-
     def _check_rate(self) -> None:
         if not isinstance(self.rate, Rate):
             raise InvalidValue(
@@ -150,6 +139,20 @@ class Undo(NamedTuple):
     fn: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+
+
+def demand_of(
+    step: Step, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Demand | None:
+    """What a call of a step's function needs of its rate; None if it has none."""
+    if step.rate is None:
+        return None
+    key, named = step.rate.key, f"step {step.name!r}"
+    if "{" in key or "}" in key:
+        signature = signature_of(fn)
+        check_parameters(key, "rate", named, list(signature.parameters))
+        key = formatted(key, "rate", named, signature, args, kwargs)
+    return step.rate.demand(key, step.cost)
 
 
 def retry_delay(made: int) -> float:

@@ -32,13 +32,16 @@ twice as much, since tasks wake up late."""
 _CLOCK_SECONDS: Final = 5.0
 """A slot that is taken for so much longer than a new one shows that the clock was set back, or the period shortened."""
 
+_MOVED_TURNS: Final = 32
+"""How many turns one call moves forward."""
+
 _LAST_TURN: Final = with_fragments("""
     SELECT timeout_at FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY w.event_name DESC, w.rowid DESC LIMIT 1
 """)
 
 _FIRST_TURNS: Final = with_fragments("""
     SELECT run_id, task_id, step_name, timeout_at, rate
-    FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY @wait_order LIMIT 32
+    FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY @wait_order LIMIT ?
 """)
 
 
@@ -93,7 +96,8 @@ def take_slot(tx: Transaction, holder: Holder, step: str, demand: Demand, patien
     has_waited = tx.changes("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
     position, at = _next_slot(tx, demand)
     (last,) = tx.execute(_LAST_TURN, (demand.event,)).fetchone() or ("",)
-    if (has_waited or last <= tx.now) and (seconds := seconds_between(tx.now, at)) <= patience:
+    seconds = seconds_between(tx.now, at)
+    if seconds <= patience and (has_waited or last <= tx.now or _are_turns_missed(tx, demand)):
         tx.execute(
             "INSERT INTO dura_rate_slots (rate_key, position, cost, free_at) VALUES (?, ?, ?, ?)",
             (demand.key, position, demand.cost, _end_of_slot(at, demand)),
@@ -152,9 +156,17 @@ def end_turns(tx: Transaction, task_id: str) -> None:
     )
 
 
+def _are_turns_missed(tx: Transaction, demand: Demand) -> bool:
+    """Whether the first turn is overdue, so that its slot would stay unused. Its run may be in the queue behind many new ones."""
+    first = tx.execute(_FIRST_TURNS, (demand.event, 1)).fetchone()
+    return first is not None and add_seconds(first[3], demand.margin) < tx.now
+
+
 def _close_gap(tx: Transaction, demand: Demand) -> dict[tuple[str, str], str]:
     """Move the next turns forward, if the first of them is later than it need be. Returns their new times, by task and step."""
-    turns = [row for row in tx.execute(_FIRST_TURNS, (demand.event,)).fetchall() if row[3] > tx.now]
+    turns = [
+        row for row in tx.execute(_FIRST_TURNS, (demand.event, _MOVED_TURNS)).fetchall() if row[3] > tx.now
+    ]
     if not turns:
         return {}
     first, cost = turns[0][3], _cost_in(turns[0][4])
