@@ -44,6 +44,7 @@ from dura import (
     Transaction,
     current_context,
 )
+from dura.app.run import current_run
 from programs.judge import PAUSES, RATE_COUNT, RATE_SECONDS
 from programs.ledger import Entry, Ledger
 
@@ -248,7 +249,9 @@ class Run:
         return sum((entry.job, entry.name) == (self.job, name) for entry in entries)
 
     def saw(self, name: str, value: object) -> object:
-        if not self.ended:
+        # While a run that has stopped waits for its last steps, its sleeps end without being recorded.
+        is_over = (run := current_run.get()) is not None and run.stopped and not isinstance(value, Exception)
+        if not (self.ended or is_over):
             self.write("saw", name, _plain(value))
         return value
 
