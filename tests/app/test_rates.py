@@ -337,6 +337,42 @@ def test_a_task_that_has_begun_and_waits_again_is_undone(sandbox, app, done):
     assert (handle.status(), done) == ("cancelled", ["released"])
 
 
+def test_a_task_that_waits_after_a_crash_is_not_replayed_past_its_first_step(sandbox, app, done):
+    @app.task(rate=Rate("api", 1, per=3600))
+    def order(ctx: Context) -> None:
+        done.append(ctx.step("book", lambda: "booked"))
+
+    order.spawn().result()
+    handle = order.spawn()
+    app.engine.claim_task(worker_id="w")
+    app.engine.release_task(handle.task_id)
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["booked"])
+
+
+@pytest.mark.parametrize("of_task", [False, True])
+def test_a_turn_that_a_deploy_has_left_behind_is_removed(sandbox, of_task):
+    rate = Rate("api", 1, per=10)
+
+    def deploy(step, rate):
+        def fetch(ctx: Context) -> None:
+            ctx.step(step, lambda: None)
+            ctx.sleep("pause", 1000)
+
+        sandbox.add(app := Dura("app.db"))
+        return app, app.task(name="fetch", rate=rate)(fetch)
+
+    app, fetch = deploy("get", rate) if of_task else deploy(Step("get", rate=rate), None)
+    fetch.spawn(), fetch.spawn()
+    sandbox.drain()
+    deploy(Step("read", was="get", rate=None if of_task else rate), None)
+    sandbox.advance(seconds=100)
+    steps = app.engine.database.read(lambda store: store.execute("SELECT step_name FROM waits").fetchall())
+    assert steps == [("pause",)] * 2
+
+
 def test_each_round_of_a_task_that_restarts_pays(sandbox, app, call, calls, done):
     @app.task(rate=Rate("api", 1, per=100))
     def watch(ctx: Context, number: int) -> None:

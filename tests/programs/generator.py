@@ -227,9 +227,9 @@ class _Writer:
         return _under(f"if {condition}:", self.block()) + _under("else:", self.block())
 
     def child(self, options: str = "") -> str:
-        paced = "paced_" * self.chance(0.3, "rates")
+        options += "paced_" * self.chance(0.3, "rates")
         if self.chance(0.4):
-            return self.name(options + paced + self.random.choice(["plain", "async_plain"]))
+            return self.name(options + self.random.choice(["plain", "async_plain"]))
         name = self.name(f"{options}child")
         inner = replace(self, is_async=self.chance(0.5), depth=self.depth + 2, concurrent=False, scopes=())
         inner.function(name, self.random.randint(1, 2))

@@ -70,7 +70,7 @@ class Memory:
         """Whether an earlier run may have registered undo steps that this one has not come to."""
         if self.unregistered() or self.missed() is not None:
             return True
-        waits = self.history.waits
+        waits = self.history.waits.keys() - {RATE_STEP}
         return bool(waits) and not self.knows_owed() and self.asked.isdisjoint(waits)
 
     def has_reached_all(self) -> bool:

@@ -217,7 +217,7 @@ class _Wake(Action):
         if target.sleep_cause == "limit":
             return f"{target.title} waits until a task that shares its limit has ended"
         if target.sleep_cause == "rate":
-            return f"{target.title} waits for its turn under a rate limit, which waking it would exceed"
+            return f"{target.title} waits for its turn under a rate limit; dura wake lets it ask again"
         if target.sleep_cause is not None and target.sleep_cause not in WAKEABLE:
             instead = "emit its event instead" if target.event_name else "only its own deadline ends that"
             if target.question is not None:

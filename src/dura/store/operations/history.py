@@ -166,7 +166,7 @@ def note_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) 
     """Store whether a parked function has left these waits behind, as changed code does.
 
     Such a wait keeps its deadline and its answer, in case the function gets there later. An open question is withdrawn, since its answer
-    would wake nobody; the function asks again if it gets there.
+    would wake nobody; the function asks again if it gets there. So is a turn under a rate that has passed.
     """
     for step, unreached in waits.items():
         tx.execute(
@@ -174,6 +174,10 @@ def note_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) 
             (int(unreached), task_id, step),
         )
     if any(waits.values()):
+        tx.execute(
+            "DELETE FROM waits WHERE task_id = ? AND unreached = 1 AND rate IS NOT NULL AND timeout_at <= ?",
+            (task_id, tx.now),
+        )
         tx.execute(
             """
             DELETE FROM waits WHERE task_id = ? AND unreached = 1 AND question IS NOT NULL AND (timeout_at IS NULL OR timeout_at > ?)
