@@ -66,7 +66,8 @@ def prepare(
             raise NotADuraStore(
                 f"{path}: the file is empty, so it is not a dura store. Check the path.", path=path
             )
-        if empty and existed:
+        # With a log, readers such as Litestream are not in the way.
+        if empty and existed and connection.execute("PRAGMA journal_mode").fetchone()[0] != "wal":
             _refuse_open_transaction(path)
         if empty:
             # This works only before the first table is made, and before the switch to WAL.
