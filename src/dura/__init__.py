@@ -59,6 +59,7 @@ _LAZY: Final = {
     "app.questions": ("Question",),
     "app.scheduling": ("ScheduleInfo",),
     "app.steps": ("Step",),
+    "app.streams": ("Item",),
     "app.transactions": ("Transaction",),
     "engine": ("DurableEngine",),
     "health": ("Heartbeat",),
@@ -94,6 +95,7 @@ if TYPE_CHECKING:
     from dura.app.questions import Question
     from dura.app.scheduling import ScheduleInfo
     from dura.app.steps import Step
+    from dura.app.streams import Item
     from dura.app.transactions import Transaction
     from dura.engine import DurableEngine
     from dura.health import Heartbeat
@@ -149,6 +151,7 @@ __all__ = [
     "InvalidFilter",
     "InvalidRunState",
     "InvalidValue",
+    "Item",
     "KeyConflict",
     "LeaseLost",
     "Limit",

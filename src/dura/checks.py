@@ -29,6 +29,8 @@ _LARGEST: Final = 2**63 - 1
 
 _FILE_MODES: Final = frozenset(0o600 | group << 3 | others for group in (0, 4, 6) for others in (0, 4, 6))
 
+_LONGEST_LABEL: Final = 300
+
 
 def check_path(value: str | os.PathLike[str], what: str) -> str:
     """Check the path of a file or the address of a server, and return it as `read_address` does."""
@@ -108,6 +110,13 @@ def check_name(value: str, what: str) -> str:
         return value
     if not check_text(value, what):
         raise InvalidValue(f"{what} must not be empty")
+    return value
+
+
+def check_label(value: str, what: str) -> str:
+    """The name of a topic or a stream, or the key of a message: short, so that every index can hold it."""
+    if len(check_name(value, what)) > _LONGEST_LABEL or "\0" in value:
+        raise InvalidValue(f"{what} must have at most {_LONGEST_LABEL} characters, and no NUL")
     return value
 
 

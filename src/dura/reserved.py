@@ -74,6 +74,9 @@ RATE_EVENT: Final = "dura.rate:"
 RATE_STEP: Final = "dura.rate"
 """The step in which a task waits for its own rate limit, before its function begins."""
 
+MESSAGE_EVENT: Final = "dura.message:"
+"""The prefix of a wait for a message. `TASK_ID/TOPIC` follows. Nothing emits it."""
+
 ANY_EVENT: Final = "dura.any"
 """What a run sleeps on that has several waits, each of which wakes it."""
 
@@ -92,6 +95,7 @@ class WaitKind(StrEnum):
     CHILDREN = "children"
     LIMIT = "limit"
     RATE = "rate"
+    MESSAGE = "message"
     SEVERAL = "several"
 
 
@@ -100,7 +104,7 @@ class WaitTarget(NamedTuple):
 
     kind: WaitKind
     subject: str
-    """The application's event, the id of the question or task, the step that has spawned the children, or the key of the limit or rate; else empty."""
+    """The application's event, the id of the question or task, the step that has spawned the children, the key of the limit or rate, or the topic; else empty."""
 
 
 _KINDS: Final = {
@@ -111,6 +115,7 @@ _KINDS: Final = {
     CHILDREN_ENDED: WaitKind.CHILDREN,
     LIMIT_EVENT: WaitKind.LIMIT,
     RATE_EVENT: WaitKind.RATE,
+    MESSAGE_EVENT: WaitKind.MESSAGE,
     ANY_EVENT: WaitKind.SEVERAL,
     ALL_EVENTS: WaitKind.SEVERAL,
 }
@@ -122,7 +127,13 @@ def wait_target(event: str) -> WaitTarget:
     kind = _KINDS.get(prefix + colon)
     if kind is None:
         return WaitTarget(WaitKind.EVENT, event)
-    return WaitTarget(kind, subject.partition("/")[2] if kind is WaitKind.CHILDREN else subject)
+    has_task = kind in (WaitKind.CHILDREN, WaitKind.MESSAGE)
+    return WaitTarget(kind, subject.partition("/")[2] if has_task else subject)
+
+
+def message_event(task_id: str, topic: str) -> str:
+    """What a task waits for that receives a message of a topic."""
+    return f"{MESSAGE_EVENT}{task_id}/{topic}"
 
 
 # --- rows of `waits` that belong to no step ---------------------------------------------------------------------------

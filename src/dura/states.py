@@ -63,6 +63,8 @@ class OutcomeKind(StrEnum):
     """A wait has reached its deadline."""
     ANSWER = "answer"
     """The answer to a question."""
+    MESSAGE = "message"
+    """A message that the step has received."""
     SPAWN = "spawn"
     """The id of a task that the function has spawned."""
     STEP_SPAWN = "step_spawn"

@@ -307,8 +307,8 @@ class _Endings:
         self._sandbox = sandbox
         self._app = app
 
-    def future(self, task_id: str) -> Future[None]:
-        """A future that is done if the task has ended, and fails if it needs more time."""
+    def future(self, task_id: str, after: int | None = None) -> Future[None]:  # noqa: ARG002
+        """A future that is done if the task has ended, and fails if it needs more time. Readers of a stream take its items first."""
         engine = self._app.engine
         self._sandbox.drain()
         future: Future[None] = Future()
@@ -319,7 +319,7 @@ class _Endings:
             future.set_exception(
                 EventTimeout(
                     f"task {task_id} has not ended, it is {task.state}. Move the clock with advance(), answer its question, or "
-                    "emit the event that it waits for. If it does not fit the code, the log says why."
+                    "send or emit what it waits for. If it does not fit the code, the log says why."
                 )
             )
         return future

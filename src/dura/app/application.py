@@ -355,17 +355,19 @@ class Dura(Scheduling, Serving):
         """
         return self.engine.database.read(partial(full_info, task_id=check_name(task_id, "task_id")))
 
-    def emit(self, event: str, payload: Any = None) -> None:
+    def emit(self, event: str, payload: Any = None) -> bool:
         """Emit an event, which wakes the tasks that wait for it. Later calls with the same name change nothing.
 
         Args:
             event: Its name.
             payload: Any JSON value or dataclass.
+
+        Returns:
+            Whether this was the first call.
         """
         if writer := self.joined():
-            writer.emit(event, payload)
-        else:
-            self.engine.emit_event(event_name=event, payload=as_payload(payload))
+            return writer.emit(event, payload)
+        return self.engine.emit_event(event_name=event, payload=as_payload(payload)).first
 
     def answer(
         self,

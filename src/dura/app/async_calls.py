@@ -194,6 +194,9 @@ class Calls:
         was_cancelled = self._cancelled_before.pop(name, None)
         if call.step is None:
             del self.open[name]
+            if (outcome := self._replay.outcomes.get(name)) and outcome.kind == OutcomeKind.MESSAGE:
+                del self._replay.outcomes[name]
+                self.work.give_back(name)
             self._replay.drop(name)
         else:
             if self._fired is not None:

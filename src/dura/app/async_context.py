@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.async_calls import Calls
 from dura.app.base_context import BaseContext, new_params
 from dura.app.children import Children, Outcomes
+from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
@@ -151,6 +152,39 @@ class AsyncContext(BaseContext):
         name = self._name(check_unreserved_name(event, "an event's name"))
         stored = await self._wait(name, "event", event, timeout_of(timeout))
         return self._payload(name, stored, default, partial(read_payload, codec))
+
+    @overload
+    async def receive(self, name: str, *, topic: str = "default", timeout: Duration | None = None) -> Any: ...
+    @overload
+    async def receive(
+        self, name: str, kind: TypeForm[T], *, topic: str = "default", timeout: Duration | None = None
+    ) -> T: ...
+    @overload
+    async def receive(
+        self, name: str, kind: TypeForm[T], *, topic: str = "default", timeout: Duration, default: D
+    ) -> T | D: ...
+    @overload
+    async def receive(self, name: str, *, topic: str = "default", timeout: Duration, default: Any) -> Any: ...
+    async def receive(
+        self,
+        name: str,
+        kind: Any = Any,
+        *,
+        topic: str = "default",
+        timeout: Duration | None = None,
+        default: Any = NO_DEFAULT,
+    ) -> Any:
+        """Wait for the next message without occupying a worker. See `Context.receive`. A call that is cancelled takes no message.
+
+        Raises:
+            EventTimeout: None came in time, and there is no default.
+        """
+        codec, receiving = codec_of(kind), self._receiving(name, topic, timeout)
+        stored = await self._calls.wait("receive", receiving)
+        try:
+            return self._message(receiving.step, codec, stored, default)
+        except Misfit as misfit:
+            return await self._calls.first(partial(set_aside, self._run, receiving, misfit))
 
     @overload
     async def ask(

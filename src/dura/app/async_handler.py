@@ -49,7 +49,8 @@ class AsyncHandler(Handler):
         context, hooks = AsyncContext(run, loop.calls), self.definition.app.hooks
         run.context = context if hooks else None
         try:
-            writes = self._lacks_rules(claim) or self.definition.rate is not None
+            republishes = not self.definition.takes_context and run.memory.history.published is not None
+            writes = self._lacks_rules(claim) or self.definition.rate is not None or republishes
             arguments = await call(self._prepare, run) if writes else self._prepare(run)
             function = self._bind(context, run, *arguments)
             if not run.replaying:
@@ -77,7 +78,7 @@ class AsyncHandler(Handler):
                 result = await loop.execute(function)
                 result = (
                     self._complete(run, result)
-                    if run.claim.notes.fresh
+                    if run.claim.notes.fresh and not run.store.has_outbox()
                     else await loop.call(self._complete, run, result)
                 )
             return Settlement.of(task, result=encode(result, f"the result of run {task.run_id}"))

@@ -131,7 +131,13 @@ class AsyncRun:
             return self._find_undos(main)
         if main.done() and (main.cancelled() or main.exception() is not None):
             self._may_begin = False
-        if work.is_catching_up and work.new and not main.done():
+        work.may_receive = not main.done() and calls.restart is None
+        if (
+            work.is_catching_up
+            and work.new
+            and not main.done()
+            and not (work.unstored and work.is_receiving())
+        ):
             await work.look()
             return 0.0
         if self._may_begin:
@@ -147,7 +153,8 @@ class AsyncRun:
                 grown = _SECONDS_PER_OUTCOME * len(run.memory.finished)
                 grown += _SECONDS_PER_WAIT * len(work.waiting)
                 return await work.rest(grown + (0.0 if run.claim.notes.fresh else self._replay_seconds))
-        if work.seconds_to_look() <= 0:
+        # The function gets an outcome before a message is taken for it, since it may then cancel the receive.
+        if work.seconds_to_look() <= 0 and not (has_stored and work.is_receiving()):
             await work.look()
             return 0.0
         if has_stored:

@@ -21,7 +21,8 @@ from dura.app.retrying import Retry, pending_retry
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
-from dura.reserved import SLEEP_EVENT
+from dura.reserved import MESSAGE_EVENT, SLEEP_EVENT
+from dura.states import OutcomeKind
 from dura.store.lifecycle.outcomes import CANCELLED, TIMED_OUT, Stored
 from dura.store.operations.events import Look, Wait, ends_by_time
 from dura.store.operations.history import Entry
@@ -84,6 +85,8 @@ class Work:
         self.unstored: dict[str, Entry] = {}
         self.is_catching_up = bool(run.memory.history.waits)
         """Whether waits may have ended while no worker looked. They come before new steps."""
+        self.may_receive = True
+        """False once the function has returned or restarts, when it would never see a message."""
         self._run, self._call, self._activity, self._stored, self._changed = (
             run,
             call,
@@ -125,6 +128,14 @@ class Work:
             self.executing[name][0].interrupt()
         elif self.new.pop(name, None) or self.retrying.pop(name, None) or self.waiting.pop(name, None):
             self.unstored[name] = Entry(name, CANCELLED, None if call.step is None else call.step.was)
+
+    def give_back(self, name: str) -> None:
+        """Make a message unread whose receive the function has cancelled before it got the outcome."""
+        self.unstored[name] = Entry(name, CANCELLED)
+
+    def is_receiving(self) -> bool:
+        """Whether a call waits for a message."""
+        return any(map(_is_receive, self.waiting.values()))
 
     def cancel_timer(self, name: str) -> None:
         """Remove the wait of a timer."""
@@ -231,7 +242,9 @@ class Work:
     async def look(self, *, parks: bool | None = False) -> bool:
         """Store the outcomes of waits and timers that are over. Returns whether there were any. `parks`: see `RunStore.look`."""
         run, activity, began = self._run, self._activity, monotonic()
-        calls = self.waiting.copy()
+        calls = {
+            name: call for name, call in self.waiting.items() if self.may_receive or not _is_receive(call)
+        }
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
             run.wanted(
                 name, SLEEP_EVENT, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True
@@ -264,6 +277,8 @@ class Work:
         for name, outcome in found.outcomes.items():
             self._noted.discard(name)
             call = self.waiting.pop(name, None)
+            if call is None and outcome.kind == OutcomeKind.MESSAGE:
+                continue  # It was cancelled meanwhile. Storing that gives the message back.
             if name not in calls or calls[name].step is None or outcome == TIMED_OUT:
                 self.unstored.pop(name, None)
                 outcomes[name] = outcome
@@ -301,3 +316,7 @@ class Work:
     def _may_stay(self) -> bool:
         pool = self._run.claim.pool
         return pool is not None and not pool.is_full() and not pool.is_stopping()
+
+
+def _is_receive(call: OpenCall) -> bool:
+    return call.wait is not None and call.wait.event.startswith(MESSAGE_EVENT)

@@ -105,7 +105,7 @@ class Attempt:
         """Whether the function can be called without `prepare`."""
         run, step = self.run, self.step
         may_wait = step.poll is not None or step.demand is not None or step.name in run.memory.history.waits
-        return not may_wait and run.store.is_live()
+        return not may_wait and run.store.is_live() and not run.store.may_have_items(step.first_name)
 
     def prepare(self) -> Stored | Wait | None:
         """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll or for a rate."""
@@ -115,9 +115,10 @@ class Attempt:
             self._polled_at, next_at = run.holding(run.store.last_poll, step.name)
             if run.engine.database.now() < next_at:
                 return run.wanted(step.name, POLL_EVENT, **step.poll, polled_at=self._polled_at)
-        if found is None and step.demand is not None:
-            return admit_step(run, step.name, step.demand)
-        return found
+        if found is not None:
+            return found
+        run.holding(run.store.withdraw, step.first_name)
+        return None if step.demand is None else admit_step(run, step.name, step.demand)
 
     def next_poll(self) -> Wait:
         """The wait of a poll whose function has returned no answer."""

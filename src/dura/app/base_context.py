@@ -11,20 +11,23 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final
 
+from dura.app import streams
 from dura.app.attempt import attempt_in
 from dura.app.hooks import StepInfo
+from dura.app.messages import read_message
 from dura.app.metadata import meta_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
 from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, demand_of
-from dura.checks import check_name, check_step_name, seconds_of, timeout_of
+from dura.checks import check_label, check_name, check_step_name, seconds_of, timeout_of
 from dura.codec import decode, encode
 from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
+from dura.reserved import message_event
 from dura.store.lifecycle.outcomes import TIMED_OUT, Stored
 from dura.store.operations.events import Wait
-from dura.values import codec_of, returns
+from dura.values import Codec, codec_of, returns
 from dura.workers.journal import report
 
 current_prefix: Final[ContextVar[str]] = ContextVar("dura_prefix", default="")
@@ -117,6 +120,21 @@ class BaseContext:
         """
         report(self._run.engine, self._run.claim, done, total, note)
 
+    def publish(self, value: Any, *, stream: str = "default") -> None:
+        """Add an item to one of the task's streams, which `handle.stream` reads. It does not wait, and is not awaited.
+
+        What a step has published is withdrawn if the step fails or begins again. Between steps, a replay publishes nothing twice.
+
+        Args:
+            value: Any JSON value or dataclass, of up to 100,000 characters.
+            stream: The stream's name.
+        """
+        streams.publish(self._run, value, stream)
+
+    def withdraw(self) -> None:
+        """Withdraw what the executing step has published so far, for a step that handles a failure itself. It waits for the store."""
+        streams.withdraw(self._run)
+
     @contextmanager
     def _spawning(self) -> Iterator[None]:
         """Let `task.spawn()` belong to this run and scope, also on a thread that the task's function has started."""
@@ -195,6 +213,14 @@ class BaseContext:
         if default is NO_DEFAULT:
             raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
         return default
+
+    def _receiving(self, name: str, topic: str, timeout: Duration | None) -> Wait:
+        """The wait for the next message of a topic."""
+        event = message_event(self.task_id, check_label(topic, "topic"))
+        return self._run.wanted(self._name(name), event, timeout_of(timeout))
+
+    def _message(self, step: str, codec: Codec, stored: Stored, default: Any) -> Any:
+        return self._payload(step, stored, default, partial(read_message, self._run, step, codec))
 
     def _asking(self, asked: Question, timeout: Duration | None, together: str = "") -> Wait:
         """The wait for the answer to a question."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.attempt import Attempt
 from dura.app.base_context import BaseContext, new_params
 from dura.app.children import Children, Outcomes
+from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.retrying import Retry, pending_retry, step_failed
 from dura.app.run import Stop
@@ -184,6 +185,48 @@ class Context(BaseContext):
         self._run.begin(name, "event")
         stored = self._run.wait(name, event, timeout_of(timeout))
         return self._payload(name, stored, default, partial(read_payload, codec))
+
+    @overload
+    def receive(self, name: str, *, topic: str = "default", timeout: Duration | None = None) -> Any: ...
+    @overload
+    def receive(
+        self, name: str, kind: TypeForm[T], *, topic: str = "default", timeout: Duration | None = None
+    ) -> T: ...
+    @overload
+    def receive(
+        self, name: str, kind: TypeForm[T], *, topic: str = "default", timeout: Duration, default: D
+    ) -> T | D: ...
+    @overload
+    def receive(self, name: str, *, topic: str = "default", timeout: Duration, default: Any) -> Any: ...
+    def receive(
+        self,
+        name: str,
+        kind: Any = Any,
+        *,
+        topic: str = "default",
+        timeout: Duration | None = None,
+        default: Any = NO_DEFAULT,
+    ) -> Any:
+        """Wait for the next message that `handle.send` has sent to this task, without occupying a worker.
+
+        Messages are received in order, and each one once. One that does not fit the type is set aside, and the wait goes on.
+
+        Args:
+            name: The step; unique within the task.
+            kind: The type of the message.
+            topic: Which messages; each topic has its own order.
+            timeout: How long to wait; by default without end.
+            default: What to return when the time is over.
+
+        Raises:
+            EventTimeout: None came in time, and there is no default.
+        """
+        codec, receiving = codec_of(kind), self._receiving(name, topic, timeout)
+        self._run.begin(receiving.step, "receive")
+        try:
+            return self._message(receiving.step, codec, self._run.wait_for_all([receiving])[0], default)
+        except Misfit as misfit:
+            set_aside(self._run, receiving, misfit)
 
     @overload
     def ask(

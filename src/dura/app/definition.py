@@ -31,8 +31,8 @@ _CONTEXTS: Final = ("Context", "AsyncContext")
 class WaitsForTasks(Protocol):
     """Reports when tasks have ended: `Endings`, or in tests something that does not wait."""
 
-    def future(self, task_id: str, /) -> Future[None]:
-        """A future that is done once the task has ended."""
+    def future(self, task_id: str, after: int | None = None, /) -> Future[None]:
+        """A future that is done once the task has ended, or has published an item `after` this number."""
 
 
 class Application(Protocol):

@@ -1,4 +1,4 @@
-"""Waiting for tasks to end, outside of tasks: one thread watches the store for all callers of this process."""
+"""Waiting for tasks to end or to publish, outside of tasks: one thread watches the store for all callers of this process."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import threading
 import time
 from concurrent.futures import Future
+from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -16,6 +17,7 @@ from dura.errors import StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.store.lifecycle.lookup import ended
+from dura.store.operations.streams import last_numbers
 
 logger = logger_of("dura.app")
 
@@ -40,20 +42,24 @@ class Endings:
 
     def _begin(self) -> None:
         self._lock = Lock()
-        self._waiting: dict[str, list[Future[None]]] = {}
+        self._waiting: dict[str, dict[Future[None], int | None]] = {}
+        """By task: the futures, each with the number of an item if a later one ends it too."""
         self._watcher: threading.Thread | None = None
         self._woken = Lock()
         """Released to wake the watching thread. Not an event: an interrupted `Event.set` may leave the event's own lock held."""
         self._pid = os.getpid()
 
-    def future(self, task_id: str) -> Future[None]:
-        """A future that is done once the task has ended or was removed. Cancel it when nobody needs it."""
+    def future(self, task_id: str, after: int | None = None) -> Future[None]:
+        """A future that is done once the task has ended or was removed, or has an item `after` this number. Cancel it when nobody needs it.
+
+        The caller checks afterwards whether that has happened already.
+        """
         if self._pid != os.getpid():
             # In a forked child: no thread watches, and a thread that does not exist here may hold the lock.
             self._begin()
         future: Future[None] = Future()
         with self._lock:
-            self._waiting.setdefault(task_id, []).append(future)
+            self._waiting.setdefault(task_id, {})[future] = after
             if self._watcher is None or not self._watcher.is_alive():
                 self._watcher = threading.Thread(target=self._watch, name="dura-endings", daemon=True)
                 atexit.register(self._end, self._watcher)
@@ -100,21 +106,51 @@ class Endings:
 
     def _look(self) -> None:
         with self._lock:
-            task_ids = self._awaited()
-        found = self._engine.database.read(partial(ended, task_ids=task_ids, path=self._engine.db_path))
-        for task_id, error in found.items():
-            with self._lock:
-                futures = self._waiting.pop(task_id, [])
-            for future in filter(Future.set_running_or_notify_cancel, futures):
-                if error is None:
-                    future.set_result(None)
-                else:
-                    future.set_exception(error)
+            task_ids, readers = self._awaited()
+        read = self._engine.database.read
+        for task_id, error in read(partial(ended, task_ids=task_ids, path=self._engine.db_path)).items():
+            self._resolve(task_id, None, error)
+        if readers:
+            for task_id, last in read(partial(last_numbers, task_ids=readers)).items():
+                self._resolve(task_id, last)
 
-    def _awaited(self) -> list[str]:
-        """The tasks that somebody waits for. Called with the lock held."""
+    def _resolve(self, task_id: str, last: int | None, error: Exception | None = None) -> None:
+        """End the futures that wait for an item up to `last`; with None, all of the task's."""
+        with self._lock:
+            futures = self._take(task_id, last)
+        for future in filter(Future.set_running_or_notify_cancel, futures):
+            if error is None:
+                future.set_result(None)
+            else:
+                future.set_exception(error)
+
+    def _take(self, task_id: str, last: int | None) -> list[Future[None]]:
+        waiting = self._waiting.get(task_id, {})
+        due = [
+            each for each, after in waiting.items() if last is None or (after is not None and after < last)
+        ]
+        for future in due:
+            del waiting[future]
+        return due
+
+    def _awaited(self) -> tuple[list[str], list[str]]:
+        """The tasks that somebody waits for, and those of them whose streams are read. Called with the lock held."""
         for task_id, futures in list(self._waiting.items()):
-            futures[:] = [future for future in futures if not future.cancelled()]
-            if not futures:
+            self._waiting[task_id] = {each: after for each, after in futures.items() if not each.cancelled()}
+            if not self._waiting[task_id]:
                 del self._waiting[task_id]
-        return list(self._waiting)
+        readers = [
+            key for key, each in self._waiting.items() if any(after is not None for after in each.values())
+        ]
+        return list(self._waiting), readers
+
+
+def is_done(ended: Future[None], seconds: float | None) -> bool:
+    """Wait for a future, and raise its exception if it has one, which may be a TimeoutError."""
+    try:
+        failure = ended.exception(seconds)
+    except FutureTimeout:
+        return False
+    if failure is not None:
+        raise failure
+    return True

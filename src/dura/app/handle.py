@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeout
+from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
+from dura.app import messages
 from dura.app.attempt import attempt_in
+from dura.app.base_context import context_of_run
 from dura.app.definition import Definition
+from dura.app.endings import is_done
 from dura.app.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
 from dura.app.spawns import Spawn
+from dura.app.streams import Item, Reader
 from dura.checks import timeout_of
 from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
@@ -22,9 +24,14 @@ from dura.reserved import ENDED
 from dura.states import TERMINAL
 from dura.store.lifecycle.lookup import task_end
 from dura.store.lifecycle.outcomes import Stored, task_in
+from dura.store.operations.messages import NewMessage, send
 from dura.store.operations.task_info import full_info
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
 R = TypeVar("R")
+T = TypeVar("T")
 
 logger = logger_of("dura.app")
 
@@ -150,6 +157,133 @@ class Handle(Generic[R]):
 
         await asyncio.to_thread(self.cancel, children=children)
 
+    def send(self, message: Any, *, topic: str = "default", key: str | None = None) -> bool:
+        """Send the task a message, which it reads with `ctx.receive`. Inside another task it is sent once, like a spawn.
+
+        Args:
+            message: Any JSON value or dataclass, of up to 1,000,000 characters.
+            topic: Which receives it is for.
+            key: The task gets only one message with this key.
+
+        Returns:
+            False if it has had one with this key.
+
+        Raises:
+            ActionRefused: The task has ended, or has 10,000 unread messages.
+            TaskNotFound: It does not exist.
+        """
+        run = current_run.get()
+        new = messages.new_message(run, self.task_id, message, topic, key)
+        if run is None and (writer := self._definition.app.joined()):
+            return bool(writer.send(self, message, topic=topic, key=key))
+        if run is None or not messages.is_step(run):
+            return self._send(messages.keyed(run, new)) or key is None
+        if run.loop is not None:
+            raise InvalidRunState("in an async task, send with `await handle.asend(...)`")
+        return messages.sent(self._send_as_step(run, new))  # type: ignore[no-any-return]
+
+    async def asend(self, message: Any, *, topic: str = "default", key: str | None = None) -> bool:
+        """`send`, for async code."""
+        run = current_run.get()
+        if run is None or not messages.is_step(run):
+            import asyncio
+
+            return await asyncio.to_thread(self.send, message, topic=topic, key=key)
+        if run.loop is None:  # An ordinary task that has an event loop of its own.
+            return self.send(message, topic=topic, key=key)
+        new = messages.new_message(run, self.task_id, message, topic, key)
+        return messages.sent(await self._send_as_step(run, new))  # type: ignore[no-any-return]
+
+    def _send(self, new: NewMessage) -> bool:
+        return self._definition.app.engine.database.write(partial(send, new=new))
+
+    def _send_as_step(self, run: TaskRun, new: NewMessage) -> Any:
+        name = messages.step_name(run, self._step)
+        key = partial(run.store.key_of, name)
+        return context_of_run.get().step(name, partial(messages.send_in_step, self._send, key), new)
+
+    @overload
+    def stream(
+        self, *, stream: str = "default", after: int = 0, follow: bool = True, timeout: Duration | None = None
+    ) -> Iterator[Item[Any]]: ...
+    @overload
+    def stream(
+        self,
+        kind: TypeForm[T],
+        *,
+        stream: str = "default",
+        after: int = 0,
+        follow: bool = True,
+        timeout: Duration | None = None,
+    ) -> Iterator[Item[T]]: ...
+    def stream(
+        self,
+        kind: Any = Any,
+        *,
+        stream: str = "default",
+        after: int = 0,
+        follow: bool = True,
+        timeout: Duration | None = None,
+    ) -> Iterator[Item[Any]]:
+        """Yield what the task publishes, until it has ended. An item whose `reset` is true withdraws earlier ones.
+
+        Args:
+            kind: The type of the values.
+            stream: The stream's name.
+            after: The `number` of the last item that the caller has.
+            follow: False yields only what is there now.
+            timeout: How long to wait for the next item; by default without end.
+
+        Raises:
+            EventTimeout: No item came in time.
+            TaskNotFound: The task does not exist.
+        """
+        reader = Reader(
+            self._definition.app,
+            self.task_id,
+            kind,
+            stream=stream,
+            after=after,
+            follow=follow,
+            timeout=timeout,
+        )
+        return iter(reader)
+
+    @overload
+    def astream(
+        self, *, stream: str = "default", after: int = 0, follow: bool = True, timeout: Duration | None = None
+    ) -> AsyncIterator[Item[Any]]: ...
+    @overload
+    def astream(
+        self,
+        kind: TypeForm[T],
+        *,
+        stream: str = "default",
+        after: int = 0,
+        follow: bool = True,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[Item[T]]: ...
+    def astream(
+        self,
+        kind: Any = Any,
+        *,
+        stream: str = "default",
+        after: int = 0,
+        follow: bool = True,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[Item[Any]]:
+        """`stream`, for `async for`."""
+        reader = Reader(
+            self._definition.app,
+            self.task_id,
+            kind,
+            stream=stream,
+            after=after,
+            follow=follow,
+            timeout=timeout,
+        )
+        return reader.follow()
+
     def _belongs_to(self, run: TaskRun) -> bool:
         """Whether waiting for it is a step of the run. Inside a step, a task of another application is simply waited for."""
         if self._definition.app is run.definition.app:
@@ -185,11 +319,11 @@ class Handle(Generic[R]):
             if self.status() in TERMINAL:
                 return
             hint = _HINT_SECONDS if seconds is None else min(_HINT_SECONDS, seconds)
-            if _is_done(ended, hint):
+            if is_done(ended, hint):
                 return
             if hint != seconds:
                 self._hint()
-                if _is_done(ended, None if seconds is None else seconds - hint):
+                if is_done(ended, None if seconds is None else seconds - hint):
                     return
             raise self._late(seconds)
         finally:
@@ -221,17 +355,6 @@ class Handle(Generic[R]):
         if state == "completed":
             return self._definition.returns.load(value)  # type: ignore[no-any-return]
         raise failure_of(self._definition.name, self.task_id, state, value)
-
-
-def _is_done(ended: Future[None], seconds: float | None) -> bool:
-    """Wait for a future, and raise its exception if it has one, which may be a TimeoutError."""
-    try:
-        failure = ended.exception(seconds)
-    except FutureTimeout:
-        return False
-    if failure is not None:
-        raise failure
-    return True
 
 
 def failure_of(name: str, task_id: str, state: str, why: Any, index: int | None = None) -> TaskFailed:

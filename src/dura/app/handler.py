@@ -24,11 +24,12 @@ from dura.app.undoing import Undoing
 from dura.checks import timeout_of
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue, StepFailed, Unfit
+from dura.errors import EngineError, InvalidValue, StepFailed, Unfit
 from dura.records import ClaimedTask
 from dura.retry import MOST_CRASHES
 from dura.store.core.settlement import Settlement
 from dura.store.operations.definitions import Rules, fill_in
+from dura.store.operations.streams import BETWEEN_STEPS
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
@@ -93,6 +94,8 @@ class Handler:
 
     def _outcome(self, run: TaskRun) -> Settlement | None:
         """What becomes of a run that has stopped."""
+        with suppress(EngineError):  # If the task goes on, its replay publishes them.
+            run.store.flush()
         if (settlement := run.outcome()) is None:
             report_end(run)
         else:
@@ -162,6 +165,8 @@ class Handler:
             run.check_deadline()
         if demand is not None and not run.replaying:
             admit_task(run, demand)
+        if not task.takes_context and run.memory.history.published is not None:
+            run.holding(run.store.withdraw, BETWEEN_STEPS)  # Its whole function begins again.
         return args, kwargs
 
     def _bind(
@@ -180,6 +185,8 @@ class Handler:
             raise Stop
         if run.spawns.undecided:
             run.decide(run.spawns)
+        if run.store.has_outbox():
+            run.insisting(BETWEEN_STEPS, run.store.flush)
         run.note_unreached()
         return self.definition.returns.dump(result)
 

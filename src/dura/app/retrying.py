@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dura.app.reasons import failure, in_one_line, trace
@@ -9,7 +10,16 @@ from dura.app.retry_policy import gives_up
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.display import printable
-from dura.errors import GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, TaskFailed, Unfit
+from dura.errors import (
+    EngineError,
+    GiveUp,
+    InvalidValue,
+    NotStorable,
+    RetryAfter,
+    StepFailed,
+    TaskFailed,
+    Unfit,
+)
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.outcomes import Stored, of_failure
@@ -47,6 +57,7 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
     """Count a step's exception. After its last attempt, returns the outcome that the caller has to store."""
     if run.store.is_outage(error):
         raise _hand_back(run, error) from error
+    run.holding(run.store.withdraw, step.first_name)
     task, before = run.claim.task, run.memory.history.attempts.get(step.first_name, Attempts())
     named, made = (task.name, step.name, task.task_id), before.failures + 1
     attempts, options = step.attempts, step.options
@@ -78,6 +89,9 @@ def forgive(run: TaskRun, step: StepCall) -> None:
 def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
     """End a run whose function has raised an exception outside of its steps."""
     error, task = decisive(error), run.claim.task
+    if not run.definition.takes_context:
+        with suppress(EngineError):  # The next run does it then.
+            run.store.withdraw(_BETWEEN_STEPS)
     if not run.claim.notes.ending and not isinstance(error, _FINAL):
         try:
             run.decide(run.spawns)

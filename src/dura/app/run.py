@@ -25,14 +25,13 @@ from dura.app.run_store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
 from dura.app.spawns import Spawn, Spawns
 from dura.app.step_threads import StepThreads
-from dura.app.steps import Undo, watching_calls
+from dura.app.steps import Undo, called_twice, watching_calls
 from dura.clock import seconds_between
 from dura.codec import decode
 from dura.errors import (
     DeadlineExceeded,
     GiveUp,
     InvalidRunState,
-    InvalidValue,
     StoreError,
     TaskCancelledError,
     TransactionError,
@@ -173,10 +172,7 @@ class TaskRun:
         memory = self.memory
         if name in memory.asked and not again:
             self.misused = True
-            raise InvalidValue(
-                f"{what} {name!r} was called twice in task {self.task_id}. Give each one its own name; in a loop, put the item into "
-                "the name, or use ctx.scope(item)."
-            )
+            raise called_twice(what, name, self.task_id)
         memory.asked.add(name)
         if was is not None or memory.history.later_names:
             memory.asked.add(name := memory.stored_name(name, was))

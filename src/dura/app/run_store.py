@@ -8,9 +8,11 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import count
 from time import monotonic
 from typing import Final, TypeVar
 
+from dura.app.publishing import Outbox
 from dura.app.steps import retry_delay
 from dura.clock import FOREVER
 from dura.codec import encode
@@ -26,7 +28,7 @@ from dura.store.lifecycle import lookup, outcomes, transitions
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import require_held
-from dura.store.operations import attempts, children, events, history
+from dura.store.operations import attempts, children, events, history, messages
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
@@ -47,14 +49,17 @@ class RunStore:
 
     __slots__ = (
         "_checked_break",
+        "_had_items",
         "_known",
         "_live_until",
+        "_outboxes",
         "_restarts",
         "_steps",
         "_version",
         "claim",
         "engine",
         "holder",
+        "ordinals",
         "task_id",
     )
 
@@ -69,6 +74,11 @@ class RunStore:
         self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
         self._known = 0
         """How many outcomes earlier runs have stored."""
+        self._had_items = False
+        self._outboxes: list[Outbox] = []
+        """The first one counts. It is made on demand, by any thread."""
+        self.ordinals = count(1)
+        """Numbers the items that the function publishes between its steps."""
         self._checked_break = engine.database.last_break()
         self._restarts = 0 if task.attempt == 1 else None
 
@@ -80,6 +90,7 @@ class RunStore:
             partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
         )
         self._known = len(found.outcomes) + len(found.step_spawns)
+        self._had_items = found.published is not None
         return found
 
     def key_of(self, *parts: str) -> str:
@@ -107,8 +118,35 @@ class RunStore:
             self._version, self._live_until = version, monotonic() + CACHE_SECONDS
         return found
 
+    def outbox(self) -> Outbox:
+        """What the run publishes."""
+        if not self._outboxes:
+            self._outboxes.append(
+                Outbox(self.engine.database, self.task_id, self.holder, had_items=self._had_items)
+            )
+        return self._outboxes[0]
+
+    def has_outbox(self) -> bool:
+        """Whether `flush` may have something to do."""
+        return bool(self._outboxes)
+
+    def flush(self) -> None:
+        """Write the items that the run has published."""
+        if self._outboxes:
+            self._outboxes[0].flush()
+
+    def may_have_items(self, step: str) -> bool:
+        """Whether `withdraw` may have something to do."""
+        return self._outboxes[0].may_have(step) if self._outboxes else self._had_items
+
+    def withdraw(self, step: str) -> None:
+        """Withdraw what a step has published."""
+        if self.may_have_items(step):
+            self.outbox().withdraw(step)
+
     def keep_value(self, step: str, value: str) -> bool:
         """Store a plain value, in one statement with those of other runs. Returns False if the step had an outcome already."""
+        self.flush()
         call = self.claim.steps.get(step)
         kept = self._steps.keep(step, value, None if call is None or call.is_poll else call.began)
         self.claim.steps.pop(step, None)
@@ -180,6 +218,7 @@ class RunStore:
                 transitions.renew_lease(tx, self.holder.run_id, self.holder.token, notes.lease_seconds)
             return history.append(tx, self.task_id, self.holder, entries, took)
 
+        self.flush()
         notes.forget_steps()
         if isinstance(stored := self.engine.database.write(operation), LeaseLost):
             raise stored
@@ -205,6 +244,12 @@ class RunStore:
         self.claim.notes.forget_steps()
         self.claim.notes.stored.pop(asking.step, None)
         self.engine.database.write(operation)
+
+    def set_aside(self, receiving: events.Wait, why: str) -> None:
+        """Refuse the message that a step has received."""
+        self.claim.notes.forget_steps()
+        self.claim.notes.stored.pop(receiving.step, None)
+        self.engine.database.write(partial(messages.set_aside, receiving=receiving, why=why))
 
     def postpone(
         self, step: str, counted: attempts.Attempts, delay: float, reason: str | None, allowed: int | None
@@ -252,6 +297,7 @@ class RunStore:
                 parked(tx)
             return found
 
+        self.flush()
         notes.forget_steps()
         found = self.engine.database.write(operation)
         self.claim.ended |= found.parked
@@ -326,6 +372,7 @@ class RunStore:
             self._require_steps(tx.connection)
             change(tx)
 
+        self.flush()
         self.engine.database.write(operation)
         self.claim.ended = True
 

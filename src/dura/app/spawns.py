@@ -99,11 +99,15 @@ class Spawns:
     def keyed(self, new: NewTask) -> NewTask:
         """Give a key to a task that cannot be spawned as a step. The same call with the same params gets it again in the next run."""
         if new.idempotency_key is None:
-            call = self._store.key_of(self.scope, new.task_name, plain(new.params))
-            with self._lock:
-                self._counts[call] = self._counts.get(call, 0) + 1
-                new = new._replace(idempotency_key=f"{call}-{self._counts[call]}")
+            new = new._replace(idempotency_key=self.next_key(new.task_name, plain(new.params)))
         return new._replace(kept_for=self._store.task_id)
+
+    def next_key(self, *parts: str) -> str:
+        """A key for the next call that these texts describe."""
+        call = self._store.key_of(self.scope, *parts)
+        with self._lock:
+            self._counts[call] = self._counts.get(call, 0) + 1
+            return f"{call}-{self._counts[call]}"
 
     def _request(
         self, prefix: str, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None

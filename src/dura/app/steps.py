@@ -141,6 +141,17 @@ class Undo(NamedTuple):
     kwargs: dict[str, Any]
 
 
+def called_twice(what: str, name: str, task_id: str) -> InvalidValue:
+    """The error for a name that a function uses again."""
+    advice = "Give each one its own name; in a loop, put the item into the name, or use ctx.scope(item)."
+    if what == "event":
+        advice = (
+            "An event happens only once. For a series, send messages with handle.send(...), and receive them with "
+            'ctx.receive(f"message {n}"); or give each event its own name.'
+        )
+    return InvalidValue(f"{what} {name!r} was called twice in task {task_id}. {advice}")
+
+
 def demand_of(
     step: Step, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Demand | None:

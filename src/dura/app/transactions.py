@@ -12,6 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from dura.address import is_server
+from dura.app import messages
 from dura.app.attempt import meta_of
 from dura.app.definition import Application
 from dura.app.handle import Handle
@@ -34,6 +35,7 @@ from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import cancelling, checkpoints, events, history
 from dura.store.operations.history import Entry
 from dura.store.operations.insisting import may_last
+from dura.store.operations.messages import send
 from dura.store.operations.task_info import full_info
 from dura.values import as_payload
 
@@ -83,17 +85,28 @@ class Writer:
         check_name(task_id, "task_id")
         return self._write(lambda tx: full_info(tx.connection, task_id))  # type: ignore[no-any-return]
 
-    def emit(self, event: str, payload: Any = None) -> None:
+    def emit(self, event: str, payload: Any = None) -> bool:
         """`app.emit(...)` in this transaction."""
         check_unreserved_name(event, "an event's name")
         text = encode(as_payload(payload), f"the payload of event {event!r}")
 
-        def operation(tx: StoreTransaction) -> None:
+        def operation(tx: StoreTransaction) -> bool:
             emission = events.emit(tx, event, text, None)
             while emission.more:
                 emission = events.finish_wake(tx, event)
+            return emission.first
 
-        self._write(operation)
+        return bool(self._write(operation))
+
+    def send(
+        self, task: str | Handle[Any], message: Any, *, topic: str = "default", key: str | None = None
+    ) -> bool:
+        """`handle.send(...)` in this transaction, given a handle or an id."""
+        run = current_run.get() if self._parent is None else self._parent[0]
+        new = messages.new_message(run, _id_of(task), message, topic, key)
+        if self._parent is None:
+            new = messages.keyed(run, new)
+        return bool(self._write(partial(send, new=new))) or key is None
 
     def answer(
         self,

@@ -30,6 +30,7 @@ from dura.reserved import (
     AWAITED,
     CHILDREN_ENDED,
     ENDED,
+    MESSAGE_EVENT,
     POLL_EVENT,
     RATE_EVENT,
     SLEEP_EVENT,
@@ -40,6 +41,7 @@ from dura.reserved import (
 from dura.states import OutcomeKind, SleepCause
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
 from dura.store.lifecycle.notices import report_question
 from dura.store.lifecycle.outcomes import FIRED, REMOVED, TIMED_OUT, Stored, forget, peek, write
@@ -103,6 +105,10 @@ class _Ending(NamedTuple):
     outcome: Stored
     is_new: bool = True
     """Whether the outcome has to be stored."""
+    message: int | None = None
+    """The number of the message that it is."""
+    deadline: str | None = None
+    """Of the wait."""
 
 
 def wait_for_any(tx: Transaction, wanted: Sequence[Wait]) -> list[Stored | None] | None:
@@ -150,6 +156,8 @@ def look(
         else:
             ended.append((ending, each))
     ended.sort(key=lambda pair: pair[0][:2])
+    # Two steps may have found the same message, and the function may cancel a receive because of an earlier outcome.
+    first_only = first_only or any(ending.message for ending, _ in ended)
     if first_only and not together and len(ended) > 1:
         deadlines.append(ended[1][0].at or tx.now)
         del ended[1:]
@@ -253,7 +261,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
         registered = None
     deadline = _deadline(tx, wanted) if registered is None else registered[1]
     if event is not None and (registered is None or deadline is None or event.at <= deadline):
-        return event, event_name, None
+        return event._replace(deadline=deadline), event_name, None
     fired = wanted.is_timer and (wanted.timeout_seconds or 0) <= 0
     if deadline is not None and (tx.now >= deadline or event is not None or fired):
         over = FIRED if wanted.is_timer else Stored("null") if wanted.event == SLEEP_EVENT else TIMED_OUT
@@ -331,6 +339,12 @@ def _event(tx: Transaction, name: str) -> _Ending | None:
             (parent, step),
         ).fetchone()
         return _Ending(ended_at or tx.now, 0, failed_children(tx.connection, parent, step))
+    if name.startswith(MESSAGE_EVENT):
+        task_id, _, topic = name.removeprefix(MESSAGE_EVENT).partition("/")
+        if (unread := mailbox.oldest_unread(tx.connection, task_id, topic)) is None:
+            return None
+        outcome = Stored(unread.value, kind=OutcomeKind.MESSAGE)
+        return _Ending(unread.sent_at, unread.number, outcome, message=unread.number)
     row = tx.execute("SELECT emitted_at, rowid, payload FROM events WHERE event_name = ?", (name,)).fetchone()
     if row is None:
         return None
@@ -362,6 +376,8 @@ def _resolve(tx: Transaction, wanted: Wait, ending: _Ending) -> Stored:
     if ending.is_new:
         write(tx, wanted.task_id, wanted.step, ending.outcome, wanted.run_id)
         _forget(tx, wanted)
+    if ending.message is not None:
+        mailbox.mark_read(tx, wanted.task_id, ending.message, wanted.step, ending.deadline)
     return ending.outcome
 
 

@@ -16,11 +16,13 @@ from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.outcomes import Stored, forget, write
+from dura.store.lifecycle import mailbox
+from dura.store.lifecycle.outcomes import CANCELLED, Stored, forget, write
 from dura.store.lifecycle.transitions import fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.attempts import Attempts
 from dura.store.operations.checkpoints import Holder, check_holder
+from dura.store.operations.streams import published_between_steps
 
 
 class Owed(NamedTuple):
@@ -55,17 +57,21 @@ class History:
     unreached: Sequence[str] = ()
     """Finished steps that the function did not call when this run was last claimed."""
     owed: Owed | None = None
+    published: int | None = None
+    """How many items the function has published between its steps; None if the task has no items at all."""
 
 
 def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     """Read the history of the task whose run the caller holds."""
     row = connection.execute(
-        "SELECT r.unreached, t.owed FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
+        "SELECT r.unreached, t.owed, t.has_items FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
         (run_id,),
     ).fetchone()
     if row is None:
         raise TaskNotFound.of(task_id)
     history = History(unreached=decode(row[0]) or (), owed=row[1] and Owed(**decode(row[1])))
+    if row[2]:
+        history.published = published_between_steps(connection, task_id)
     outcomes = connection.execute(
         with_fragments("""
         SELECT checkpoint_name, state, kind, was,
@@ -131,7 +137,9 @@ def append(
             stored[step] = outcome
             if step in known:
                 forget(tx, task_id, step)
-                if known[step].kind != OutcomeKind.CANCELLED:
+                if known[step].kind == OutcomeKind.MESSAGE and outcome == CANCELLED:
+                    mailbox.give_back(tx, task_id, step)
+                elif known[step].kind != OutcomeKind.CANCELLED:
                     stored[step] = known[step]
             write(tx, task_id, step, stored[step], holder.run_id, was, (microseconds or {}).get(step))
     tx.invalidates_claims |= bool(lost)

@@ -24,12 +24,13 @@ from dura.store.core.counts import count_failure, uncount_failure
 from dura.store.core.state import delete, lock_key, put
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.lookup import replacement, task_info
 from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
-from dura.store.operations import attempts, rates
+from dura.store.operations import attempts, rates, streams
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import Member, follow_replacements, last_failures
@@ -99,6 +100,9 @@ def requeue(
             f"DELETE FROM checkpoints WHERE task_id = :task AND rowid IN ({last_failures(undoes=task.undoes)})",  # noqa: S608 - constants
             {"task": task_id, "run": task.run.run_id},
         )
+    if from_step is not None or (not keep_checkpoints and task.ending is None):
+        mailbox.give_back_dropped(tx, task_id)
+        streams.withdraw_after_last_step(tx, task_id)
     if task.ending is None:
         follow_replacements(tx, task_id)
         tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
@@ -150,6 +154,7 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
     new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority, meta=meta)
     [[ref]] = spawn(tx, [[new]])
+    mailbox.hand_over(tx, task_id, ref.task_id)
     tx.execute(
         "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "
         "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",

@@ -7,6 +7,7 @@ from typing import Final
 from dura.clock import add_seconds, seconds_between
 from dura.states import State
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.limits import change_key
 from dura.store.lifecycle.lookup import refuse_ending
 from dura.store.lifecycle.transitions import add_attempt, require_held
@@ -35,6 +36,7 @@ def restart(
         deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
     tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
     attempts.reset(tx, run.task_id)
+    mailbox.forget_steps(tx, run.task_id)
     tx.execute(f"DELETE FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (run.task_id,))  # noqa: S608 - a constant
     tx.execute(
         "UPDATE runs SET state = 'completed', completed_at = ?, result = 'null', claim_expires_at = NULL WHERE run_id = ?",

@@ -26,7 +26,14 @@ SCRIPTS: Final = Path(__file__).parent
 
 _FIRST_VERSION: Final = 7
 
-_ADDED_TABLES: Final = {"step_attempts": 8, "dura_pools": 9, "dura_rate_slots": 10, "dura_schedules": 10}
+_ADDED_TABLES: Final = {
+    "step_attempts": 8,
+    "dura_pools": 9,
+    "dura_rate_slots": 10,
+    "dura_schedules": 10,
+    "dura_messages": 11,
+    "dura_items": 11,
+}
 """The tables that later versions have added, and these versions."""
 
 _FIRST_TABLES: Final = {*TABLES, "task_count_shards"} - _ADDED_TABLES.keys()

@@ -83,6 +83,7 @@ _ADDED: Final = {
     7: ("checkpoints", "kind"),
     8: ("runs", "activity"),
     9: ("tasks", "meta"),
+    10: ("tasks", "has_items"),
 }
 """By version: a table and a column of it that the next version has added."""
 
@@ -141,6 +142,8 @@ def has_application_tables(connection: sqlite3.Connection) -> bool:
             "dura_pools",
             "dura_rate_slots",
             "dura_schedules",
+            "dura_messages",
+            "dura_items",
             FENCE_TABLE,
         }
     )

@@ -6,7 +6,7 @@ file while it holds the write lock.
 A task stays as long as another one may read its result, or would spawn it again: until that one has completed, or is removed and cannot be
 requeued any more.
 
-A task is removed together with its runs, checkpoints and waits. If there are very many, the task itself is removed first, so that
+A task is removed together with its runs, checkpoints, waits, messages and items. If there are very many, the task itself is removed first, so that
 nobody can requeue half of it. A row in the state namespace `dura.removals` names it until the rest is gone too.
 
 An event is removed if no wait names it, and it is older than the retention and than every live task, which might still ask for it.
@@ -38,7 +38,7 @@ BATCH: Final = 100
 PAUSE: Final = 0.003
 """Seconds between two transactions. Other processes poll for the write lock, and would otherwise seldom find it free."""
 
-_BELONGINGS: Final = ("checkpoints", "step_attempts", "runs")
+_BELONGINGS: Final = ("checkpoints", "step_attempts", "dura_messages", "dura_items", "runs")
 
 _CHOSEN: Final = "SELECT t.task_id FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)"
 _NOTED: Final = "SELECT key AS task_id FROM state WHERE rowid = ?"

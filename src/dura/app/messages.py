@@ -1,0 +1,97 @@
+"""Sending a message once, also from a function that is replayed, and reading one as its type."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+from dura.app.attempt import attempt_in
+from dura.app.questions import read_payload
+from dura.app.run import TaskRun
+from dura.display import printable
+from dura.errors import ActionRefused, TaskNotFound, Unfit
+from dura.log import logger_of
+from dura.store.operations.events import Wait
+from dura.store.operations.messages import NewMessage
+from dura.values import Codec, as_payload
+
+logger = logger_of("dura.app")
+
+_LONGEST_REFUSAL: Final = 500
+
+
+def new_message(run: TaskRun | None, task_id: str, message: Any, topic: str, key: str | None) -> NewMessage:
+    """The arguments of `send`, checked and encoded. `run` is the sender's."""
+    return NewMessage.of(
+        task_id, as_payload(message), topic, key, None if run is None else f"task {run.task_id}"
+    )
+
+
+def keyed(run: TaskRun | None, new: NewMessage) -> NewMessage:
+    """Give a message the key that the same call has when its step or its function runs again."""
+    if run is None or new.key is not None:
+        return new
+    return new._replace(
+        key=(attempt_in(run) or run).spawns.next_key("send", new.task_id, new.topic, new.value)
+    )
+
+
+def is_step(run: TaskRun) -> bool:
+    """Whether a message that is sent now is a step of the run."""
+    return (
+        run.definition.takes_context and attempt_in(run) is None and not run.engine.database.in_transaction()
+    )
+
+
+def step_name(run: TaskRun, receiver: str) -> str:
+    """The name of the step that sends the next message to a task."""
+    counts = run.locals.setdefault(step_name, Counter())
+    counts[receiver] += 1
+    return f"send to {receiver}" + (f" #{counts[receiver]}" if counts[receiver] > 1 else "")
+
+
+def send_in_step(send: Callable[[NewMessage], bool], step_key: Callable[[], str], new: NewMessage) -> Any:
+    """The function of such a step. A refusal is its result, since another attempt would not help."""
+    try:
+        return send(new._replace(key=new.key or step_key())) or new.key is None
+    except (ActionRefused, TaskNotFound) as error:
+        return {"refused": str(error), "state": getattr(error, "present", None)}
+
+
+def sent(result: Any) -> Any:
+    """What `send` returns or raises for the result of its step."""
+    if not isinstance(result, dict):
+        return result
+    if result["state"] is None:
+        raise TaskNotFound(result["refused"])
+    raise ActionRefused(result["refused"], present=result["state"])
+
+
+class Misfit(Exception):  # noqa: N818 - it never reaches the application
+    """A message does not fit the type of its receive."""
+
+
+def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
+    """A message as its type.
+
+    Raises:
+        Misfit: It has to be set aside.
+        Unfit: It does not fit, but earlier code has gone on with it.
+    """
+    try:
+        return read_payload(codec, payload)
+    except Unfit as error:
+        if run.replaying or run.memory.has_gone_past(step):
+            raise
+        raise Misfit(str(error).replace("the stored result", "it", 1)) from error
+
+
+def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
+    """Refuse a message, and end the run. The next one waits for another message."""
+    run.holding(run.store.set_aside, receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
+    logger.warning(
+        "%s: task %s has set aside a message that does not fit %r: %s",
+        *(run.claim.task.name, run.task_id, receiving.step, misfit),
+    )
+    raise run.pause()

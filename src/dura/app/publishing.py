@@ -1,0 +1,183 @@
+"""What runs publish. Items wait in memory, and one thread writes those of all runs together.
+
+The first item is written at once, and later ones after short pauses, so a token costs no commit of its own. A run writes its items before
+any outcome, so a step that has finished has all of them.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from dura.errors import CommitUnknown, LeaseLost, StoreError
+from dura.locks import Lock
+from dura.store.core.backend import Backend
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.transitions import require_held
+from dura.store.operations import streams
+from dura.store.operations.checkpoints import Holder
+from dura.store.operations.streams import NewItem
+
+_PAUSE: Final = 0.02
+"""Seconds between two writes, which leaves the write lock to others."""
+
+_ERROR_PAUSE: Final = 0.5
+
+_IDLE_SECONDS: Final = 2.0
+"""How long the thread stays without items."""
+
+MOST_WAITING: Final = 10_000
+"""Items of one run. Beyond that, `publish` waits for the store."""
+
+
+class Outbox:
+    """The items of one run. Any thread may call it."""
+
+    def __init__(self, database: Backend, task_id: str, holder: Holder, *, had_items: bool) -> None:
+        self.holder = holder
+        self.waiting: list[NewItem] = []
+        self.after: int | None = None
+        """The number before the first waiting item, if a write of it may have been committed."""
+        self.is_lost = False
+        """Whether items were dropped, because the claim had ended."""
+        self._database, self._task_id, self._had_items = database, task_id, had_items
+        self._steps: set[str] = set()
+        """Those that have published in this run."""
+        self._writer = _writer_for(database)
+
+    def add(self, item: NewItem) -> None:
+        """Publish an item soon. This does not block."""
+        self._steps.add(item.step)
+        self.waiting.append(item)
+        self._writer.notify(self, self._database)
+
+    def flush(self) -> None:
+        """Write the waiting items.
+
+        Raises:
+            LeaseLost: Some were dropped. A step's result must not be stored then, or nobody would publish them again.
+        """
+        if self.waiting:
+            self._writer.write(self._database, self)
+        if self.is_lost:
+            raise LeaseLost(f"the claim on run {self.holder.run_id} has ended before its items were stored")
+
+    def may_have(self, step: str) -> bool:
+        """Whether a step may have items, without asking the store."""
+        return self._had_items or step in self._steps
+
+    def withdraw(self, step: str) -> None:
+        """Withdraw what a step has published."""
+        if step in self._steps or (
+            self._had_items
+            and self._database.read(partial(streams.has_published, task_id=self._task_id, step=step))
+        ):
+            self._writer.withdraw(self._database, self, partial(self._withdraw, step))
+            self._steps.discard(step)
+
+    def _withdraw(self, step: str, tx: Transaction) -> None:
+        streams.withdraw(tx, require_held(tx, self.holder.run_id, self.holder.token).task_id, step)
+
+
+class _Writer:
+    """Writes the items of all runs on one store. It does not keep the store from being freed while it is idle."""
+
+    def __init__(self) -> None:
+        self._due: dict[Outbox, None] = {}
+        self._writing = Lock()
+        self._starting = Lock()
+        self._woken = Lock()
+        """Released to wake the thread."""
+        self._is_running = False
+
+    def notify(self, outbox: Outbox, database: Backend) -> None:
+        with self._starting:
+            self._due[outbox] = None
+            if not self._is_running:
+                threading.Thread(
+                    target=self._work, args=(database,), name="dura-streams", daemon=True
+                ).start()
+                self._is_running = True
+        with suppress(RuntimeError):  # It is awake already.
+            self._woken.release()
+
+    def write(self, database: Backend, needed: Outbox | None = None) -> None:
+        """Write all waiting items. Those of tasks that another transaction has locked stay, unless they are `needed`."""
+        with self._writing:
+            if needed is None or needed.waiting:
+                self._write(database, needed)
+
+    def withdraw(self, database: Backend, outbox: Outbox, operation: partial[None]) -> None:
+        with self._writing:
+            if outbox.waiting:
+                self._write(database, outbox)
+            database.write(operation)
+
+    def _write(self, database: Backend, needed: Outbox | None) -> None:
+        outboxes = {*self._due.copy(), *filter(None, [needed])}
+        batches = {each: each.waiting[:] for each in outboxes if each.waiting}
+        numbers: dict[Outbox, int | None] = {}
+
+        def operation(tx: Transaction) -> None:
+            numbers.clear()
+            if needed is not None:
+                tx.lock_runs([needed.holder.run_id])
+            busy = tx.lock_free_runs([each.holder.run_id for each in batches])
+            for each, items in batches.items():
+                if each.holder.run_id not in busy:
+                    numbers[each] = streams.append(tx, each.holder, items, each.after)
+
+        try:
+            if batches:
+                database.write(operation)
+        except CommitUnknown:
+            for each, number in numbers.items():
+                each.after = number
+            raise
+        for each, number in numbers.items():
+            each.after, each.is_lost = None, each.is_lost or number is None
+            del each.waiting[: len(batches[each])]
+        with self._starting:
+            self._forget_empty()
+
+    def _forget_empty(self) -> None:
+        self._due = {each: None for each in self._due if each.waiting}
+
+    def _work(self, database: Backend) -> None:
+        try:
+            while self._is_wanted():
+                try:
+                    self.write(database)
+                except StoreError:
+                    # The runs meet the error before their next outcomes, and deal with it. Their next items bring them back.
+                    with self._starting:
+                        self._due = {}
+                    time.sleep(_ERROR_PAUSE)
+                time.sleep(_PAUSE)
+        except BaseException:
+            self._is_running = False
+            raise
+        finally:
+            database.close()
+
+    def _is_wanted(self) -> bool:
+        """Wait for items. Returns False if the thread is to end."""
+        while not self._due and self._woken.acquire(timeout=_IDLE_SECONDS):
+            pass
+        with self._starting:
+            self._is_running = bool(self._due)
+            return self._is_running
+
+
+_writers: Final[WeakKeyDictionary[Backend, _Writer]] = WeakKeyDictionary()
+
+os.register_at_fork(after_in_child=_writers.clear)
+
+
+def _writer_for(database: Backend) -> _Writer:
+    return _writers.get(database) or _writers.setdefault(database, _Writer())

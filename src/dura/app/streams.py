@@ -1,0 +1,173 @@
+"""Publishing to a task's streams, and reading them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from time import monotonic
+from typing import Any, Final, Generic, TypeVar
+
+from dura.app.attempt import attempt_in
+from dura.app.definition import Application
+from dura.app.endings import is_done
+from dura.app.publishing import MOST_WAITING
+from dura.app.run import TaskRun
+from dura.checks import check_integer, check_label, timeout_of
+from dura.codec import decode, encode
+from dura.durations import Duration
+from dura.errors import EventTimeout, InvalidValue, NotStorable, TransactionError
+from dura.store.operations.streams import BETWEEN_STEPS, NewItem, read_page
+from dura.values import as_payload, codec_of
+
+T_co = TypeVar("T_co", covariant=True)
+
+LONGEST_ITEM: Final = 100_000
+"""Characters of JSON."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Item(Generic[T_co]):
+    """What a task has published, or a reset, which withdraws earlier items."""
+
+    number: int
+    """Its position, for `after`. Numbers rise, with gaps."""
+    step: str | None
+    """The step that has published it; None outside of steps."""
+    value: T_co
+    """None in a reset."""
+    since: int | None = None
+    """In a reset: the items of its step from this number on are withdrawn."""
+
+    @property
+    def reset(self) -> bool:
+        """Whether it withdraws items."""
+        return self.since is not None
+
+    def withdraws(self, item: Item[Any]) -> bool:
+        """Whether this is a reset, and withdraws that item."""
+        return self.since is not None and item.step == self.step and self.since <= item.number < self.number
+
+
+def publish(run: TaskRun, value: Any, stream: str) -> None:
+    """See `Context.publish`."""
+    attempt, ordinal = attempt_in(run), None
+    if run.engine.database.in_transaction():
+        run.misused = True
+        raise TransactionError(
+            "publish was called inside a transaction, whose rollback would not undo it. Publish the transaction's result after it."
+        )
+    if attempt is not None:
+        if attempt.is_abandoned or attempt.has_returned:
+            return
+    elif run.definition.takes_context:
+        ordinal = next(run.store.ordinals)
+        if ordinal <= (run.memory.history.published or 0) or run.replaying or run.stopped:
+            return
+    text = encode(as_payload(value), f"an item of the stream {stream!r}")
+    if len(text) > LONGEST_ITEM:
+        raise NotStorable(
+            f"an item of the stream {stream!r} has {len(text):,} characters as JSON, and can have {LONGEST_ITEM:,}. Publish it in parts."
+        )
+    step, outbox = BETWEEN_STEPS if attempt is None else attempt.step.first_name, run.store.outbox()
+    outbox.add(NewItem(check_label(stream, "stream"), step, ordinal, text))
+    if len(outbox.waiting) >= MOST_WAITING:
+        run.holding(outbox.flush)
+
+
+def withdraw(run: TaskRun) -> None:
+    """See `Context.withdraw`."""
+    if (attempt := attempt_in(run)) is None:
+        raise InvalidValue("withdraw can only be called inside a step, whose items it withdraws")
+    if not attempt.is_abandoned:
+        run.holding(run.store.withdraw, attempt.step.first_name)
+
+
+class Reader:
+    """Reads one stream of a task, from any process. The arguments are those of `Handle.stream`."""
+
+    def __init__(
+        self,
+        app: Application,
+        task_id: str,
+        kind: Any,
+        *,
+        stream: str,
+        after: int,
+        follow: bool,
+        timeout: Duration | None,
+    ) -> None:
+        self._app, self._task_id, self._codec = app, task_id, codec_of(kind)
+        self._stream, self._follows, self._timeout = (
+            check_label(stream, "stream"),
+            follow,
+            timeout_of(timeout),
+        )
+        self._read_to = self._seen = check_integer(after, "after", least=0)
+        self._is_over = self._is_idle = False
+        self._item_at = monotonic()
+
+    def __iter__(self) -> Iterator[Item[Any]]:
+        if self._follows and self._app.engine.database.in_transaction():
+            raise TransactionError(
+                f"task {self._task_id} cannot publish while this transaction is open. Read its stream after the block."
+            )
+        while not self._is_over:
+            with self._watching() as changed:
+                items = self._read()
+                if changed is not None and self._is_idle and not is_done(changed, self._seconds_left()):
+                    raise self._late()
+            for item in items:
+                yield item
+                self._item_at = monotonic()
+
+    async def follow(self) -> AsyncIterator[Item[Any]]:
+        """The same for async code."""
+        import asyncio  # Takes long to load.
+
+        while not self._is_over:
+            with self._watching() as changed:
+                items = await asyncio.to_thread(self._read)
+                if changed is not None and self._is_idle:
+                    done, _ = await asyncio.wait({asyncio.wrap_future(changed)}, timeout=self._seconds_left())
+                    if not done:
+                        raise self._late()
+                    done.pop().result()
+            for item in items:
+                yield item
+                self._item_at = monotonic()
+
+    @contextmanager
+    def _watching(self) -> Iterator[Future[None] | None]:
+        """A future for the next change. It is made before the read, so that no commit is missed."""
+        changed = self._app.endings.future(self._task_id, self._read_to) if self._follows else None
+        try:
+            yield changed
+        finally:
+            if changed is not None:
+                changed.cancel()
+
+    def _read(self) -> list[Item[Any]]:
+        page = self._app.engine.database.read(
+            partial(read_page, task_id=self._task_id, stream=self._stream, after=self._read_to)
+        )
+        items: list[Item[Any]] = []
+        for number, step, since, value in page.rows:
+            # A reset of items that this reader has never seen is of no use to it.
+            if since is None or since <= self._seen:
+                loaded = None if since is not None else self._codec.load_payload(decode(value))
+                items.append(Item(number=number, step=step or None, value=loaded, since=since))
+                self._seen = number
+        self._is_over = not page.is_full and (page.has_ended or not self._follows)
+        self._is_idle, self._read_to = page.last == self._read_to and not self._is_over, page.last
+        return items
+
+    def _seconds_left(self) -> float | None:
+        return None if self._timeout is None else max(self._item_at + self._timeout - monotonic(), 0)
+
+    def _late(self) -> EventTimeout:
+        return EventTimeout(
+            f"task {self._task_id} has published nothing for {self._timeout:g} s. Continue with after={self._seen}."
+        )

@@ -1,0 +1,277 @@
+"""Messages into a task."""
+
+import asyncio
+from dataclasses import dataclass
+from datetime import timedelta
+
+import pytest
+
+from dura import ActionRefused, AsyncContext, Context, GiveUp, InvalidValue, Step, TaskFailed
+from dura.store.lifecycle import mailbox
+from dura.store.operations import messages
+from support.kinds import both_kinds, task_of
+
+
+@dataclass
+class Order:
+    amount: int
+
+
+def unread(app):
+    sql = "SELECT value FROM dura_messages WHERE read_at IS NULL ORDER BY task_id, number"
+    return [value for (value,) in app.engine.database.read(lambda store: store.execute(sql).fetchall())]
+
+
+@pytest.fixture
+def chat(app, kind):
+    @task_of(app, kind)
+    async def chat(ctx: AsyncContext, turns: int = 3) -> list[str]:
+        return [await ctx.receive(f"message {n}", str) for n in range(turns)]
+
+    return chat
+
+
+@both_kinds
+def test_messages_arrive_in_order_whether_they_are_early_or_awaited(sandbox, chat):
+    handle = chat.spawn()
+    handle.send("one")
+    handle.send("two")
+    sandbox.drain()
+    assert handle.status() == "sleeping"
+    handle.send("three")
+    assert handle.result() == ["one", "two", "three"]
+
+
+@both_kinds
+def test_a_key_drops_duplicates_also_after_the_end_when_others_are_refused(chat):
+    handle = chat.spawn(2)
+    assert [handle.send(text, key=text) for text in ("one", "one", "two")] == [True, False, True]
+    assert handle.result() == ["one", "two"]
+    assert not handle.send("two", key="two")
+    with pytest.raises(ActionRefused, match="has ended as completed"):
+        handle.send("three")
+
+
+@both_kinds
+def test_a_message_is_part_of_the_applications_transaction(app, chat):
+    handle = chat.spawn(1)
+    with pytest.raises(ZeroDivisionError), app.transaction() as tx:
+        tx.send(handle, "lost") / 0
+    with app.transaction() as tx:
+        tx.send(handle.task_id, "kept")
+    assert handle.result() == ["kept"]
+
+
+@both_kinds
+def test_topics_have_their_own_order_and_a_late_message_waits_for_the_next_receive(sandbox, app, kind):
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[object]:
+        first = await ctx.receive("first", topic="orders", timeout=10, default=None)
+        return [first, await ctx.receive("second", Order, topic="orders") == Order(3)]
+
+    handle = job.spawn()
+    handle.send("other")
+    sandbox.drain()
+    sandbox.now += timedelta(seconds=11)
+    handle.send(Order(3), topic="orders")
+    assert handle.result() == [None, True]
+    assert unread(app) == ['"other"']
+
+
+@both_kinds
+def test_a_message_that_does_not_fit_is_set_aside_and_the_deadline_stays(sandbox, app, kind):
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[Order | None]:
+        return [await ctx.receive(f"order {n}", Order, timeout=10, default=None) for n in range(2)]
+
+    handle = job.spawn()
+    handle.send("nonsense")
+    handle.send(Order(1))
+    sandbox.advance(seconds=6)
+    handle.send({"amount": []})
+    sandbox.advance(seconds=4)
+    assert handle.result() == [Order(1), None]
+    assert (handle.info().attempts, unread(app)) == (1, [])
+
+
+@both_kinds
+def test_unread_messages_survive_restarts_and_old_ones_are_removed(sandbox, app, done, kind, monkeypatch):
+    monkeypatch.setattr(mailbox, "KEPT_MESSAGES", 2)
+
+    @task_of(app, kind)
+    async def loop(ctx: AsyncContext) -> None:
+        done.append(await ctx.receive("next"))
+        await ctx.restart()
+
+    handle = loop.spawn()
+    for number in range(5):
+        handle.send(number, key=str(number))
+    sandbox.drain()
+    assert done == [0, 1, 2, 3, 4]
+    assert not handle.send(4, key="4")
+    assert app.engine.database.read(
+        lambda db: db.execute("SELECT count(*) FROM dura_messages").fetchone()
+    ) == (2,)
+
+
+@pytest.mark.parametrize("undoes", [False, True])
+def test_a_requeue_from_scratch_receives_the_same_messages_again(sandbox, app, done, undoes):
+    @app.task
+    def job(ctx: Context) -> list[str]:
+        if undoes:
+            ctx.on_failure("undo", lambda: None)
+        found = [ctx.receive("first"), ctx.receive("second")]
+        if not done:
+            raise GiveUp("broken")
+        return found
+
+    handle = job.spawn()
+    for text in ("one", "two"):
+        handle.send(text)
+    sandbox.drain()
+    done.append("repaired")
+    again = app.engine.requeue_task(handle.task_id, keep_checkpoints=False)
+    assert job.handle(again.task_id).result() == ["one", "two"]
+
+
+def test_a_full_mailbox_and_wrong_arguments_are_refused(app, monkeypatch):
+    monkeypatch.setattr(messages, "MOST_UNREAD", 2)
+    handle = app.task(name="deaf")(lambda: None).spawn()
+    handle.send(1), handle.send(2)
+    with pytest.raises(ActionRefused, match="2 unread messages, which is the limit"):
+        handle.send(3)
+    with pytest.raises(InvalidValue, match="at most 300 characters"):
+        handle.send(3, topic="x" * 301)
+
+
+# --- sending from a task ----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def receiver(app):
+    """The handle of a task that reads no messages."""
+    return app.task(name="deaf")(lambda: None).options(delay=10_000).spawn()
+
+
+def test_a_replay_sends_nothing_again(sandbox, app, receiver):
+    clock = iter(range(100))
+
+    @app.task
+    def ordinary(ctx: Context) -> None:
+        for round_ in range(2):
+            receiver.send("same")
+            receiver.send(next(clock))
+            ctx.sleep(f"pause {round_}", 1)
+
+    @app.task
+    async def concurrent(ctx: AsyncContext) -> None:
+        await asyncio.gather(receiver.asend("a"), receiver.asend("a"))
+        await ctx.sleep("pause", 1)
+
+    handles = ordinary.spawn(), concurrent.spawn()
+    sandbox.advance(seconds=5)
+    assert [each.status() for each in handles] == ["completed"] * 2
+    assert sorted(unread(app)) == ['"a"'] * 2 + ['"same"'] * 2 + ["0", "2"]
+
+
+def test_another_attempt_of_a_step_or_a_plain_task_sends_nothing_again(sandbox, app, receiver):
+    def send_and_fail(text: str) -> None:
+        assert receiver.send(text)
+        assert receiver.send(text)
+        raise ConnectionError
+
+    @app.task
+    def job(ctx: Context) -> None:
+        ctx.step(Step("send", attempts=3), send_and_fail, "step")
+
+    job.spawn(), app.task(attempts=3)(send_and_fail).spawn("plain")
+    sandbox.advance(seconds=100)
+    assert sorted(unread(app)) == ['"plain"'] * 2 + ['"step"'] * 2
+
+
+def test_a_refusal_is_the_same_in_every_replay(sandbox, app, receiver):
+    @app.task
+    def job(ctx: Context) -> list[object]:
+        outcomes: list[object] = [receiver.send("early")]
+        ctx.sleep("pause", 10)
+        try:
+            receiver.send("late")
+        except ActionRefused as error:
+            outcomes.append(error.present)
+        ctx.sleep("again", 10)
+        return outcomes
+
+    handle = job.spawn()
+    sandbox.drain()
+    receiver.cancel()
+    sandbox.advance(seconds=10)
+    app.engine.requeue_task(receiver.task_id)
+    sandbox.advance(seconds=10)
+    assert handle.result() == [True, "cancelled"]
+
+
+# --- races ------------------------------------------------------------------------------------------------------------
+
+
+def test_a_receive_that_loses_a_race_takes_no_message(sandbox, app):
+    @app.task
+    async def job(ctx: AsyncContext) -> list[object]:
+        listening = asyncio.create_task(ctx.receive("interrupt"))
+        working = asyncio.create_task(ctx.wait_for_event("done"))
+        await asyncio.wait({listening, working}, return_when=asyncio.FIRST_COMPLETED)
+        lost = listening.cancel()
+        await ctx.sleep("pause", 1)
+        return [lost, await ctx.receive("next")]
+
+    handle = job.spawn()
+    sandbox.drain()
+    app.emit("done")
+    sandbox.now += timedelta(seconds=1)
+    handle.send("one")
+    sandbox.advance(seconds=1)
+    assert handle.result() == [True, "one"]
+
+
+def test_a_message_is_given_back_if_its_receive_is_cancelled_while_it_is_taken(sandbox, app, monkeypatch):
+    listening, mark_read = [], mailbox.mark_read
+
+    def cancel_meanwhile(*args):
+        mark_read(*args)
+        if args[3] == "interrupt":
+            listening[0].cancel()
+
+    monkeypatch.setattr(mailbox, "mark_read", cancel_meanwhile)
+
+    @app.task
+    async def job(ctx: AsyncContext) -> list[object]:
+        listening[:] = [asyncio.create_task(ctx.receive("interrupt"))]
+        await asyncio.wait(listening)
+        return [listening[0].cancelled(), await ctx.receive("first"), await ctx.receive("second")]
+
+    handle = job.spawn()
+    handle.send("one"), handle.send("two")
+    assert handle.result() == [True, "one", "two"]
+
+
+def test_parallel_receives_get_different_messages(app):
+    @app.task
+    async def job(ctx: AsyncContext) -> list[int]:
+        return list(await asyncio.gather(*(ctx.receive(f"message {n}") for n in range(20))))
+
+    handle = job.spawn()
+    for number in range(20):
+        handle.send(number)
+    assert handle.result() == list(range(20))
+
+
+# --- events -----------------------------------------------------------------------------------------------------------
+
+
+def test_emit_tells_whether_it_was_the_first_and_a_loop_is_sent_to_messages(app):
+    @app.task
+    def loop(ctx: Context) -> list[str]:
+        return [ctx.wait_for_event("message") for _ in range(2)]
+
+    assert [app.emit("message", text) for text in ("one", "two")] == [True, False]
+    with pytest.raises(TaskFailed, match=r"An event happens only once.*ctx.receive"):
+        loop.spawn().result()
