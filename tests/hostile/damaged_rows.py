@@ -123,6 +123,7 @@ def of_victims(scene: Scene, table: str) -> str:
     """What holds of the victims' rows in a table."""
     marks = ",".join(f"'{task}'" for task in scene.victims)
     own = {"events": "event_name = 'victim'", "state": "namespace = 'victim'"}
+    own |= {"dura_rate_slots": "rate_key = 'victim'", "dura_schedules": "name = 'victim'"}
     return own.get(table, f"task_id IN ({marks})")
 
 

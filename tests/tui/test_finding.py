@@ -291,7 +291,8 @@ async def test_the_help_of_a_list_says_what_its_filter_takes(
         await pilot.press("8", "question_mark")
         await says(
             pilot,
-            "/  name: queue: id: key: error: step: age> attempts> parent: event:",
+            "/  name: queue: id: key: error: step: age> attempts> parent: meta:",
+            "event:",
             "/  any other words: part of",
         )
         await pilot.press("escape", "5", "question_mark")
