@@ -4,8 +4,11 @@ import json
 import re
 from asyncio import sleep
 
+import pydantic_ai
 from pydantic_ai import ToolReturnPart
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+
+pydantic_ai.BANNER_ENABLED = False  # The banner would look for updates on the network.
 
 
 async def refund(order: int) -> str:
