@@ -1,25 +1,404 @@
-"""Agents of Pydantic AI in async tasks: calls of models and tools are steps, and approvals are questions."""
+"""Agents of Pydantic AI in async tasks: calls of models and tools are steps, and approvals are questions.
 
-# ruff: noqa: ARG001, ARG002 - Pydantic AI fixes the signatures
+It needs the extra `pydantic-ai`. The names of the steps, and the form of their results, are in the stores of running tasks: do not change them.
+"""
+
+# ruff: noqa: ARG002 - Pydantic AI fixes the signatures
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterable
-from dataclasses import dataclass
-from typing import Any, ClassVar
+from collections.abc import AsyncIterable, AsyncIterator, Mapping
+from contextvars import ContextVar
+from copy import deepcopy
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any, ClassVar, Final, TypedDict
 
-from pydantic_ai import PartDeltaEvent, PartStartEvent, RunContext, TextPart, TextPartDelta, ToolDenied
+import pydantic_ai as ai
 from pydantic_ai import durable_exec as durable
-from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.agent import AbstractAgent, EventStreamHandler
+from pydantic_ai.capabilities import AbstractCapability, ModelFallback, RetryOnModelErrors
+from pydantic_ai.models import Model
 
-from dura import AsyncContext, GiveUp, Question, Step, current_context
+from dura import AsyncContext, GiveUp, Question, Rate, RetryStrategy, Step, StepFailed, current_context
+from dura.app.retry_policy import GiveUpOn, gives_up
+from dura.checks import check_label, check_optional_name, timeout_of
+from dura.clock import system_clock
+from dura.contrib.pydantic_ai_errors import AGENT_ERRORS, AgentError, is_final, original
 from dura.durations import Duration
+from dura.errors import InvalidValue, StepTimeout, shown
+
+__all__ = ["Approvals", "Durability", "StepOptions", "tool_context"]
+
+_MOST_PAUSES: Final = 20
+"""How often a provider may ask a step to wait before that costs attempts."""
+
+_LONGEST_PAUSE: Final = 300.0
+
+_LONGEST_TEXT: Final = 8000
+"""Characters in an item of the stream. It fits even if JSON escapes all of them."""
+
+_agent_run: Final[ContextVar[str]] = ContextVar("dura_agent_run", default="")
+"""The name of the agent's run."""
+
+_tool_call: Final[ContextVar[str]] = ContextVar("dura_tool_call", default="")
+"""What the names begin with inside a tool call, so that they do not depend on which of several calls starts first."""
 
 
-def _task() -> Any:
-    return current_context()
+class StepOptions(TypedDict, total=False):
+    """Options of `Step`, for the calls of models or tools."""
+
+    attempts: int
+    timeout: Duration | None
+    retry: RetryStrategy | None
+    give_up_on: GiveUpOn
+    rate: Rate | None
+    cost: int
+
+
+class Durability(durable.BaseDurabilityCapability[Any]):
+    """Makes each call of a model or a tool a step of the async task that runs the agent.
+
+    Inside a step and outside of tasks, the agent runs as it does without this capability.
+
+    Args:
+        stream: The task's stream that gets the text of the model's answers, as strings. By default nothing is published.
+        model_step: Options for the calls of models. With `ModelFallback` or `RetryOnModelErrors`, the default is one attempt.
+        tool_step: Options for the calls of tools and MCP servers. A tool's `metadata={"dura": {...}}` overrides them.
+        models: Further `Model` objects that runs may select, by name.
+        event_stream_handler: Gets the model's events inside its step, and each other event in a step of its own.
+        name: What the names of the steps begin with; by default the agent's name.
+    """
+
+    engine_spec: ClassVar = durable.DurabilityEngineSpec(
+        engine_name="dura",
+        durable_unit_noun="step",
+        durable_container_noun="task",
+        codec=durable.JSON_CODEC,
+        serialization_failure=lambda error: GiveUp(f"its result cannot be stored as JSON: {error}"),
+        # A replay connects to no MCP server.
+        toolset_lifecycles={
+            "function": "enter-always",
+            "mcp": "enter-in-durable-unit",
+            "dynamic": "enter-never",
+        },
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        tool_config_key="dura",
+        # Parking cancels the function, which must leave a job at the provider running.
+        control_flow_error_types=(asyncio.CancelledError,),
+    )
+
+    def __init__(
+        self,
+        *,
+        stream: str | None = None,
+        model_step: StepOptions | None = None,
+        tool_step: StepOptions | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[Any] | None = None,
+        name: str | None = None,
+    ) -> None:
+        handler = event_stream_handler
+        if stream is not None:
+            handler = _Publisher(check_label(stream, "stream"), handler)
+        super().__init__(models=models, event_stream_handler=handler, name=name)
+        self._dura_steps = _Steps(
+            _checked(model_step, "model_step"),
+            _checked(tool_step, "tool_step"),
+            event_stream_handler is not None,
+        )
+
+    @property
+    def in_durable_context(self) -> bool:
+        """Whether the caller is in an async task, between its steps."""
+        task = current_context()
+        return isinstance(task, AsyncContext) and task.current_step is None
+
+    def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
+        """Register the models of `ModelFallback`, so that they need not be listed twice."""
+        for fallback in _capabilities(agent.root_capability, ModelFallback):
+            for model in fallback.models:
+                if isinstance(model, Model):
+                    self.register_model(f"fallback {id(model)}", model)
+        return super().for_agent(agent)
+
+    def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Any]:
+        """What turns the agent's operations into steps."""
+        return self._dura_steps
+
+    def get_default_run_id(self) -> str | None:
+        """An id that is the same in each replay, and new after `ctx.restart`."""
+        return _unique(_tool_call.get() + self.name) + _round() if self.in_durable_context else None
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        """An id that is the same in each replay."""
+        return durable.conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    async def get_run_start_time(self, run_id: str) -> datetime | None:
+        """When a run with a `timeout` first began."""
+        if not self.in_durable_context:
+            return None
+        return await _task().step(_unique(f"{run_id.removesuffix(_round())}/start"), system_clock)
+
+    async def durable_sleep(self, seconds: float) -> None:
+        """Wait without occupying a worker."""
+        await _task().sleep(_unique(f"{_agent_run.get()}/pause"), max(seconds, 0))
+
+    async def wrap_run(self, ctx: ai.RunContext[Any], *, handler: Any) -> ai.AgentRunResult[Any]:
+        """Refuse a run that could not be replayed, and keep replays out of the traces."""
+        task = current_context()
+        if task is None or task.current_step is not None:
+            return await super().wrap_run(ctx, handler=handler)
+        if not self.in_durable_context:
+            raise InvalidValue(
+                f"agent {self.name!r} cannot make steps in the ordinary function of task {task.name!r}. Make the function async and await "
+                "agent.run(...), or call the agent inside one ctx.step."
+            )
+        reset = _agent_run.set(str(ctx.run_id).removesuffix(_round()))
+        try:
+            with durable.replay_scope():
+                return await super().wrap_run(ctx, handler=handler)
+        finally:
+            _agent_run.reset(reset)
+
+    async def wrap_tool_execute(self, ctx: ai.RunContext[Any], *, call: ai.ToolCallPart, **rest: Any) -> Any:
+        """Name what a tool does after its call."""
+        if not self.in_durable_context:
+            return await super().wrap_tool_execute(ctx, call=call, **rest)
+        reset = _tool_call.set(_unique(f"{_turn(ctx)}/{call.tool_name} {call.tool_call_id}") + "/")
+        try:
+            return await super().wrap_tool_execute(ctx, call=call, **rest)
+        finally:
+            _tool_call.reset(reset)
+
+
+@dataclass(kw_only=True)
+class Approvals(AbstractCapability[Any]):
+    """Asks people about the tool calls that need approval: one question per call, with its arguments as the details.
+
+    Args:
+        to: Whom the questions are for, as a hint.
+        timeout: After this time a call counts as denied. By default the task waits until someone answers.
+    """
+
+    to: str | None = None
+    timeout: Duration | None = None
+
+    def __post_init__(self) -> None:
+        check_optional_name(self.to, "to")
+        timeout_of(self.timeout)
+
+    async def handle_deferred_tool_calls(
+        self, ctx: ai.RunContext[Any], *, requests: ai.DeferredToolRequests
+    ) -> ai.DeferredToolResults | None:
+        """Ask about all calls at once. Outside of tasks, they are left to the caller."""
+        calls = requests.approvals
+        if not calls or current_context() is None:
+            return None
+        if (durability := Durability.from_run_context(ctx)) is None or not durability.in_durable_context:
+            raise InvalidValue(
+                f"tool {calls[0].tool_name!r} needs approval, and its agent cannot wait for one here. Give the agent Durability(), and run it "
+                "between the steps of an async task, or in a tool with durable=False."
+            )
+        questions = [
+            Question(
+                _unique(f"{_turn(ctx)}/approve {call.tool_name} {call.tool_call_id}"),
+                f"Allow {call.tool_name}?",
+                details=call.args_as_dict(),
+                to=self.to,
+                default=None,
+            )
+            for call in calls
+        ]
+        answers = await _task().ask_all(*questions, timeout=self.timeout)
+        results = {
+            True: True,
+            False: ai.ToolDenied(),
+            None: ai.ToolDenied("Nobody approved the tool call in time."),
+        }
+        return requests.build_results(
+            approvals={
+                call.tool_call_id: results[answer] for call, answer in zip(calls, answers, strict=True)
+            }
+        )
+
+
+def tool_context() -> AsyncContext:
+    """The task's context for a tool with `durable=False`, in a scope that belongs to this call of the tool.
+
+    Raises:
+        InvalidValue: The caller is not a tool of an agent with `Durability` in an async task.
+    """
+    if not _tool_call.get():
+        raise InvalidValue(
+            "tool_context() is for the tools of an agent that has Durability() and runs in an async task"
+        )
+    return _task().scope(_tool_call.get().removesuffix("/"))
+
+
+@dataclass
+class _Publisher:
+    """Publishes the text in the events, and hands them on to the application's handler."""
+
+    stream: str
+    handler: EventStreamHandler[Any] | None
+
+    async def __call__(self, run: ai.RunContext[Any], events: AsyncIterable[ai.AgentStreamEvent]) -> None:
+        published = self._publishing(events)
+        if self.handler is not None:
+            await self.handler(run, published)
+        async for _ in published:
+            pass
+
+    async def _publishing(
+        self, events: AsyncIterable[ai.AgentStreamEvent]
+    ) -> AsyncIterator[ai.AgentStreamEvent]:
+        task = current_context()
+        async for event in events:
+            text = ""
+            if isinstance(event, ai.PartStartEvent) and isinstance(event.part, ai.TextPart):
+                text = event.part.content
+            elif isinstance(event, ai.PartDeltaEvent) and isinstance(event.delta, ai.TextPartDelta):
+                text = event.delta.content_delta
+            if task is not None:
+                for start in range(0, len(text), _LONGEST_TEXT):
+                    task.publish(text[start : start + _LONGEST_TEXT], stream=self.stream)
+            yield event
+
+
+@dataclass
+class _Steps(durable.DurableOperationBackend[Any]):
+    model_step: StepOptions
+    tool_step: StepOptions
+    handles_events: bool
+
+    def bind(self, operation: durable.DurableOperation[Any, Any, Any]) -> _Operation:
+        return _Operation(operation, self)
+
+    def config_for_tool(self, operation: object, *, tool: Any, tool_name: str) -> Any:
+        own = None if tool is None else (tool.tool_def.metadata or {}).get("dura")
+        return own is not False and _checked(own, f'the metadata "dura" of tool {tool_name!r}')
+
+    def registrations(self) -> tuple[()]:
+        return ()
+
+    def execution_attempt(self) -> int:
+        step = _task().current_step
+        return 1 if step is None else step.attempt
+
+
+@dataclass
+class _Operation:
+    """Something that the agent does, as a step."""
+
+    operation: durable.DurableOperation[Any, Any, Any]
+    steps: _Steps
+
+    async def __call__(self, params: Any, *, config: Any = None) -> Any:
+        kind, task = self.operation.operation_id, _task()
+        if isinstance(kind, durable.EventStreamHandlerId) and not self.steps.handles_events:
+            return None
+        run = params.ctx if hasattr(params, "ctx") else params.run_context
+        step = Step(self._name(run), **self._options(run, config))
+        # A tool may have had effects before its error, so each of its calls costs an attempt.
+        may_pause = step.attempts > 1 and self.operation.config_role == "model"
+        stored = await self._call(step, params, may_pause=may_pause)
+        # `RetryAfter` would let a provider postpone the step for ever.
+        for pauses in range(1, _MOST_PAUSES + 1):
+            if "retry_after" not in stored:
+                break
+            await task.sleep(f"{step.name}/pause {pauses}", stored["retry_after"])
+            again = replace(step, name=f"{step.name}/again {pauses}")
+            stored = await self._call(again, params, may_pause=pauses < _MOST_PAUSES)
+        if "usage" in stored:
+            run.usage.incr(durable.JSON_CODEC.load(ai.RunUsage, stored["usage"]))
+        return self.operation.result_codec.load(stored["result"])
+
+    def _name(self, run: ai.RunContext[Any] | None) -> str:
+        kind, turn = self.operation.operation_id, _agent_run.get() if run is None else _turn(run)
+        if isinstance(kind, durable.ModelRequestId):
+            return _unique(f"{turn}/model")
+        prefix = _tool_call.get() if _tool_call.get().startswith(f"{turn}/") else f"{turn}/"
+        if isinstance(kind, durable.ToolsetCallToolId):
+            return _unique(f"{prefix}call")
+        return _unique(prefix + durable.JournalOperationNamer("").operation_name(kind).lstrip("_"))
+
+    def _options(self, run: ai.RunContext[Any], own: StepOptions | None) -> StepOptions:
+        if self.operation.config_role == "tool":
+            return self.steps.tool_step | (own or {})
+        if not isinstance(self.operation.operation_id, durable.ModelRequestId):
+            return self.steps.model_step if self.operation.config_role == "model" else {}
+        if _capabilities(run.root_capability, ModelFallback | RetryOnModelErrors):
+            return {"attempts": 1, **self.steps.model_step}  # They act on the first error.
+        return self.steps.model_step
+
+    async def _call(self, step: Step, params: Any, *, may_pause: bool) -> Any:
+        executed = False
+
+        async def call() -> Any:
+            nonlocal executed
+            executed = True
+            try:
+                return await self._execute(params)
+            except AGENT_ERRORS as error:
+                attempt = _task().current_step
+                is_hopeless = is_final(error) or gives_up(step.give_up_on, error)
+                seconds = durable.model_error_retry_after(error, maximum=_LONGEST_PAUSE)
+                if seconds is not None and may_pause and not is_hopeless:
+                    await asyncio.to_thread(_task().withdraw)
+                    return {"retry_after": max(seconds, 1)}
+                if is_hopeless or (attempt is not None and attempt.is_last):
+                    raise AgentError(error) from error
+                raise
+
+        try:
+            return await _task().step(step, call)
+        except StepFailed as failed:
+            kind = self.operation.operation_id
+            if failed.kind == StepTimeout.__name__ and isinstance(kind, durable.ModelRequestId):
+                raise ai.ModelTimeoutError(kind.model_name, failed.message) from failed
+            if (error := original(failed)) is not None:
+                raise error from failed
+            raise
+        finally:
+            durable.record_durable_unit(executed=executed)
+
+    async def _execute(self, params: Any) -> dict[str, Any]:
+        stored, before = {}, None
+        if isinstance(self.operation.operation_id, durable.ToolsetCallToolId):
+            # A tool may lend the run's usage to another agent. A replay has to count that too.
+            before = deepcopy(params.ctx.usage)
+            params = replace(params, ctx=replace(params.ctx, usage=deepcopy(before)))
+        with durable.durable_unit_scope():
+            stored["result"] = self.operation.result_codec.dump(await self.operation.handler(params))
+        if before is not None and params.ctx.usage != before:
+            stored["usage"] = durable.JSON_CODEC.dump(ai.RunUsage, params.ctx.usage - before)
+        return stored
+
+
+def _checked(options: StepOptions | None, what: str) -> StepOptions:
+    known = list(StepOptions.__annotations__)
+    if options is not None and not (isinstance(options, dict) and set(options) <= set(known)):
+        raise InvalidValue(
+            f"{what} must be a dict with some of the keys {', '.join(known)}, not {shown(options)}"
+        )
+    Step(what, **(options or {}))
+    return options or {}
+
+
+def _capabilities(root: AbstractCapability[Any] | None, kind: Any) -> list[Any]:
+    found: list[AbstractCapability[Any]] = []
+    if root is not None:
+        root.apply(found.append)
+    return [each for each in found if isinstance(each, kind)]
+
+
+def _task() -> AsyncContext:
+    task = current_context()
+    assert isinstance(task, AsyncContext)
+    return task
 
 
 def _unique(name: str) -> str:
@@ -28,109 +407,10 @@ def _unique(name: str) -> str:
     return name if counts[name] == 1 else f"{name} #{counts[name]}"
 
 
-def _turn(run: RunContext[Any]) -> str:
-    return f"{str(run.run_id).removeprefix(_task().task_id + ':')}/{run.run_step}"
+def _round() -> str:
+    """The end of a run's default id, which tells tasks and their restarts apart."""
+    return f"@{_task().step_key(__name__)}"
 
 
-@dataclass
-class _AsStep:
-    operation: Any
-
-    async def __call__(self, params: Any, *, config: object = None) -> Any:
-        operation, kind = self.operation, self.operation.operation_id
-        run = getattr(params, "run_context", None) or params.ctx
-        if isinstance(kind, durable.ToolsetCallToolId):
-            what = f"{params.name} {run.tool_call_id}"
-        elif isinstance(kind, durable.ModelRequestId):
-            what = "model"
-        else:
-            what = durable.JournalOperationNamer("").operation_name(kind).lstrip("_")
-
-        async def body() -> Any:
-            with durable.durable_unit_scope():
-                return operation.result_codec.dump(await operation.handler(params))
-
-        step = Step(_unique(f"{_turn(run)}/{what}"), give_up_on=durable.is_non_retryable)
-        return operation.result_codec.load(await _task().step(step, body))
-
-
-class _Steps(durable.DurableOperationBackend[None]):
-    def bind(self, operation: Any) -> Any:
-        return _AsStep(operation)
-
-    def config_for_tool(self, operation: Any, *, tool: object, tool_name: str) -> None:
-        return None
-
-    def registrations(self) -> tuple[()]:
-        return ()
-
-
-class Durability(durable.BaseDurabilityCapability[Any]):
-    """Makes each call of a model or a tool a step. With `stream`, the text of the answers is published there."""
-
-    engine_spec: ClassVar = durable.DurabilityEngineSpec(
-        engine_name="dura",
-        durable_unit_noun="step",
-        durable_container_noun="task",
-        codec=durable.JSON_CODEC,
-        serialization_failure=lambda error: GiveUp(str(error)),
-        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
-        control_flow_error_types=(asyncio.CancelledError,),
-    )
-
-    def __init__(self, *, stream: str | None = None, **options: Any) -> None:
-        async def publish(run: RunContext[Any], events: AsyncIterable[Any]) -> None:
-            async for event in events:
-                if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
-                    text = event.part.content
-                elif isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
-                    text = event.delta.content_delta
-                else:
-                    continue
-                if text and _task() is not None:
-                    _task().publish(text, stream=stream)
-
-        super().__init__(**({"event_stream_handler": publish} if stream else {}), **options)
-
-    @property
-    def in_durable_context(self) -> bool:
-        """Whether the caller is in an async task, between its steps."""
-        return isinstance(_task(), AsyncContext) and _task().current_step is None
-
-    def get_durable_operation_backend(self) -> _Steps:
-        """What turns operations into steps."""
-        return _Steps()
-
-    def get_default_run_id(self) -> str | None:
-        """An id that is the same in each replay."""
-        return f"{_task().task_id}:{_unique(self.name)}" if self.in_durable_context else None
-
-
-@dataclass
-class Approvals(AbstractCapability[Any]):
-    """Asks people about each tool call that needs approval, all at once."""
-
-    to: str | None = None
-    timeout: Duration | None = None
-
-    async def handle_deferred_tool_calls(self, ctx: RunContext[Any], *, requests: Any) -> Any:
-        """Ask, and wait for the answers."""
-        task, calls = _task(), requests.approvals
-        if not isinstance(task, AsyncContext) or not calls:
-            return None
-        questions = [
-            Question(
-                f"{_turn(ctx)}/approve {call.tool_call_id}",
-                f"Allow {call.tool_name}?",
-                details=call.args_as_dict(),
-                to=self.to,
-                default=False,
-            )
-            for call in calls
-        ]
-        answers = await task.ask_all(*questions, timeout=self.timeout)
-        return requests.build_results(
-            approvals={
-                call.tool_call_id: yes or ToolDenied() for call, yes in zip(calls, answers, strict=True)
-            }
-        )
+def _turn(run: ai.RunContext[Any]) -> str:
+    return f"{str(run.run_id).removesuffix(_round())}/{run.run_step}"

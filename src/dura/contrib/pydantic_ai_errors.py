@@ -1,0 +1,88 @@
+"""Exceptions of Pydantic AI as failures of steps. Agents catch them by class, so a replay has to raise the same class again."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any, Final
+
+from pydantic_ai import exceptions
+from pydantic_ai.capabilities import TRANSIENT_MODEL_ERRORS
+from pydantic_ai.durable_exec import is_non_retryable
+
+from dura import GiveUp, StepFailed
+
+AGENT_ERRORS: Final = (exceptions.AgentRunError, exceptions.UserError, exceptions.FallbackExceptionGroup)
+
+_PASSING_STATUSES: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.CONFLICT, HTTPStatus.TOO_MANY_REQUESTS)
+
+_LONGEST_MESSAGE: Final = 2000
+"""Characters that the store keeps of a failure's message."""
+
+_MOST_MEMBERS: Final = 5
+
+
+class AgentError(GiveUp):
+    """Ends a step with one of `AGENT_ERRORS`, as JSON. It is a failure and not a result, so that a requeue runs the step again."""
+
+    def __init__(self, error: BaseException) -> None:
+        texts = [json.dumps(_dump(error, longest), default=str) for longest in (1000, 500, 200, 50)]
+        super().__init__(next((text for text in texts if len(text) <= _LONGEST_MESSAGE), str(error)))
+
+
+def original(failed: StepFailed) -> Exception | None:
+    """The exception of Pydantic AI with which a step has failed, if it was one."""
+    if failed.kind == AgentError.__name__:
+        with suppress(ValueError):  # It was too large to be stored as JSON.
+            return _load(json.loads(failed.message))
+    return None
+
+
+def is_final(error: BaseException) -> bool:
+    """Whether another attempt would fail in the same way."""
+    if isinstance(error, exceptions.FallbackExceptionGroup):
+        return all(map(is_final, error.exceptions))
+    if isinstance(error, exceptions.ModelHTTPError) and error.provider_retry_hint is not None:
+        return not error.provider_retry_hint
+    if isinstance(error, exceptions.ModelRequestRejectedError | exceptions.ModelQuotaExceededError):
+        return True
+    if isinstance(error, TRANSIENT_MODEL_ERRORS):
+        return False
+    if isinstance(error, exceptions.ModelHTTPError):
+        status = error.status_code
+        return (
+            HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR
+            and status not in _PASSING_STATUSES
+        )
+    return is_non_retryable(error)
+
+
+def _dump(error: BaseException, longest: int) -> dict[str, Any]:
+    """An exception as the nearest public class of Pydantic AI. Fields of more than `longest` characters are cut."""
+    names = [kind.__name__ for kind in type(error).__mro__ if kind.__module__ == exceptions.__name__]
+    name = next((name for name in names if not name.startswith("_")), exceptions.AgentRunError.__name__)
+    if isinstance(error, exceptions.FallbackExceptionGroup):
+        members = [_dump(each, longest) for each in error.exceptions[:_MOST_MEMBERS]]
+        return {"type": name, "message": error.message, "errors": members}
+    fields: dict[str, Any] = {"type": name, "message": str(error)}
+    for key, value in vars(error).items() if names else ():
+        if not key.startswith("_") and key != "type":
+            fields[key] = None if key == "headers" else value  # They may hold cookies.
+    return {
+        key: value if len(str(value)) <= longest else f"{str(value)[:longest]}..."
+        for key, value in fields.items()
+    }
+
+
+def _load(fields: dict[str, Any]) -> Exception:
+    kind = getattr(exceptions, fields.pop("type"), exceptions.AgentRunError)
+    if kind is exceptions.FallbackExceptionGroup:
+        return exceptions.FallbackExceptionGroup(fields["message"], list(map(_load, fields["errors"])))
+    if "status_code" in fields and kind is not exceptions.ModelHTTPError:
+        with suppress(TypeError):  # Only some categories have a class that is also a ModelHTTPError.
+            kind = type(exceptions.ModelHTTPError.for_category(kind, status_code=0, model_name=""))
+    # Each class has other parameters, so its constructor is passed over.
+    error: Exception = kind.__new__(kind, fields["message"])
+    vars(error).update(fields)
+    return error
