@@ -179,6 +179,14 @@ def test_webhook_builds_once_for_a_burst_and_again_for_a_later_webhook(path: Add
     ]
 
 
+def test_agent_asks_before_it_refunds_and_calls_the_model_once_for_that(path: Address) -> None:
+    assert story("agent", path) == [
+        "the model asks for a refund",
+        "Allow refund? {'order': 'ord_1'}",
+        "Sorry about that. I have refunded ord_1.",
+    ]
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_example_is_short_says_how_to_run_it_and_is_tested(name: str) -> None:
     text = (EXAMPLES / f"{name}.py").read_text()
