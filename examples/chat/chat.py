@@ -40,7 +40,7 @@ async def chat(ctx: AsyncContext, history: str = "[]") -> None:
     text = await ctx.receive("message", str)
     ctx.publish({"user": text})
     earlier = ModelMessagesTypeAdapter.validate_json(history)
-    result = await agent.run(text, message_history=earlier, run_id=ctx.step_key("turn"))
+    result = await agent.run(text, message_history=earlier)
     await ctx.restart(result.all_messages_json().decode())  # So a replay covers only one turn.
 
 
