@@ -2,7 +2,7 @@
 
 Usage: python examples/chat/chat.py [path or address]
 
-It needs `pip install 'dura[pydantic-ai]' fastapi sse-starlette uvicorn`. Open http://127.0.0.1:8000, and write "refund order 7". Approve that in
+It needs `pip install '.[pydantic-ai]' fastapi sse-starlette uvicorn` in the checkout. Open http://127.0.0.1:8000, and write "refund order 7". Approve that in
 `dura-tui chat.db` with the key 8, or with `dura questions chat.db` and `dura answer chat.db ID yes`.
 
 The model is a script, which needs no network. For a real one, set CHAT_MODEL to its name in Pydantic AI, "provider:model", and set

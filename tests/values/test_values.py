@@ -664,3 +664,8 @@ def test_value_without_a_json_form_is_refused_wherever_it_is() -> None:
     ):
         with pytest.raises(InvalidValue, match=message):
             as_json(value)
+
+
+def test_a_type_that_is_twice_in_a_union_counts_once() -> None:
+    codec = codec_of(Annotated[date, "first"] | str | Annotated[date, "second"])
+    assert codec.load(codec.dump(date(2026, 1, 31))) == date(2026, 1, 31)

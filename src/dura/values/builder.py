@@ -13,6 +13,7 @@ from inspect import Parameter
 from pathlib import PurePath
 from types import NoneType, UnionType
 from typing import (
+    Annotated,
     Any,
     Final,
     ForwardRef,
@@ -164,7 +165,11 @@ class _Builder:
         if origin is Literal:
             return literal_codec(arguments)
         if origin in (Union, UnionType):
-            return union_codec([self.codec(each) for each in arguments])
+            # `Annotated` lets one type be a member twice.
+            members = [get_args(each)[0] if get_origin(each) is Annotated else each for each in arguments]
+            return union_codec(
+                [self.codec(each) for n, each in enumerate(members) if each not in members[:n]]
+            )
         annotation = _SAME.get(annotation, annotation)
         if annotation in SCALARS:
             self.has_notes |= annotation in (datetime, time)
