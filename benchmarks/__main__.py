@@ -61,7 +61,8 @@ def _measure(options: argparse.Namespace, results: Results) -> None:
         began = time.monotonic()
         for number, (name, systems) in enumerate(plan.items(), start=1):
             say(f"{number:2}/{len(plan)}  {name:16}", end="")
-            result = runner.run(ROWS[name], systems, options.rounds or ROUNDS[options.scale])
+            rounds = options.rounds or min(ROUNDS[options.scale], ROWS[name].most_rounds)
+            result = runner.run(ROWS[name], systems, rounds)
             results.rows[name] = saved.rows[name] = result
             saved.machine |= runner.facts
             saved.save(path)

@@ -81,7 +81,7 @@ def _comparisons(row: Row, result: RowResult, measures: int) -> Iterator[Compari
         what = ", ".join(filter(None, (row.title, measure.title)))
         mine = _values(ours, measure)
         others = [(measure.reference, ours.values(measure.reference))] if measure.reference else []
-        others += [(peer.title, _values(peer, measure)) for peer in peers]
+        others += [(peer.title, _values(peer, measure)) for peer in peers if not measure.only_ours]
         for title, theirs in others:
             yield Comparison(what, measure.unit, spread(mine), title, spread(theirs), ratios(mine, theirs))
         if not others:
@@ -109,7 +109,7 @@ def _results_table(lines: Sequence[Comparison]) -> str:
 
 def _loss(line: Comparison) -> str:
     assert line.ratio is not None
-    how = "the rate" if line.unit == "rate" else "as long as"
+    how = {"rate": "the rate", "seconds": "as long as"}.get(line.unit, "as much as")
     return f"- {line.what}: {_figures(line.ratio.median)} times {how} with {line.other}."
 
 

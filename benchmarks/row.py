@@ -30,6 +30,8 @@ class Measure:
     """The key of another number from the same workload to compare it with. The table shows this key."""
     highest: bool = False
     """Whether the table shows the highest value of all rounds, and not their median."""
+    only_ours: bool = False
+    """Whether the peers are left out."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +54,8 @@ class Row:
     """The expected rate, as a share of a system's pace. The store is filled with enough tasks for it."""
     published: int = 1
     """How many of its measures the page shows."""
+    most_rounds: int = ROUNDS["full"]
+    """Unless `--rounds` asks for more."""
 
     def options_for(self, system: System, scale: str) -> dict[str, Any]:
         """The workload's options for one system."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from benchmarks.row import Measure, Row
@@ -9,7 +10,12 @@ from benchmarks.systems import (
     ABSURD,
     APP,
     APP_ON_SERVER,
+    CHAT,
+    CHAT_ON_SERVER,
     DBOS,
+    DBOS_CHAT,
+    DBOS_CHAT_ON_SERVER,
+    DBOS_CHAT_TUNED,
     DBOS_ON_SERVER,
     DBOS_WAL,
     ENGINE,
@@ -44,6 +50,53 @@ def _rate_limit(name: str, title: str, system: System) -> Row:
         "full": {"periods": 5},
     }
     return Row(name, title, "rate_limit", measures, system, sized=sized, timed=False, published=len(measures))
+
+
+def _conversations(prefix: str, title: str, ours: System, *peers: System) -> tuple[Row, ...]:
+    """Turn 10 should take at most half of DBOS's time, and turn 300 five times turn 10. The delay of tokens should not grow."""
+    row = partial(Row, ours=ours, published=2, most_rounds=3)
+    return (
+        row(
+            f"{prefix}answer",
+            f"{title}From `send` to the answer",
+            "answer",
+            (
+                Measure("turn 10", "seconds", "turn 10"),
+                Measure("turn 300", "seconds", "turn 300", reference="turn 10", only_ours=True),
+            ),
+            peers=peers,
+            sized={
+                "tiny": {"samples": 1, "turn": 2, "late_turn": 3},
+                "quick": {"turn": 10, "late_turn": 300},
+                "full": {"samples": 15},
+            },
+        ),
+        row(
+            f"{prefix}tokens",
+            f"{title}100 streams of 50 tokens/s",
+            "tokens",
+            (*_RATE, Measure("second half", "seconds", "delay", reference="first half")),
+            peers=peers,
+            sized={
+                "tiny": {"conversations": 2},
+                "quick": {"conversations": 5},
+                "full": {"conversations": 100},
+            },
+        ),
+        row(
+            f"{prefix}idle",
+            f"{title}Per 1,000 idle conversations",
+            "idle",
+            (Measure("memory", "bytes", "memory"), Measure("threads", "number", "threads")),
+            peers=peers[:1],
+            sized={
+                "tiny": {"conversations": 10, "of_peers": 10},
+                "quick": {"conversations": 200, "of_peers": 20},
+                "full": {"conversations": 10_000, "of_peers": 500},
+            },
+            timed=False,
+        ),
+    )
 
 
 PUBLISHED: Final = (
@@ -125,6 +178,8 @@ PUBLISHED: Final = (
     ),
     _rate_limit("rates", "Rate limit", APP),
     _rate_limit("postgres-rates", "PostgreSQL: rate limit", APP_ON_SERVER),
+    *_conversations("", "", CHAT, DBOS_CHAT, DBOS_CHAT_TUNED),
+    *_conversations("postgres-", "PostgreSQL: ", CHAT_ON_SERVER, DBOS_CHAT_ON_SERVER),
 )
 
 

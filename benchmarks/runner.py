@@ -124,6 +124,7 @@ class Runner:
     def _start(self, row: Row, system: System, path: str, server: str | None) -> MeasuredProcess:
         spec = {
             "system": system.id,
+            "ours": system.ours,
             "adapter": system.adapter,
             "journal": system.journal,
             "server": server,

@@ -30,6 +30,7 @@ class Store:
 
     def __init__(self, spec: dict[str, Any], adapter: type[Adapter], watch: Watch) -> None:
         self.system: str = spec["system"]
+        self.ours: bool = spec["ours"]
         self.path: str = spec["path"]
         self.watch = watch
         self.at_end = ExitStack()

@@ -60,6 +60,13 @@ DBOS: Final = System(
 )
 DBOS_WAL: Final = replace(DBOS, id="dbos-wal", title=f"DBOS {_DBOS}, WAL", adapter="dbos_wal", journal="wal")
 DBOS_ON_SERVER: Final = replace(DBOS, id="dbos-postgres", title=f"DBOS {_DBOS}", on_server=True)
+CHAT: Final = replace(APP, id="chat", adapter="dura_chat")
+CHAT_ON_SERVER: Final = replace(CHAT, id="chat-postgres", on_server=True)
+DBOS_CHAT: Final = replace(DBOS, id="dbos-chat", title=f"DBOS {_DBOS}, defaults", adapter="dbos_chat")
+DBOS_CHAT_TUNED: Final = replace(
+    DBOS_WAL, id="dbos-chat-tuned", title=f"DBOS {_DBOS}, WAL, 10 ms", adapter="dbos_chat_tuned"
+)
+DBOS_CHAT_ON_SERVER: Final = replace(DBOS_ON_SERVER, id="dbos-chat-postgres", adapter="dbos_chat")
 ABSURD: Final = System(
     "absurd",
     f"Absurd {_ABSURD}",

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 PAUSE_SECONDS: Final = 0.005
+
+TOKENS_PER_SECOND: Final = 50
 
 PATIENCE_SECONDS: Final = 300
 """How long a whole task may take."""
@@ -16,3 +21,14 @@ def reply(turn: int) -> str:
 
 async def async_reply(turn: int) -> str:
     return reply(turn)
+
+
+async def stream_reply(tokens: int, publish: Callable[[float], Awaitable[None]]) -> str:
+    """Publish tokens at a model's pace. Each is the time at which it was due, so a publisher that falls behind counts as a delay."""
+    began = time.perf_counter()
+    for number in range(tokens):
+        due = began + number / TOKENS_PER_SECOND
+        if number:
+            await asyncio.sleep(due - time.perf_counter())
+        await publish(due)
+    return reply(tokens)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager
 from typing import Any, ClassVar, Protocol
 
@@ -37,6 +37,28 @@ class Adapter(Protocol):
 
     def close(self) -> None:
         """Close the store."""
+
+
+class Chat(Protocol):
+    """The `System` of the modules for conversations, in place of `spawn` and `pool`. A message says how many tokens its answer has."""
+
+    poll_seconds: float
+    """How often it looks for messages and tokens; 0 if it is notified."""
+
+    def serving(self) -> AbstractContextManager[None]:
+        """Execute conversations while the block runs."""
+
+    async def start(self, conversations: int) -> list[str]:
+        """Start conversations in the process that serves. Returns their ids when they wait for a message."""
+
+    async def until_idle(self) -> None:
+        """Wait until all conversations are parked, if the system parks them."""
+
+    def send(self, conversation: str, tokens: int) -> None:
+        """Send a message, and return after the commit."""
+
+    def read(self, conversation: str) -> AsyncIterator[float]:
+        """All tokens of a conversation, as they come."""
 
 
 def no_steps(name: str, compute: Callable[[], Any]) -> Any:

@@ -12,6 +12,10 @@ class System(dbos.System):
     """DBOS."""
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
-        with closing(sqlite3.connect(path)) as connection:
-            connection.execute("PRAGMA journal_mode=WAL")
+        switch_to_wal(path)
         super().__init__(path, synchronous, workers)
+
+
+def switch_to_wal(path: str) -> None:
+    with closing(sqlite3.connect(path)) as connection:
+        connection.execute("PRAGMA journal_mode=WAL")

@@ -1,0 +1,14 @@
+"""The threads and the memory that a worker's process gains with each 1,000 conversations that wait for a message."""
+
+from __future__ import annotations
+
+from benchmarks.store import Store
+from benchmarks.workloads.chat_worker import with_worker
+
+
+def run(store: Store, *, conversations: int, of_peers: int) -> dict[str, float]:
+    """A fifth as many come first and are not counted, since they start threads and fill caches that all share."""
+    count = conversations if store.ours else of_peers
+    with with_worker(store) as (_, start):
+        before, after = start(count // 5), start(count)
+    return {key: max(after[key] - before[key], 0) * 1000 / count for key in ("memory", "threads")}
