@@ -9,7 +9,6 @@ import time
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from dura.engine import DurableEngine
@@ -25,6 +24,9 @@ _LOOK_SECONDS: Final = 1.0
 """How often to check even if no commit was noticed."""
 
 _WAIT_SECONDS: Final = 0.2
+
+_PAUSE_FACTOR: Final = 10
+"""While streams are read: the longest pause after a look, as a multiple of the time that the look took."""
 
 _END_SECONDS: Final = 1.0
 
@@ -79,14 +81,17 @@ class Endings:
             thread.join(_END_SECONDS)
 
     def _watch(self) -> None:
-        next_look = 0.0
+        next_look, pause = 0.0, _WAIT_SECONDS
         with self._engine.database.watcher() as watcher:
             while self._is_wanted():
                 try:
-                    now = time.monotonic()
-                    if watcher.wait(_WAIT_SECONDS) or now >= next_look:
-                        next_look = now + _LOOK_SECONDS
-                        self._look()
+                    timeout, pause = pause, _WAIT_SECONDS
+                    if watcher.wait(timeout) or time.monotonic() >= next_look:
+                        began = time.monotonic()
+                        next_look = began + _LOOK_SECONDS
+                        # The commit of a message comes just before that of its answer, which must not wait for the watcher's pause.
+                        if self._look():
+                            pause = min(_PAUSE_FACTOR * (time.monotonic() - began), _WAIT_SECONDS)
                 except StoreError as error:
                     logger.warning("cannot see whether tasks have ended: %s", error)
                     time.sleep(_WAIT_SECONDS)
@@ -104,15 +109,21 @@ class Endings:
             atexit.unregister(self._end)
             return False
 
-    def _look(self) -> None:
+    def _look(self) -> bool:
+        """Returns whether any stream is read."""
         with self._lock:
             task_ids, readers = self._awaited()
-        read = self._engine.database.read
-        for task_id, error in read(partial(ended, task_ids=task_ids, path=self._engine.db_path)).items():
+        over, numbers = self._engine.database.read(
+            lambda connection: (
+                ended(connection, task_ids, self._engine.db_path),
+                last_numbers(connection, readers) if readers else {},
+            )
+        )
+        for task_id, error in over.items():
             self._resolve(task_id, None, error)
-        if readers:
-            for task_id, last in read(partial(last_numbers, task_ids=readers)).items():
-                self._resolve(task_id, last)
+        for task_id, last in numbers.items():
+            self._resolve(task_id, last)
+        return bool(readers)
 
     def _resolve(self, task_id: str, last: int | None, error: Exception | None = None) -> None:
         """End the futures that wait for an item up to `last`; with None, all of the task's."""

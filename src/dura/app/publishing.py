@@ -6,6 +6,7 @@ any outcome, so a step that has finished has all of them.
 
 from __future__ import annotations
 
+import atexit
 import os
 import threading
 import time
@@ -21,7 +22,7 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import require_held
 from dura.store.operations import streams
 from dura.store.operations.checkpoints import Holder
-from dura.store.operations.streams import NewItem
+from dura.store.operations.streams import Appending, Batch, NewItem
 
 _PAUSE: Final = 0.02
 """Seconds between two writes, which leaves the write lock to others."""
@@ -30,6 +31,8 @@ _ERROR_PAUSE: Final = 0.5
 
 _IDLE_SECONDS: Final = 2.0
 """How long the thread stays without items."""
+
+_END_SECONDS: Final = 1.0
 
 MOST_WAITING: Final = 10_000
 """Items of one run. Beyond that, `publish` waits for the store."""
@@ -93,18 +96,30 @@ class _Writer:
         self._starting = Lock()
         self._woken = Lock()
         """Released to wake the thread."""
-        self._is_running = False
+        self._is_running = self._exiting = False
 
     def notify(self, outbox: Outbox, database: Backend) -> None:
         with self._starting:
             self._due[outbox] = None
             if not self._is_running:
-                threading.Thread(
+                thread = threading.Thread(
                     target=self._work, args=(database,), name="dura-streams", daemon=True
-                ).start()
+                )
+                thread.start()
                 self._is_running = True
+                atexit.register(self._end, thread)
+        self._wake()
+
+    def _wake(self) -> None:
         with suppress(RuntimeError):  # It is awake already.
             self._woken.release()
+
+    def _end(self, thread: threading.Thread) -> None:
+        """End the thread when the process exits. It would keep the store open, whose log would stay behind."""
+        self._exiting = True
+        self._wake()
+        if thread.is_alive():
+            thread.join(_END_SECONDS)
 
     def write(self, database: Backend, needed: Outbox | None = None) -> None:
         """Write all waiting items. Those of tasks that another transaction has locked stay, unless they are `needed`."""
@@ -120,28 +135,23 @@ class _Writer:
 
     def _write(self, database: Backend, needed: Outbox | None) -> None:
         outboxes = {*self._due.copy(), *filter(None, [needed])}
-        batches = {each: each.waiting[:] for each in outboxes if each.waiting}
-        numbers: dict[Outbox, int | None] = {}
-
-        def operation(tx: Transaction) -> None:
-            numbers.clear()
-            if needed is not None:
-                tx.lock_runs([needed.holder.run_id])
-            busy = tx.lock_free_runs([each.holder.run_id for each in batches])
-            for each, items in batches.items():
-                if each.holder.run_id not in busy:
-                    numbers[each] = streams.append(tx, each.holder, items, each.after)
-
+        batches = {
+            Batch(each.holder, each.waiting[:], each is needed, each.after): each
+            for each in outboxes
+            if each.waiting
+        }
+        numbers: dict[Batch, int | None] = {}
         try:
             if batches:
-                database.write(operation)
+                database.write_together(streams.append_all, Appending(list(batches), numbers))
         except CommitUnknown:
-            for each, number in numbers.items():
-                each.after = number
+            for batch, number in numbers.items():
+                batches[batch].after = number
             raise
-        for each, number in numbers.items():
+        for batch, number in numbers.items():
+            each = batches[batch]
             each.after, each.is_lost = None, each.is_lost or number is None
-            del each.waiting[: len(batches[each])]
+            del each.waiting[: len(batch.items)]
         with self._starting:
             self._forget_empty()
 
@@ -150,7 +160,7 @@ class _Writer:
 
     def _work(self, database: Backend) -> None:
         try:
-            while self._is_wanted():
+            while self._is_wanted(database):
                 try:
                     self.write(database)
                 except StoreError:
@@ -165,12 +175,16 @@ class _Writer:
         finally:
             database.close()
 
-    def _is_wanted(self) -> bool:
+    def _is_wanted(self, database: Backend) -> bool:
         """Wait for items. Returns False if the thread is to end."""
-        while not self._due and self._woken.acquire(timeout=_IDLE_SECONDS):
+        if not self._due:
+            database.close()
+        while not (self._due or self._exiting) and self._woken.acquire(timeout=_IDLE_SECONDS):
             pass
         with self._starting:
-            self._is_running = bool(self._due)
+            self._is_running = bool(self._due) and not self._exiting
+            if not (self._is_running or self._exiting):
+                atexit.unregister(self._end)
             return self._is_running
 
 

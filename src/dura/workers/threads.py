@@ -136,7 +136,7 @@ def supervise(
     """
     engine, trouble, after, next_look = options.engine, "", "", 0.0
     database = engine.database
-    with database.watcher() as watcher, database.reconnecting_until(stopped), database.keeping_leases():
+    with database.reconnecting_until(stopped), database.keeping_leases(), database.watcher() as watcher:
         while not stopped():
             try:
                 if watcher.wait(_STOP_CHECK_SECONDS):

@@ -168,6 +168,8 @@ class Worker:
         """Executes async handlers, in a pool that has them."""
         self._has_slot = False
         """Whether it has reserved a slot for an async run."""
+        self._has_found = False
+        """Whether it found a run when it was last idle and looked."""
         self._refusal = ""
         """What a store that is marked by a copy has said last. It is logged once."""
         self._options = options
@@ -287,9 +289,12 @@ class Worker:
             request = self._request_within_room() if claims and self._options.async_names else self._request
             if self._settlement is None:
                 self.task = self.engine.claim_next(request) if claims else None
-                if self.task is not None:
-                    # This worker was idle and found a run, so there may be more.
+                # This worker was idle and found a run, so there may be more. After a first async one it looks again itself.
+                if self.task is not None and (
+                    self._has_found or self.task.name not in self._options.async_names
+                ):
                     self._options.signal.notify()
+                self._has_found = self.task is not None
             else:
                 if claims:
                     lost, task = self.engine.settle_and_claim(self._settlement, request)

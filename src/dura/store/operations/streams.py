@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from dura.errors import TaskNotFound
@@ -60,36 +61,70 @@ class Page(NamedTuple):
     """Whether the task had ended before."""
 
 
-def append(tx: Transaction, holder: Holder, items: Sequence[NewItem], after: int | None = None) -> int | None:
-    """Append items, whose task the caller has locked. Returns the number before the first; None if the claim is no longer live.
+@dataclass(slots=True, eq=False)
+class Batch:
+    """Items of one run."""
 
-    `after`: that number, to repeat a call that may have been committed.
-    """
-    row = tx.execute(
+    holder: Holder
+    items: Sequence[NewItem]
+    is_needed: bool
+    """Whether to wait if another transaction has locked the task. Otherwise the batch is left out."""
+    after: int | None = None
+    """The number before the first item, to repeat a write that may have been committed."""
+
+
+class Appending(NamedTuple):
+    """The argument of `append_all`."""
+
+    batches: Sequence[Batch]
+    numbers: dict[Batch, int | None]
+    """The result, which the caller also needs if the commit is unknown: the number before each batch; None if its claim has ended."""
+
+
+def append_all(tx: Transaction, calls: Sequence[Appending]) -> list[None]:
+    """Append the items of many runs. For `write_together`."""
+    for batches, numbers in calls:
+        numbers.clear()
+        tx.lock_runs([each.holder.run_id for each in batches if each.is_needed])
+        others = [each.holder.run_id for each in batches if not each.is_needed]
+        busy = tx.lock_free_runs(others) if others else ()
+        numbers.update(_append(tx, [each for each in batches if each.holder.run_id not in busy]))
+    return [None] * len(calls)
+
+
+def _append(tx: Transaction, batches: Sequence[Batch]) -> dict[Batch, int | None]:
+    rows = tx.execute(
         f"""
-        SELECT t.task_id, t.restarts, t.has_items, {_LAST} FROM runs r JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.run_id = ? AND +r.state = 'running' AND r.claim_token = ?
+        SELECT r.run_id, r.claim_token, t.task_id, t.restarts, t.has_items, {_LAST}
+        FROM json_each(?) one CROSS JOIN runs r ON r.run_id = one.value CROSS JOIN tasks t ON t.task_id = r.task_id
+        WHERE +r.state = 'running'
         """,  # noqa: S608 - a constant
-        (holder.run_id, holder.token),
-    ).fetchone()
-    if row is None:
-        return None
-    task_id, restarts, has_items, last = row
-    if not has_items:
-        tx.execute("UPDATE tasks SET has_items = 1 WHERE task_id = ?", (task_id,))
-    before: int = last if after is None else after
+        (json.dumps([each.holder.run_id for each in batches]),),
+    )
+    held = {(run_id, token): task for run_id, token, *task in rows.fetchall()}
+    numbers: dict[Batch, int | None] = dict.fromkeys(batches)
     values: list[object] = []
-    for number, item in enumerate(items, before + 1):
-        values += (task_id, number, restarts, tx.now, *item)
+    full = []
+    for batch in batches:
+        if (task := held.get((batch.holder.run_id, batch.holder.token))) is None:
+            continue
+        task_id, restarts, has_items, last = task
+        if not has_items:
+            tx.execute("UPDATE tasks SET has_items = 1 WHERE task_id = ?", (task_id,))
+        numbers[batch] = before = last if batch.after is None else batch.after
+        for number, item in enumerate(batch.items, before + 1):
+            values += (task_id, number, restarts, tx.now, *item)
+        last = before + len(batch.items)
+        if last > KEPT_ITEMS and last // _TRIM_EVERY > before // _TRIM_EVERY:
+            full.append((task_id, last - KEPT_ITEMS, restarts))
     _ITEMS.execute(tx, values)
-    last = before + len(items)
-    if last > KEPT_ITEMS and last // _TRIM_EVERY > before // _TRIM_EVERY:
+    for task_id, up_to, restarts in full:
         # A replay would publish the latest item between the steps again if it were gone.
         tx.execute(
             "DELETE FROM dura_items WHERE task_id = ? AND number <= ? AND NOT (restarts = ? AND COALESCE(ordinal, -1) = ?)",
-            (task_id, last - KEPT_ITEMS, restarts, published_between_steps(tx.connection, task_id)),
+            (task_id, up_to, restarts, published_between_steps(tx.connection, task_id)),
         )
-    return before
+    return numbers
 
 
 def has_published(connection: Connection, task_id: str, step: str) -> bool:

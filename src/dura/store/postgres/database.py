@@ -38,6 +38,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.core.write_queue import Batch, WriteQueue, WriteRequest, by_operation
 from dura.store.operations.checkpoints import keep_all
+from dura.store.operations.streams import append_all
 from dura.store.postgres import application, checking, failover, hot_path, joining, schema, sessions
 from dura.store.postgres.connection import ANSWER_SECONDS, ServerConnection
 from dura.store.postgres.connection_pool import LOCK_SECONDS, on_main_thread, pool_of
@@ -92,7 +93,8 @@ class ServerDatabase(Backend):
             self.now = self._server_time
         self._time = "", -math.inf
         """The server's time, and when it was read."""
-        self._notified_at = -math.inf
+        self._notified_at = dict.fromkeys(("", sessions.ITEMS), -math.inf)
+        """By payload."""
         self._reset()
 
     def _reset(self) -> None:
@@ -232,7 +234,8 @@ class ServerDatabase(Backend):
                     self._calling_thread.transaction = None
                     if process != os.getpid():
                         raise forked_inside_update(self.path)
-                self._end(tx)
+                has_items = any(group[0].operation is append_all for group in groups)
+                self._end(tx, sessions.ITEMS if has_items else "")
                 _set_error(groups, None)
         except CommitUnknown as error:
             _set_error(groups, error)
@@ -289,10 +292,11 @@ class ServerDatabase(Backend):
         )
         return ServerTransaction(connection, began, self._given_now(), self.due_timer)
 
-    def _end(self, tx: ServerTransaction) -> None:
+    def _end(self, tx: ServerTransaction, payload: str = "") -> None:
         tx.write_counters()
         now = monotonic()
-        notified = tx.server.execute(_NOTIFY) if now - self._notified_at >= sessions.NOTIFY_SECONDS else None
+        is_due = now - self._notified_at[payload] >= sessions.NOTIFY_SECONDS
+        notified = tx.server.execute(_NOTIFY, (payload,)) if is_due else None
         try:
             tx.server.commit()
             self._after_commit(tx)
@@ -300,7 +304,7 @@ class ServerDatabase(Backend):
             claims_version.value += 1
             raise
         if notified is not None and notified.rowcount:
-            self._notified_at = now
+            self._notified_at[""] = self._notified_at[payload] = now
 
     # --- transactions of the application ------------------------------------------------------------------------------
 
@@ -434,7 +438,8 @@ class ServerDatabase(Backend):
     # --- pools and upkeep ---------------------------------------------------------------------------------------------
 
     def watcher(self) -> AbstractContextManager[Watcher]:
-        return closing(sessions.Listener(self.server, self._pool.shares))
+        is_pool = self._calling_thread.keeps_leases
+        return closing(sessions.Listener(self.server, self._pool.shares, for_items=not is_pool))
 
     def pool_lock(self) -> PoolLock:
         return sessions.SessionLock(self.server, self._pool.shares)
@@ -473,7 +478,7 @@ class ServerDatabase(Backend):
         return before, self.read(schema.size)
 
 
-_NOTIFY: Final = "SELECT pg_notify(current_schema(), '') WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
+_NOTIFY: Final = "SELECT pg_notify(current_schema(), ?) WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
 """Only if something was written, or pools whose claims find nothing would wake each other."""
 
 

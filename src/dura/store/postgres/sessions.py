@@ -28,11 +28,17 @@ from dura.store.postgres.server import Server
 NOTIFY_SECONDS: Final = 0.05
 """A process notifies at most this often, because the server commits notifying transactions one after the other."""
 
+ITEMS: Final = "items"
+"""The payload of a notification after items of streams. These have their own allowance, since a claim comes just before an answer."""
+
 RECONNECT_SECONDS: Final = 30.0
 """How much later than the first pool the others may take their locks again. Noticing that a machine has vanished takes half of it."""
 
 _BUSY_PAUSE: Final = 0.025
 """Seconds between two looks after a notification, for the commits that follow without one."""
+
+_POLL_PAUSE: Final = 0.2
+"""Seconds between two looks without a session."""
 
 _RELEASE_SECONDS: Final = 0.2
 
@@ -54,12 +60,14 @@ def _open_session(server: Server) -> ServerConnection | None:
 class Listener:
     """Waits for notifications of commits. Those that get lost are made up for by the poll interval of its users."""
 
-    def __init__(self, server: Server, shares: Shares) -> None:
-        self._server, self._shares = server, shares
+    def __init__(self, server: Server, shares: Shares, *, for_items: bool) -> None:
+        """`for_items`: whether a notification of items ends a pause."""
+        self._server, self._shares, self._for_items = server, shares, for_items
         self._permit: list[Permits] = []
         self._connection: ServerConnection | None = None
         self._polls_until = 0.0
         self._busy_until = 0.0
+        self._looked_at = 0.0
 
     def wait(self, timeout: float) -> bool:
         """Wait up to `timeout` seconds. Returns whether there may have been a commit since the last call.
@@ -67,23 +75,46 @@ class Listener:
         Raises:
             StoreError: The server cannot be reached.
         """
-        if (polls := monotonic() < self._polls_until) or monotonic() < self._busy_until:
-            sleep(timeout if polls else min(timeout, _BUSY_PAUSE))
-            return True
+        now = monotonic()
+        polls = now < self._polls_until
+        pause = _POLL_PAUSE if polls else _BUSY_PAUSE if now < self._busy_until else 0.0
+        left = self._looked_at + pause - now
         try:
-            if self._connection is None:
-                self._listen()
-            elif self._connection.wait(timeout):
-                list(self._connection.driver.notifies(timeout=0))
+            if left > 0:
+                found = self._wait_for_items(min(left, timeout)) or left <= timeout
             else:
-                return False
+                found = pause > 0 or self._wait_for_any(timeout)
         except (StoreError, psycopg.Error) as error:
             self.close()
             # Other connections may work, and the caller has leases to renew.
             self._polls_until = monotonic() + LONGEST_PAUSE
             raise StoreError(str(error), path=self._server.path) from None
+        if found:
+            self._looked_at = monotonic()
+        return found
+
+    def _wait_for_any(self, timeout: float) -> bool:
+        if self._connection is None:
+            self._listen()
+        elif self._connection.wait(timeout):
+            list(self._connection.driver.notifies(timeout=0))
+        else:
+            return False
         self._busy_until = monotonic() + NOTIFY_SECONDS + _BUSY_PAUSE
         return True
+
+    def _wait_for_items(self, seconds: float) -> bool:
+        """Pause, but not beyond a notification of items. Other ones only make the listener look for longer."""
+        if self._connection is None or not self._for_items:
+            sleep(seconds)
+            return False
+        until = monotonic() + seconds
+        while (left := until - monotonic()) > 0 and self._connection.wait(left):
+            payloads = [each.payload for each in self._connection.driver.notifies(timeout=0)]
+            self._busy_until = monotonic() + NOTIFY_SECONDS + _BUSY_PAUSE
+            if ITEMS in payloads:
+                return True
+        return False
 
     def _listen(self) -> None:
         if not self._shares.take_session(self._permit):

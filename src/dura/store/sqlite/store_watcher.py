@@ -36,6 +36,8 @@ class StoreWatcher:
         self._log = _WatchedFile(f"{os.path.realpath(database.path)}-wal")
         self._seen: tuple[object, int] | None = None
         self._pause = _FIRST_PAUSE
+        self._is_due = True
+        """Whether a write is known, so that the log's further reports cannot shorten the pause."""
 
     def __enter__(self) -> Self:
         return self
@@ -46,14 +48,17 @@ class StoreWatcher:
     def wait(self, timeout: float) -> bool:
         """Wait up to `timeout` seconds for a commit. Returns whether there was one since the last call.
 
+        The call after a commit pauses for 25 ms, whatever is written, unless its timeout is shorter.
+
         Raises:
             StoreError: The store cannot be read.
         """
-        if self._pause <= _BUSY_PAUSE:
-            time.sleep(min(self._pause, timeout))
-        elif self._log.wait(min(self._pause, timeout)):
+        pause = min(self._pause, timeout)
+        if self._is_due:
+            time.sleep(pause)
+        elif self._log.wait(pause):
             # The commit becomes visible a moment later, so the next call reads the version.
-            self._pause = _FIRST_PAUSE
+            self._pause, self._is_due = _FIRST_PAUSE, True
             return False
         elif self._pause > _LONGEST_PAUSE:
             return False
@@ -62,7 +67,11 @@ class StoreWatcher:
         version = self._version()
         changed = version != self._seen
         self._seen = version
-        self._pause = _BUSY_PAUSE if changed or not self._log.watching else 2 * self._pause
+        if changed or not self._log.watching:
+            self._pause = _BUSY_PAUSE
+        else:
+            self._pause = 2 * max(pause, _FIRST_PAUSE) if self._is_due else 2 * self._pause
+        self._is_due = changed
         return changed
 
     def _version(self) -> tuple[object, int]:
