@@ -213,16 +213,11 @@ class Approvals(AbstractCapability[Any]):
             for call in calls
         ]
         answers = await _task().ask_all(*questions, timeout=self.timeout)
-        results = {
-            True: True,
-            False: ai.ToolDenied(),
-            None: ai.ToolDenied("Nobody approved the tool call in time."),
+        approvals: dict[str, Any] = {
+            call.tool_call_id: ai.ToolDenied("Nobody approved the tool call in time.") if yes is None else yes
+            for call, yes in zip(calls, answers, strict=True)
         }
-        return requests.build_results(
-            approvals={
-                call.tool_call_id: results[answer] for call, answer in zip(calls, answers, strict=True)
-            }
-        )
+        return requests.build_results(approvals=approvals)
 
 
 def tool_context() -> AsyncContext:

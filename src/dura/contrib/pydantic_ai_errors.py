@@ -76,7 +76,7 @@ def _dump(error: BaseException, longest: int) -> dict[str, Any]:
 
 
 def _load(fields: dict[str, Any]) -> Exception:
-    kind = getattr(exceptions, fields.pop("type"), exceptions.AgentRunError)
+    kind: Any = getattr(exceptions, fields.pop("type"), exceptions.AgentRunError)
     if kind is exceptions.FallbackExceptionGroup:
         return exceptions.FallbackExceptionGroup(fields["message"], list(map(_load, fields["errors"])))
     if "status_code" in fields and kind is not exceptions.ModelHTTPError:
