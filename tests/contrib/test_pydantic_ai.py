@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import runpy
 from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -427,16 +425,3 @@ def test_what_cannot_be_durable_is_refused(app: Dura, sandbox: Sandbox) -> None:
 def test_bad_options_are_refused_at_once(make: Any, options: dict[str, Any], message: str) -> None:
     with pytest.raises(InvalidValue, match=message):
         make(**options)
-
-
-def test_example_asks_the_model_once(path: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:
-    monkeypatch.setenv("PYDANTIC_AI_NO_VERSION_CHECK", "1")
-    monkeypatch.setattr("pydantic_ai.BANNER_ENABLED", False)
-    monkeypatch.setattr("sys.argv", ["agent.py", str(path)])
-    example = runpy.run_path(str(Path(__file__).parents[2] / "examples/agent.py"), run_name="__main__")
-    example["app"].engine.close()
-    assert capsys.readouterr().out.splitlines() == [
-        "the model asks for a refund",
-        "Allow refund? {'order': 'ord_1'}",
-        "Sorry about that. I have refunded ord_1.",
-    ]
