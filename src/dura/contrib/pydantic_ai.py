@@ -13,7 +13,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Mapping
 from contextvars import ContextVar
 from copy import deepcopy
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, ClassVar, Final, TypedDict
 
 import pydantic_ai as ai
@@ -22,13 +22,19 @@ from pydantic_ai.agent import AbstractAgent, EventStreamHandler
 from pydantic_ai.capabilities import AbstractCapability, ModelFallback, RetryOnModelErrors
 from pydantic_ai.models import Model
 
-from dura import AsyncContext, GiveUp, Question, Rate, RetryStrategy, Step, StepFailed, current_context
-from dura.app.retry_policy import GiveUpOn, gives_up
-from dura.checks import check_label, check_optional_name, timeout_of
-from dura.clock import system_clock
+from dura import (
+    AsyncContext,
+    GiveUp,
+    InvalidValue,
+    Question,
+    Rate,
+    RetryStrategy,
+    Step,
+    StepFailed,
+    StepTimeout,
+    current_context,
+)
 from dura.contrib.pydantic_ai_errors import AGENT_ERRORS, AgentError, is_final, original
-from dura.durations import Duration
-from dura.errors import InvalidValue, StepTimeout, shown
 
 __all__ = ["Approvals", "Durability", "StepOptions", "tool_context"]
 
@@ -51,9 +57,9 @@ class StepOptions(TypedDict, total=False):
     """Options of `Step`, for the calls of models or tools."""
 
     attempts: int
-    timeout: Duration | None
+    timeout: float | timedelta | str | None
     retry: RetryStrategy | None
-    give_up_on: GiveUpOn
+    give_up_on: Any
     rate: Rate | None
     cost: int
 
@@ -102,7 +108,7 @@ class Durability(durable.BaseDurabilityCapability[Any]):
     ) -> None:
         handler = event_stream_handler
         if stream is not None:
-            handler = _Publisher(check_label(stream, "stream"), handler)
+            handler = _Publisher(_named(stream, "stream"), handler)
         super().__init__(models=models, event_stream_handler=handler, name=name)
         self._dura_steps = _Steps(
             _checked(model_step, "model_step"),
@@ -140,7 +146,7 @@ class Durability(durable.BaseDurabilityCapability[Any]):
         """When a run with a `timeout` first began."""
         if not self.in_durable_context:
             return None
-        return await _task().step(_unique(f"{run_id.removesuffix(_round())}/start"), system_clock)
+        return await _task().step(_unique(f"{run_id.removesuffix(_round())}/start"), _now)
 
     async def durable_sleep(self, seconds: float) -> None:
         """Wait without occupying a worker."""
@@ -184,11 +190,12 @@ class Approvals(AbstractCapability[Any]):
     """
 
     to: str | None = None
-    timeout: Duration | None = None
+    timeout: float | timedelta | str | None = None
 
     def __post_init__(self) -> None:
-        check_optional_name(self.to, "to")
-        timeout_of(self.timeout)
+        if self.to is not None:
+            _named(self.to, "to")
+        Step("approval", timeout=self.timeout)  # It checks the duration.
 
     async def handle_deferred_tool_calls(
         self, ctx: ai.RunContext[Any], *, requests: ai.DeferredToolRequests
@@ -339,7 +346,7 @@ class _Operation:
                 return await self._execute(params)
             except AGENT_ERRORS as error:
                 attempt = _task().current_step
-                is_hopeless = is_final(error) or gives_up(step.give_up_on, error)
+                is_hopeless = is_final(error) or _matches(step.give_up_on, error)
                 seconds = durable.model_error_retry_after(error, maximum=_LONGEST_PAUSE)
                 if seconds is not None and may_pause and not is_hopeless:
                     await asyncio.to_thread(_task().withdraw)
@@ -377,10 +384,24 @@ def _checked(options: StepOptions | None, what: str) -> StepOptions:
     known = list(StepOptions.__annotations__)
     if options is not None and not (isinstance(options, dict) and set(options) <= set(known)):
         raise InvalidValue(
-            f"{what} must be a dict with some of the keys {', '.join(known)}, not {shown(options)}"
+            f"{what} must be a dict with some of the keys {', '.join(known)}, not {options!r:.200}"
         )
     Step(what, **(options or {}))
     return options or {}
+
+
+def _matches(give_up_on: Any, error: BaseException) -> bool:
+    return isinstance(error, give_up_on) if isinstance(give_up_on, type | tuple) else bool(give_up_on(error))
+
+
+def _named(name: str, what: str) -> str:
+    if not isinstance(name, str) or not name:
+        raise InvalidValue(f"{what} must be a string that is not empty, not {name!r:.200}")
+    return name
+
+
+def _now() -> datetime:
+    return datetime.now(UTC)  # noqa: TID251 - Pydantic AI compares it with the real time
 
 
 def _capabilities(root: AbstractCapability[Any] | None, kind: Any) -> list[Any]:
