@@ -1,6 +1,6 @@
 """Runs a batch of programs on two worker processes, and is the world around them.
 
-It replaces workers that have ended, emits events, answers questions, cancels tasks and cleans up.
+It replaces workers that have ended, emits events, answers questions, sends messages, reads streams, cancels tasks and cleans up.
 """
 
 from __future__ import annotations
@@ -11,15 +11,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Any, Final
 
-from dura import ActionRefused, TaskNotFound
+from dura import ActionRefused, Item, TaskNotFound
+from dura.reserved import MESSAGE_EVENT
 from programs.interpreter import Interpreter
 from programs.ledger import Entry, Ledger
 from programs.worker import ENDINGS
@@ -27,6 +28,8 @@ from programs.worker import ENDINGS
 _SILENCE: Final = 40
 _LONGEST: Final = 300
 """Tasks count as stuck after so many seconds without an entry in any ledger, or in all."""
+
+_EVENT: Final = re.compile(r"\d.*/(event|early)\d+")
 
 
 class Batch:
@@ -44,6 +47,10 @@ class Batch:
         """The task of a program, and the size of its ledger at which it is cancelled."""
         self._due: dict[str, float] = {}
         self._emitted: set[str] = set()
+        self._sent: Counter[str] = Counter()
+        """By the event that receives wait for."""
+        self._followed: dict[str, list[Item[Any]]] = defaultdict(list)
+        """All that the reader of a task's stream has got, with the resets."""
         self._ended = {task["task_id"] for task in interpreter.select("SELECT task_id FROM tasks")}
 
     def run(self) -> dict[str, list[Entry]]:
@@ -87,6 +94,8 @@ class Batch:
             self._replace_workers()
             self._cancel(sizes)
             self._end_waits()
+            self._send_messages()
+            self._follow_streams()
             # Idle workers wait by the machine's clock. A commit makes them look at the store's.
             self._app.engine.set_state(namespace="programs", key="now", value=self._interpreter.seconds())
             time.sleep(0.05)
@@ -95,7 +104,7 @@ class Batch:
         """Write down how tasks have ended, before cleanup removes them. Returns whether any is live."""
         live = False
         for task in self._interpreter.select(
-            "SELECT t.task_id, params, t.state, terminal_at, completed_payload, failure_reason, unfit "
+            "SELECT t.task_id, params, t.state, terminal_at, completed_payload, failure_reason, unfit, has_items "
             "FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run"
         ):
             if task["terminal_at"] is None:
@@ -110,7 +119,64 @@ class Batch:
                     value = "{type}: {message}".format_map(json.loads(task["failure_reason"]))
                 if job := json.loads(task["params"]).get("job"):  # A notice has none.
                     self._interpreter.write(Entry("end", task["state"], value, job))
+                    self._note_conversation(task["task_id"], job, has_items=task["has_items"])
         return live
+
+    def _note_conversation(self, task_id: str, job: str, *, has_items: bool) -> None:
+        write = self._interpreter.write
+        rows = self._interpreter.select(
+            f"SELECT value, read_at FROM dura_messages WHERE task_id = '{task_id}' ORDER BY number"
+        )
+        write(
+            Entry("mailbox", task_id, [[json.loads(row["value"]), not row["read_at"]] for row in rows], job)
+        )
+        fresh, kept = [], list[Item[Any]]()
+        if has_items:
+            fresh = list(self._interpreter.handle(task_id).stream(follow=False))
+            for item in self._follow(task_id):
+                kept = [each for each in kept if not item.withdraws(each)] if item.reset else [*kept, item]
+                self.tried["resets of streams"] += item.reset
+        write(Entry("stream", "", [item.value for item in fresh if not item.reset], job))
+        write(Entry("followed", "", [item.value for item in kept], job))
+        self.tried["messages sent"] += len(rows)
+
+    def _follow_streams(self) -> None:
+        for task in self._interpreter.select(
+            "SELECT task_id FROM tasks WHERE has_items = 1 AND state = 'running'"
+        ):
+            self._follow(task["task_id"])
+
+    def _follow(self, task_id: str) -> list[Item[Any]]:
+        items = self._followed[task_id]
+        items += self._interpreter.handle(task_id).stream(
+            after=items[-1].number if items else 0, follow=False
+        )
+        return items
+
+    def _send_messages(self) -> None:
+        """To receives that find none: sometimes more than they need, twice, or of a wrong type."""
+        for wait in self._interpreter.select(
+            f"""
+            SELECT DISTINCT w.event_name, t.task_id, t.params FROM waits w JOIN tasks t ON t.task_id = w.task_id
+            WHERE w.event_name LIKE '{MESSAGE_EVENT}%' AND NOT EXISTS (
+                SELECT 1 FROM dura_messages m WHERE m.task_id = w.task_id AND m.read_at IS NULL AND w.event_name LIKE '%/' || m.topic)
+            """
+        ):
+            event, job = wait["event_name"], json.loads(wait["params"])["job"]
+            topic, handle = event.rpartition("/")[2], self._interpreter.handle(wait["task_id"])
+            name = f"{topic} {job}/world{self._sent[event]}"
+            if self._is_due(name):
+                self._sent[event] += 1
+                random = Random(name)
+                messages: list[object] = [
+                    f"{name}:{letter}" for letter in random.choice(["a", "aa", "ab", "abc"])
+                ]
+                if topic == "mixed":
+                    messages.insert(random.randint(0, 1), self._sent[event])
+                with suppress(ActionRefused):  # Too late.
+                    for message in messages:
+                        handle.send(message, topic=topic, key=str(message))
+                        self._interpreter.write(Entry("sent", handle.task_id, message, job))
 
     def _replace_workers(self) -> None:
         self._note_exits()
@@ -143,10 +209,10 @@ class Batch:
 
     def _end_waits(self) -> None:
         for wait in self._interpreter.select("SELECT event_name FROM waits"):
-            if re.fullmatch(r"\d.*/(event|early)\d+", wait["event_name"]):
+            if _EVENT.fullmatch(wait["event_name"]):
                 self._is_due(wait["event_name"])
         # Also those that nobody waits for any more.
-        events = [name for name in self._due if "/ask" not in name and name not in self._emitted]
+        events = [name for name in self._due if _EVENT.fullmatch(name) and name not in self._emitted]
         self._emit(list(filter(self._is_due, events)))
         for question in self._app.engine.open_questions():
             if self._is_due(question.question):
@@ -154,7 +220,7 @@ class Batch:
                     self._app.answer(question.task_id, question.question, question=question)
 
     def _is_due(self, name: str) -> bool:
-        """Whether an event or answer should come. Its delay begins with the first call."""
+        """Whether an event, answer or message should come. Its delay begins with the first call."""
         now = self._interpreter.seconds()
         if name not in self._due:
             self._due[name] = now + Random(name).choice([0, 0, 0, 5, 20])

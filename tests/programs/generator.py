@@ -21,6 +21,8 @@ FEATURES: Final = {
     "spawns": "spawns without a scope or key, and inside steps",
     "rates": "rates of tasks and steps",
     "bursts": "debounced spawns",
+    "messages": "sends and receives",
+    "streams": "publishing",
 }
 """What can be left out of programs, to narrow down a fault."""
 
@@ -78,7 +80,7 @@ class _Writer:
             lines += self.statement()
             if self.chance(0.04):
                 lines.append(f"run.fail_once({self.name('between')!r})")
-        if self.chance(0.08):
+        if self.chance(0.12):
             lines += _under("if not run.job.endswith('+'):", [f"{self.wait}ctx.restart(run.job + '+')"])
         if self.chance(0.25):
             lines.append(f"raise {self.random.choice(['GiveUp', 'Fatal'])}('no')")
@@ -94,6 +96,10 @@ class _Writer:
             self.sleep: 2, self.event: 2.5, self.ask: 0.7, self.ask_all: 0.5,
         }  # fmt: skip
         nested = {self.scope: 1.0, self.branch: 1, self.spawn: 2.5, self.map: 3}
+        if "messages" not in self.without:
+            weights |= {self.receive: 3, self.send: 2}
+        if "streams" not in self.without:
+            weights[self.publish] = 2
         if "bursts" not in self.without:
             nested[self.burst] = 1.5
         if self.is_async and "concurrency" not in self.without:
@@ -127,6 +133,7 @@ class _Writer:
         method = method or ("acall" if self.is_async and self.chance(0.6) else "call")
         if method != "transact":
             options.setdefault("takes", self.random.choice([0, 0, 0.002, 0.01, 0.04]))
+            options["publishes"] = self.chance(0.4, "streams")
         given = "".join(f", {key}={value!r}" for key, value in options.items() if value)
         return f"run.effect({self.full(name)!r}{given}).{method}"
 
@@ -148,6 +155,9 @@ class _Writer:
             if self.depth < 2 and self.chance(*((0.08, "spawns") if call == "step" else (0.3, ""))):
                 effect["spawns"] = child = self.child()
                 then += (f"run.spawned(run.item({child!r}))",)
+            if self.chance(0.15 if call == "step" else 0.4, "messages"):
+                effect["sends"] = topic = self.topic()
+                then += (f"run.sent({self.full(name)!r}, {topic!r})",)
         step = f"Step({name!r}, attempts={attempts}{options})" if attempts else repr(name)
         function = self.effect(name, method, attempts=attempts, **effect)
         lines = [self.seen(name, f"{self.wait}{self.ctx}.{call}({step}, {function})"), *then]
@@ -213,6 +223,33 @@ class _Writer:
             ),
         ]
 
+    # --- messages and streams -----------------------------------------------------------------------------------------
+
+    def topic(self) -> str:
+        """The driver sends to `mixed` also messages of a wrong type."""
+        return self.random.choice(["default", "default", "other" if self.is_async else "mixed"])
+
+    def receive(self) -> Lines:
+        name = self.name("receive")
+        call = f"{self.wait}{self.ctx}.receive({name!r}, str, topic={self.topic()!r}{self.patience()})"
+        line = self.seen(name, call)
+        return self.caught(name, line) if "timeout" in call and "default=" not in call else [line]
+
+    def send(self, handle: str = "") -> Lines:
+        handle = handle or self.random.choice(["run.own()", "run.own()", "run.main()"])
+        name, topic, method = self.name("send"), self.topic(), "asend" if self.is_async else "send"
+        lines = []
+        for letter in "abc"[: self.random.randint(1, 3)]:
+            key = ", key=message" * self.chance(0.3)
+            lines += _under(
+                f"with run.sending('{name}:{letter}', {topic!r}, {handle}) as message:",
+                [f"{self.wait}{handle}.{method}(message, topic={topic!r}{key})"],
+            )
+        return lines
+
+    def publish(self) -> Lines:
+        return [f"{self.ctx}.publish(run.publishing({self.name('publish')!r}))"]
+
     # --- structure and children ---------------------------------------------------------------------------------------
 
     def scope(self) -> Lines:
@@ -246,6 +283,8 @@ class _Writer:
             self.seen(name, f"[handle.task_id for handle in {name}]"),
             f"run.spawned(*{items})",
         ]
+        if self.chance(0.3, "messages"):
+            lines += self.send(f"{name}[0]")
         if self.chance(0.4):
             lines += self.block()
         if self.chance(0.15):
@@ -291,6 +330,8 @@ class _Writer:
         names = [self.name("branch") for _ in range(number or self.random.choice([2, 2, 3]))]
         # Branches of one kind end at nearly the same time.
         body = self.random.choice([inner.block, inner.block, inner.block, inner.step, inner.event])
+        if self.chance(0.2, "messages"):
+            body = inner.receive
         if self.chance(0.12, "retries"):
             body = inner.hopeless_step
         for name in names:

@@ -12,7 +12,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -23,6 +23,7 @@ from random import Random
 from typing import Any, Final
 
 from dura import (
+    ActionRefused,
     AsyncContext,
     Context,
     Debounce,
@@ -41,11 +42,12 @@ from dura import (
     StepFailed,
     StepInfo,
     TaskFailed,
+    TaskNotFound,
     Transaction,
     current_context,
 )
 from dura.app.run import current_run
-from programs.judge import PAUSES, RATE_COUNT, RATE_SECONDS
+from programs.judge import PARTS, PAUSES, RATE_COUNT, RATE_SECONDS
 from programs.ledger import Entry, Ledger
 
 SPEED: Final = 50
@@ -177,6 +179,9 @@ class Interpreter:
             kind = "asynchronous" if iscoroutinefunction(function) else "ordinary"
         return self.app.tasks[f"{kind} {'paced' in name} {'burst' in name}"]
 
+    def handle(self, task_id: str) -> Handle[str]:
+        return self.app.tasks["plain False False"].handle(task_id)
+
     def _function(self, job: str) -> Any:
         program, *_, last = job.split("/")
         if program not in self._programs:
@@ -240,6 +245,8 @@ class Run:
     number: int
     ended: bool = False
     """What branches see after the end of their function does not count."""
+    diverted: bool = False
+    """Nor what follows when a replay for the undo steps has returned the result of a cancelled step (`TaskRun.returns_cancelled`)."""
 
     def write(self, kind: str, name: str = "", value: object = None) -> None:
         self.interpreter.write(Entry(kind, name, value, self.job, os.getpid(), self.number))
@@ -251,7 +258,9 @@ class Run:
     def saw(self, name: str, value: object) -> object:
         # While a run that has stopped waits for its last steps, its sleeps end without being recorded.
         is_over = (run := current_run.get()) is not None and run.stopped and not isinstance(value, Exception)
-        if not (self.ended or is_over):
+        if run is not None and run.replaying and run.loop is not None and "#" in str(value):
+            self.diverted |= (task := asyncio.current_task()) is not None and task.cancelling() > 0
+        if not (self.ended or self.diverted or is_over):
             self.write("saw", name, _plain(value))
         return value
 
@@ -293,6 +302,34 @@ class Run:
     def joined(self, job: str, handle: Handle[str]) -> Handle[str]:
         self.write("joined", job, handle.task_id)
         return handle
+
+    def own(self) -> Handle[str]:
+        return self.interpreter.handle(self.task_id)
+
+    def main(self) -> Handle[str]:
+        return self.interpreter.handle(Ledger(self.interpreter.folder, self.job).read("run")[0].value)
+
+    def message(self, name: str, topic: str) -> str:
+        return f"{topic} {self.item(name)}"
+
+    @contextmanager
+    def sending(self, name: str, topic: str, handle: Handle[str]) -> Iterator[str]:
+        try:
+            yield self.message(name, topic)
+        except (ActionRefused, TaskNotFound) as error:
+            self.saw(name, type(error).__name__)
+        else:
+            self.saw(name, "sent")
+            self.write("sent", handle.task_id, self.message(name, topic))
+
+    def sent(self, step: str, topic: str) -> None:
+        self.write("sent", self.task_id, self.message(step, topic))
+
+    def publishing(self, name: str) -> str:
+        run = current_run.get()
+        if not (self.ended or run is None or run.stopped or run.replaying):
+            self.write("publish", "", self.item(name))
+        return self.item(name)
 
     def rate(self) -> Rate:
         """The one that the program's tasks have."""
@@ -336,11 +373,17 @@ class Effect:
     earns: str = ""
     cost: int = 0
     """Under the program's rate."""
+    sends: str = ""
+    """The topic of a message to its own task."""
+    publishes: bool = False
 
     def call(self) -> str | None:
         number = self._begin()
         if self.spawns:
             self.run.task(self.spawns).spawn(self.run.item(self.spawns))
+        if self.sends:
+            with suppress(ActionRefused):  # It is cancelled.
+                self.run.own().send(self.run.message(self.name, self.sends), topic=self.sends)
         time.sleep(self._seconds())
         return self._end(number)
 
@@ -349,6 +392,9 @@ class Effect:
         try:
             if self.spawns:
                 await self.run.task(self.spawns).aspawn(self.run.item(self.spawns))
+            if self.sends:
+                with suppress(ActionRefused):
+                    await self.run.own().asend(self.run.message(self.name, self.sends), topic=self.sends)
             if seconds := self._seconds():
                 await asyncio.sleep(seconds)
         except asyncio.CancelledError:
@@ -364,6 +410,9 @@ class Effect:
         )
         if self.spawns:
             tx.spawn(self.run.task(self.spawns), self.run.item(self.spawns))
+        if self.sends:
+            with suppress(ActionRefused):
+                tx.send(self.run.task_id, self.run.message(self.name, self.sends), topic=self.sends)
         return self._end(number)
 
     def _begin(self) -> int:
@@ -378,7 +427,14 @@ class Effect:
         # A thread may get here after its step was cancelled, or has timed out.
         if stored and stored[0].get("kind") != "cancelled" and not self.hangs:
             run.write("committed", self.name)
+        if self.publishes:
+            run.write("streams", self.name)
+        self._publish(number, PARTS[0])
         return number
+
+    def _publish(self, number: int, part: str) -> None:
+        if self.publishes and (context := current_context()) is not None:
+            context.publish(self.run.item(f"{self.name}#{number} {part}"))
 
     def _seconds(self) -> float:
         return self.takes if self.hangs else self.takes + self.run.interpreter.delay
@@ -390,6 +446,7 @@ class Effect:
             error = self.errors[number]
             self.run.write("raise", self.name, error)
             raise RetryAfter(PAUSES[error]) if error == "RetryAfter" else _GLOBALS[error]("no")
+        self._publish(number, PARTS[1])
         result = None if number < len(self.errors) + self.unanswered else f"{self.name}#{number}"
         self.run.write("return", self.name, result)
         if self.earns:

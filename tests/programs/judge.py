@@ -7,13 +7,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import combinations, pairwise
 from typing import Final
 
 from programs.ledger import Entry
 
 PAUSES: Final = {"Flaky": 1, "Busy": 3, "RetryAfter": 10}
 """The least time between an error and the next call, in seconds. Functions that raise Busy have a retry policy."""
+
+PARTS: Final = ("begun", "finished")
+"""What a step publishes after its result's name."""
 
 RATE_COUNT: Final = 2
 RATE_SECONDS: Final = 4
@@ -38,7 +41,7 @@ def judge(ledger: Sequence[Entry]) -> list[str]:
         task = _Task(job, ledger)
         for rules in (
             task.steps, task.branches, task.children, task.undos, task.ending,
-            task.bursts, task.hooks, task.notices, task.policy,
+            task.bursts, task.hooks, task.notices, task.policy, task.messages, task.streams,
         ):  # fmt: skip
             faults += [f"{fault} ({job})" for fault in rules()]
     return list(dict.fromkeys(faults))
@@ -163,6 +166,74 @@ class _Task:
             # The jobs of a burst are spawned in alphabetical order.
             if len(ran) != 1 or min(ran) < entry.name:
                 yield f"debounce: the task that stands for {entry.name} ran as {sorted(ran)}"
+
+    def all_rounds(self, *kinds: str) -> list[Entry]:
+        return [
+            each
+            for each in self.ledger
+            if each.kind in kinds and each.job.rstrip("+") == self.job.rstrip("+")
+        ]
+
+    def messages(self) -> Iterator[str]:
+        for mailbox in self.of("mailbox") if self.ends_once() else ():
+            had = [message for message, _ in mailbox.value]
+            for entry in self.ledger:
+                if entry.kind == "sent" and entry.name == mailbox.name and entry.value not in had:
+                    yield f"send: {entry.value} was lost"
+            texts = [message for message in had if isinstance(message, str)]
+            for before, after in combinations(texts, 2):
+                # A series is sent in alphabetical order.
+                if before == after or (before[-2] == ":" and before[:-1] == after[:-1] and before > after):
+                    yield f"send: {after} came after {before}"
+            yield from self.receives([message for message, is_unread in mailbox.value if not is_unread])
+
+    def receives(self, read: list[object]) -> Iterator[str]:
+        seen = {
+            (each.job, each.name): each.value for each in self.all_rounds("saw") if "receive" in each.name
+        }
+        got = [value for value in seen.values() if value not in (None, "EventTimeout")]
+        texts = [message for message in read if isinstance(message, str)]
+        for topic in sorted({str(message).partition(" ")[0] for message in got + texts}):
+            taken, given = ([each for each in some if str(each).startswith(topic)] for some in (texts, got))
+            # A task may be cancelled before its function has seen the last one.
+            if given != (taken[: len(given)] if self.was_cancelled(self.job) else taken):
+                yield f"receive: the mailbox has given out {taken}, and the function saw {given}"
+
+    def streams(self) -> Iterator[str]:
+        for stream, followed in zip(self.of("stream"), self.of("followed"), strict=True):
+            if not self.ends_once():
+                return
+            if stream.value != followed.value:
+                yield f"reader: it is left with {followed.value}, and the stream has {stream.value}"
+            for job in dict.fromkeys(entry.job for entry in self.all_rounds("run")):
+                own = [item for item in stream.value if item.startswith(f"{job}/")]
+                yield from _Task(job, self.ledger).items(own)
+
+    def items(self, items: list[str]) -> Iterator[str]:
+        between = [item for item in items if "#" not in item]
+        published = list(dict.fromkeys(entry.value for entry in self.of("publish")))
+        # The last ones are lost if a task is cancelled after a kill.
+        wanted = [item for item in published if item in between or not self.was_cancelled(self.job)]
+        is_right = [item for item in between if item in published] == wanted and len(set(between)) == len(
+            between
+        )
+        if not is_right and not self.timeouts():
+            yield f"publish: the function has published {published}, and the stream has {between}"
+        for name in dict.fromkeys(entry.name for entry in self.of("streams")):
+            parts = [
+                item.removeprefix(f"{self.job}/") for item in items if item.startswith(f"{self.job}/{name}#")
+            ]
+            seen = str(next((entry.value for entry in self.of("saw", name=name)), ""))
+            if "#" in seen:
+                whole = [f"{seen} {part}" for part in PARTS]
+            elif seen.startswith("StepFailed") and not self.of("hang", name=name):
+                whole = []
+            else:  # A call that was cut short keeps what it has published, since no other follows.
+                whole = [f"{first.partition(' ')[0]} {part}" for first in parts[:1] for part in PARTS][
+                    : len(parts)
+                ]
+            if parts != whole:
+                yield f"publish: the function saw {name} end as {seen!r}, and the stream has {parts}"
 
     def hooks(self) -> Iterator[str]:
         for name in {entry.name for entry in self.of("call")}:

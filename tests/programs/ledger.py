@@ -29,6 +29,12 @@ class Entry(NamedTuple):
     | meta | | program, depth | The metadata that the hook around the run has seen. Each spawn's hook adds one to the depth. |
     | paid | | time, cost | The function of a task or step with the program's rate begins. It got its slot after that time. |
     | joined | job | task id | The function was told which task stands for this debounced spawn. |
+    | sent | task id | message | That task's mailbox has taken a message: `TOPIC JOB/CALL`, or a number, which fits no receive. |
+    | publish | | item | The function publishes between its steps. |
+    | streams | step | | The function of a step publishes, when it begins and before it returns. |
+    | mailbox | task id | messages | The messages that the task has had in the end, in order, each with whether it is unread. |
+    | stream | | items | What a new reader gets in the end. Those of steps are `JOB/RESULT PART`. |
+    | followed | | items | What a reader is left with that has read all along, and has obeyed the resets. |
     | notice | question or `failure` | task id | The task of a notice about this job runs. |
     | ended | state | | The hook after the end of the task is called. |
     | killed | | | The process has died of SIGKILL. |
