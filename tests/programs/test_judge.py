@@ -124,6 +124,56 @@ def test_judge_wants_a_debounced_task_to_run_with_its_last_arguments(ran: str, i
     )
 
 
+@pytest.mark.parametrize(
+    ("sent", "mailbox", "seen", "rules"),
+    [
+        ("abc", "ABc", "ab", set()),
+        ("ab", "A", "a", {"send"}),
+        ("a", "Aa", "a", {"send"}),
+        ("ab", "ba", "", {"send"}),
+        ("ab", "AB", "a", {"receive"}),
+        ("ab", "AB", "ba", {"receive"}),
+        ("ab", "Ab", "aa", {"receive"}),
+    ],
+)
+def test_judge_wants_each_message_received_once_or_unread(
+    sent: str, mailbox: str, seen: str, rules: set[str]
+) -> None:
+    """Capitals in the mailbox are read."""
+    ledger = [
+        *(Entry("sent", "id", f"topic send:{letter}") for letter in sent),
+        *(Entry("saw", f"receive{number}", f"topic send:{letter}") for number, letter in enumerate(seen)),
+        Entry("mailbox", "id", [[f"topic send:{letter.lower()}", letter.islower()] for letter in mailbox]),
+    ]
+    assert {fault.partition(":")[0] for fault in judge(ledger)} == rules
+
+
+@pytest.mark.parametrize(
+    ("stream", "followed", "rules"),
+    [
+        ("one, a#1 begun, a#1 finished, two", "", set()),
+        ("one, a#1 begun, a#1 finished, two", "one, a#0 begun, a#1 begun, a#1 finished, two", {"reader"}),
+        ("one, a#0 begun, a#1 begun, a#1 finished, two", "", {"publish"}),
+        ("one, a#1 begun, two", "", {"publish"}),
+        ("one, a#1 begun, a#1 finished, one, two", "", {"publish"}),
+        ("one, a#1 begun, a#1 finished", "", {"publish"}),
+    ],
+)
+def test_judge_wants_a_stream_to_hold_what_the_finished_calls_have_published(
+    stream: str, followed: str, rules: set[str]
+) -> None:
+    ledger = [
+        Entry("run"),
+        Entry("publish", "", "/one"),
+        Entry("streams", "a"),
+        Entry("saw", "a", "a#1"),
+        Entry("publish", "", "/two"),
+        Entry("stream", "", [f"/{item}" for item in stream.split(", ")]),
+        Entry("followed", "", [f"/{item}" for item in (followed or stream).split(", ")]),
+    ]
+    assert {fault.partition(":")[0] for fault in judge(ledger)} == rules
+
+
 def test_a_seed_gives_one_program() -> None:
     assert generate(1) == generate(1) != generate(2)
 
@@ -135,3 +185,4 @@ def test_programs_make_every_call_of_a_context(context: type, kind: type) -> Non
     functions = [each for seed in range(100) for each in ast.parse(generate(seed)).body if type(each) is kind]
     used = {node.attr for each in functions for node in ast.walk(each) if isinstance(node, ast.Attribute)}
     assert used >= {name for name, value in vars(context).items() if isfunction(value) and name[0] != "_"}
+    assert used >= {"publish", "send" if context is Context else "asend"}
