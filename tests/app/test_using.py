@@ -122,6 +122,17 @@ def test_the_application_decides_whether_all_is_kept(
     assert counts(path) == [int(commits)] * 3
 
 
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_message_is_sent_by_the_commit(shop: Dura, path: Address, atomic: Atomic, commits: bool) -> None:
+    handle = shop.tasks["ship"].spawn()
+    with suppress(ZeroDivisionError), atomic() as (connection, _):
+        assert [shop.using(connection).send(handle, "paid", key="o1") for _ in range(2)] == [True, False]
+        if not commits:
+            raise ZeroDivisionError
+    assert handle.send("paid", key="o1") != commits
+    assert len(rows(path, "SELECT 1 FROM dura_messages")) == 1
+
+
 def test_an_idle_worker_notices_the_commit_without_polling(shop: Dura, atomic: Atomic) -> None:
     stop = threading.Event()
     with ThreadPoolExecutor() as pool:

@@ -83,6 +83,14 @@ class AsyncContext(BaseContext):
                 raise
         return _Done()
 
+    def publish(self, value: Any, *, stream: str = "default") -> None:
+        """Add an item to one of the task's streams. It does not wait, and is not awaited. See `Context.publish`."""
+        main = self._run.claim.async_task
+        has_failed = main is not None and main.done() and (main.cancelled() or main.exception() is not None)
+        # A replay knows items by their order, and the next attempt has another order than the branches that outlive this one.
+        if not has_failed or self.current_step is not None:
+            super().publish(value, stream=stream)
+
     @overload
     async def step(
         self, step: str | Step, fn: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs

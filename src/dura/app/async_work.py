@@ -242,9 +242,7 @@ class Work:
     async def look(self, *, parks: bool | None = False) -> bool:
         """Store the outcomes of waits and timers that are over. Returns whether there were any. `parks`: see `RunStore.look`."""
         run, activity, began = self._run, self._activity, monotonic()
-        calls = {
-            name: call for name, call in self.waiting.items() if self.may_receive or not _is_receive(call)
-        }
+        calls = self._watched()
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
             run.wanted(
                 name, SLEEP_EVENT, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True
@@ -287,11 +285,16 @@ class Work:
         await self._report(outcomes)
         return bool(found.outcomes)
 
+    def _watched(self) -> dict[str, OpenCall]:
+        return {
+            name: call for name, call in self.waiting.items() if self.may_receive or not _is_receive(call)
+        }
+
     async def rest(self, replay_seconds: float) -> float:
         """End a run that has nothing to do now, unless a wait is over or it pays to stay. Returns how long to stay at most."""
         run = self._run
         failed = next((retry.failed for _, retry in self.retrying.values() if retry.failed), None)
-        waits = [call.wait for call in self.waiting.values() if call.wait is not None]
+        waits = [call.wait for call in self._watched().values() if call.wait is not None]
         has_events = not all(ends_by_time(each.event) for each in waits)
         if failed or self.new or not waits:
             if await self.look():

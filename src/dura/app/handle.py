@@ -198,7 +198,7 @@ class Handle(Generic[R]):
         return self._definition.app.engine.database.write(partial(send, new=new))
 
     def _send_as_step(self, run: TaskRun, new: NewMessage) -> Any:
-        name = messages.step_name(run, self._step)
+        name = messages.step_name(run, self._step, new.key)
         key = partial(run.store.key_of, name)
         return context_of_run.get().step(name, partial(messages.send_in_step, self._send, key), new)
 

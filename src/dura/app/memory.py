@@ -82,6 +82,13 @@ class Memory:
         later = dropwhile(name.__ne__, self.history.outcomes)
         return any(self.history.outcomes[step].kind != OutcomeKind.ANSWER for step in later)
 
+    def has_used(self, name: str) -> bool:
+        """Whether an earlier run has stored this message, and then another outcome, or has stopped at a later call."""
+        owed = self.history.owed or Owed()
+        return name in self.history.outcomes and (
+            self._last() != name or (owed.after == name and bool(owed.open))
+        )
+
     def was_open(self, name: str) -> bool:
         """Whether an earlier run has made this call and not finished it."""
         history = self.history

@@ -39,16 +39,16 @@ def keyed(run: TaskRun | None, new: NewMessage) -> NewMessage:
 
 def is_step(run: TaskRun) -> bool:
     """Whether a message that is sent now is a step of the run."""
-    return (
-        run.definition.takes_context and attempt_in(run) is None and not run.engine.database.in_transaction()
-    )
+    is_between_steps = attempt_in(run) is None and not run.is_reported
+    return run.definition.takes_context and is_between_steps and not run.engine.database.in_transaction()
 
 
-def step_name(run: TaskRun, receiver: str) -> str:
-    """The name of the step that sends the next message to a task."""
+def step_name(run: TaskRun, receiver: str, key: str | None) -> str:
+    """The name of the step that sends the next message to a task. Without a key, a replay knows a message by its place in the order."""
+    name = f"send to {receiver}" if key is None else f"send {key!r} to {receiver}"
     counts = run.locals.setdefault(step_name, Counter())
-    counts[receiver] += 1
-    return f"send to {receiver}" + (f" #{counts[receiver]}" if counts[receiver] > 1 else "")
+    counts[name] += 1
+    return name + (f" #{counts[name]}" if counts[name] > 1 else "")
 
 
 def send_in_step(send: Callable[[NewMessage], bool], step_key: Callable[[], str], new: NewMessage) -> Any:
@@ -82,7 +82,7 @@ def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
     try:
         return read_payload(codec, payload)
     except Unfit as error:
-        if run.replaying or run.memory.has_gone_past(step):
+        if run.replaying or run.memory.has_used(step):
             raise
         raise Misfit(str(error).replace("the stored result", "it", 1)) from error
 
@@ -90,6 +90,7 @@ def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
 def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
     """Refuse a message, and end the run. The next one waits for another message."""
     run.holding(run.store.set_aside, receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
+    run.memory.finished.pop(receiving.step, None)
     logger.warning(
         "%s: task %s has set aside a message that does not fit %r: %s",
         *(run.claim.task.name, run.task_id, receiving.step, misfit),

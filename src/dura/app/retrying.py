@@ -112,6 +112,10 @@ def function_failed(run: TaskRun, error: BaseException, attempts: int) -> None:
         run.fail_for_good(error)
     else:
         run.fail_attempt(error, attempts)
+    if run.definition.takes_context and run.error is None and not run.claim.notes.ending:
+        # The next attempt may take another way from its last step on. It would skip as many items as this one has published.
+        with suppress(EngineError):
+            run.store.withdraw_after_last_step()
 
 
 def decisive(error: BaseException) -> BaseException:

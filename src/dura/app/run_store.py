@@ -28,7 +28,7 @@ from dura.store.lifecycle import lookup, outcomes, transitions
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import require_held
-from dura.store.operations import attempts, children, events, history, messages
+from dura.store.operations import attempts, children, events, history, messages, streams
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
@@ -143,6 +143,12 @@ class RunStore:
         """Withdraw what a step has published."""
         if self.may_have_items(step):
             self.outbox().withdraw(step)
+
+    def withdraw_after_last_step(self) -> None:
+        """Withdraw what the function has published since the last outcome."""
+        if self.may_have_items(streams.BETWEEN_STEPS):
+            self.flush()
+            self.engine.database.write(lambda tx: streams.withdraw_after_last_step(tx, self._held(tx)))
 
     def keep_value(self, step: str, value: str) -> bool:
         """Store a plain value, in one statement with those of other runs. Returns False if the step had an outcome already."""
