@@ -12,7 +12,6 @@ from dura import (
     Context,
     GiveUp,
     RetryAfter,
-    Step,
     StoreBusy,
     TaskFailed,
     current_context,

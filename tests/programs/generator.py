@@ -93,11 +93,11 @@ class _Writer:
     def statement(self) -> Lines:
         weights: dict[Callable[[], Lines], float] = {
             self.step: 6, self.undone_step: 3, self.transaction: 1.5, self.poll: 0.7,
-            self.sleep: 2, self.event: 2.5, self.ask: 0.7, self.ask_all: 0.5,
+            self.sleep: 2, self.event: 2.5, self.ask: 0.7, self.ask_all: 0.8,
         }  # fmt: skip
         nested = {self.scope: 1.0, self.branch: 1, self.spawn: 2.5, self.map: 3}
         if "messages" not in self.without:
-            weights |= {self.receive: 3, self.send: 2}
+            weights |= {self.receive: 3 if self.is_async else 5, self.send: 2}
         if "streams" not in self.without:
             weights[self.publish] = 2
         if "bursts" not in self.without:

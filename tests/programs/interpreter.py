@@ -323,7 +323,11 @@ class Run:
             self.write("sent", handle.task_id, self.message(name, topic))
 
     def sent(self, step: str, topic: str) -> None:
-        self.write("sent", self.task_id, self.message(step, topic))
+        # A step's message to its own task is refused only after a cancel.
+        if not any(
+            self.job.startswith(each.job) for each in Ledger(self.interpreter.folder, self.job).read("cancel")
+        ):
+            self.write("sent", self.task_id, self.message(step, topic))
 
     def publishing(self, name: str) -> str:
         run = current_run.get()
@@ -382,7 +386,7 @@ class Effect:
         if self.spawns:
             self.run.task(self.spawns).spawn(self.run.item(self.spawns))
         if self.sends:
-            with suppress(ActionRefused):  # It is cancelled.
+            with suppress(ActionRefused):
                 self.run.own().send(self.run.message(self.name, self.sends), topic=self.sends)
         time.sleep(self._seconds())
         return self._end(number)
