@@ -343,7 +343,7 @@ def test_a_branch_publishes_nothing_after_its_function_has_failed(sandbox, app):
 
 @both_kinds
 def test_a_step_is_not_repeated_if_the_store_is_busy_with_its_items(app, done, kind, monkeypatch):
-    append = streams.append
+    append = streams.append_all
 
     def busy_twice(*args):
         if done.count("busy") < 2:
@@ -351,7 +351,7 @@ def test_a_step_is_not_repeated_if_the_store_is_busy_with_its_items(app, done, k
             raise StoreBusy("locked")
         return append(*args)
 
-    monkeypatch.setattr(streams, "append", busy_twice)
+    monkeypatch.setattr(streams, "append_all", busy_twice)
 
     def answer() -> None:
         done.append("call")
