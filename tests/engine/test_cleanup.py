@@ -10,6 +10,7 @@ import pytest
 
 from dura import ClaimedTask, DurableEngine, InvalidValue, TaskNotFound
 from dura.store.upkeep import retention
+from support import conversations
 from support.claims import at_once, claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rounds, rows, trace
@@ -191,6 +192,33 @@ def test_what_a_stopped_cleanup_leaves_of_a_task_is_sound_and_out_of_sight(
         engine.checkpoint(task_id=task_id, step_name="s2400", fn=lambda: 1)
     assert engine.cleanup(timedelta.max) == 0
     assert (count(path, "checkpoints"), count(path, "runs")) == (0, 0)
+    assert engine.list_state("dura.removals") == {}
+
+
+def test_a_long_conversation_is_removed_in_parts_and_the_store_is_sound_between_them(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
+    old, live = conversations.finished(engine), conversations.begin(engine)
+    numbers = "WITH RECURSIVE each(n) AS (SELECT 10 UNION ALL SELECT n + 1 FROM each WHERE n < 2200)"
+    for table, values in (
+        ("dura_items", "stream, restarts, step_name, published_at"),
+        ("dura_messages", "topic, sent_at"),
+    ):
+        rows(
+            path,
+            f"{numbers} INSERT INTO {table} (task_id, number, value, {values}) SELECT task_id, n, value, {values} "
+            f"FROM {table}, each WHERE task_id = '{old.task_id}' AND number = 1",
+        )
+    clock.advance(86_401)
+    engine.database.write(lambda tx: retention.remove_tasks(tx, 100, cutoff=tx.now))
+    assert min(count(path, "dura_items"), count(path, "dura_messages")) > 1_000
+    assert engine.check() == ()
+    for call in (lambda: old.send("late"), lambda: list(old.stream())):
+        with pytest.raises(TaskNotFound):
+            call()
+    engine.cleanup(DAY)
+    assert (count(path, "dura_items"), count(path, "dura_messages")) == (4, 3)
+    assert not live.send("again", key="one")
     assert engine.list_state("dura.removals") == {}
 
 

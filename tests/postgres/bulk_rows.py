@@ -22,7 +22,7 @@ _COLUMNS: Final[dict[str, tuple[dict[str, str], dict[str, str]]]] = {
         {**_BEGUN, "completed_at": "at", "result": "'null'"},
     ),
     "failed": (
-        {"first_started_at": "at", "terminal_at": "at", "idempotency_key": "task"},
+        {"first_started_at": "at", "terminal_at": "at", "idempotency_key": "task", "has_items": "1"},
         {**_BEGUN, "failed_at": "at", "failure_reason": """'{"type":"OSError","message":"no"}'"""},
     ),
 }
@@ -33,6 +33,10 @@ _BELONGINGS: Final = {
     "failed": [
         "INSERT INTO checkpoints SELECT task, 'pay', '1', run, at FROM made",
         "INSERT INTO step_attempts (task_id, step_name, failures, reason) SELECT task, 'pay', 1, 'no' FROM made",
+        "INSERT INTO dura_messages SELECT task, 1, 't', 'a', at, NULL, NULL, NULL, NULL, NULL, '1' FROM made",
+        "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at, kind) SELECT task, 'next', '1', at, 'message' FROM made",
+        "INSERT INTO dura_messages SELECT task, 2, 'u', 'b', at, NULL, at, 'next', NULL, NULL, '1' FROM made",
+        "INSERT INTO dura_items SELECT task, 1, 's', 0, 'pay', NULL, NULL, at, '1' FROM made",
         "INSERT INTO events SELECT 'paid:' || task, '1', at FROM made",
         "INSERT INTO state SELECT 'orders', task, '1', at FROM made",
     ],
@@ -42,7 +46,8 @@ _BELONGINGS: Final = {
 def add(address: str, rows: Mapping[str, int]) -> None:
     """Add so many tasks in each state, once. They were spawned in 2025, one per second.
 
-    Pending tasks have a low priority. Sleeping ones wait for an event until 2099. Each failed one has left a step, an event and a key.
+    Pending tasks have a low priority. Sleeping ones wait for an event until 2099. Each failed one has left steps, messages, an item, an
+    event and a key.
     """
     server, done = Server(address), 0
     with closing(server.connect()) as connection:

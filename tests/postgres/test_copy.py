@@ -44,7 +44,7 @@ from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
 from postgres.server import LocalServer
-from support import stalled
+from support import conversations, stalled
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import TABLES, dump, rows
@@ -181,6 +181,32 @@ def test_schedules_metadata_debouncing_and_rate_limits_go_on_in_the_target(
         for seconds in (35, 65, 3600):
             work_after(seconds)
         assert done[2:] == ["second for acme", "third for acme", "scheduled for acme"]
+        assert target.check() == ()
+
+
+def test_a_conversation_goes_on_in_the_target_and_its_reader_resumes_there(
+    dura: Command, pair: Pair, clock: ManualClock
+) -> None:
+    with closing(DurableEngine(pair[0], clock=clock)) as source:
+        app = conversations.application(source)
+        idle = app.tasks["chat"].spawn(1)
+        busy = conversations.begin(source)
+        seen = list(busy.stream(follow=False))
+        assert [each.value for each in seen] == ["hello", "one", "!", "two"]
+        copied = dura("copy", *pair, "--json").json["rows"]
+        assert (copied["dura_messages"], copied["dura_items"], copied["waits"]) == (3, 5, 1)
+        with pytest.raises(StoreMoved):
+            idle.send("lost")
+    clock.advance(3600)
+    with closing(DurableEngine(pair[1], clock=clock)) as target:
+        app = conversations.application(target)
+        idle, busy = (app.tasks["chat"].handle(each.task_id) for each in (idle, busy))
+        assert (idle.send("awaited"), busy.send("again", key="one")) == (True, False)
+        stalled.work(target, app)
+        assert (idle.result(0), busy.result(0)) == (["awaited"], ["one", "two", "three"])
+        reset, *rest = busy.stream(after=seen[-1].number)
+        assert [each.value for each in seen if reset.withdraws(each)] == ["two"]
+        assert [each.value for each in rest] == ["two", "!", "three", "!"]
         assert target.check() == ()
 
 

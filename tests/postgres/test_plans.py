@@ -29,8 +29,9 @@ from model.families import QUESTIONS, Program
 from postgres import bulk_rows
 from postgres.server import LocalServer
 from support import stalled
+from support.claims import started
 from support.clocks import ManualClock
-from support.every_call import everything
+from support.every_call import converse, everything
 from support.every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
 from support.stores import TABLES, plain
 
@@ -170,6 +171,25 @@ def test_the_first_of_a_crowd_is_woken_without_reading_older_waits(server: Local
         connection.execute("ANALYZE waits")
         with reading_at_most(MOST_ROWS, server):
             engine.database.write(lambda tx: wake_waiting(tx, "go", lambda: Stored("null"), tx.now, most=1))
+
+
+@pytest.mark.parametrize("analyzed", [False, True])
+def test_a_long_conversation_goes_on_without_reading_its_past(
+    server: LocalServer, path: str, analyzed: bool
+) -> None:
+    with closing(DurableEngine(path + EXPLAINED)) as engine, plain(path) as connection:
+        task = started(engine)
+        past = "FROM tasks, generate_series(1, 3000) n"
+        connection.execute(
+            f"INSERT INTO dura_messages SELECT task_id, n, 't', n, enqueue_at, NULL, enqueue_at, n, NULL, NULL, '1' {past}"
+        )
+        connection.execute(
+            f"INSERT INTO dura_items SELECT task_id, n, 's', 0, n / 100, NULL, NULL, enqueue_at, '1' {past}"
+        )
+        if analyzed:
+            on_each_table(path, "ANALYZE")
+        with reading_at_most(MOST_ROWS, server):
+            engine.database.write(lambda tx: converse(tx, task))
 
 
 def test_check_and_cleanup_get_through_a_large_store_with_stale_statistics(

@@ -29,7 +29,7 @@ from dura.store.core.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
 from released.dumps import restore
-from support import stalled
+from support import conversations, stalled
 from support.clocks import ManualClock
 from support.stores import TABLES, plain, rows
 from support.waiting import wait_until
@@ -160,14 +160,13 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
         rows(path, statement)
     DurableEngine(path).close()
     rights = "SELECT relowner::regrole::text, unnest(relacl)::text FROM pg_class WHERE oid = '{}'::regclass ORDER BY 2"
-    for table, suffix in product(
-        ("step_attempts", "dura_pools", "dura_rate_slots", "dura_schedules"), ("", "_rowid_seq")
-    ):
+    for table, suffix in product(schema._ADDED_TABLES, ("", "_rowid_seq")):
         assert rows(path, rights.format(f"{table}{suffix}")) == rows(
             path, rights.format(f"checkpoints{suffix}")
         )
     with closing(DurableEngine(path.replace("dura@", f"worker_{name}@"))) as engine:
         task_id = stalled.throttled(engine)
+        assert len(list(conversations.begin(engine).stream(follow=False))) == 4
     assert (task_id,) in rows(path, "SELECT task_id FROM step_attempts")
 
 

@@ -117,7 +117,52 @@ def test_the_states_that_the_engine_writes_are_legal(store: sqlite3.Connection) 
     assert store.execute("SELECT COUNT(DISTINCT state) FROM tasks").fetchone() == (6,)
 
 
+def message(**changed: str) -> str:
+    """SQL that adds a message to the task that waits."""
+    return _row("dura_messages", {"topic": "'t'", "sent_at": "enqueue_at", "value": "'1'"} | changed)
+
+
+def item(**changed: str) -> str:
+    usual = {
+        "stream": "'s'",
+        "restarts": "0",
+        "step_name": "''",
+        "published_at": "enqueue_at",
+        "value": "'1'",
+    }
+    return _row("dura_items", usual | changed)
+
+
+def _row(table: str, values: dict[str, str]) -> str:
+    values = {"task_id": "task_id", "number": "1"} | values
+    return f"INSERT INTO {table} ({', '.join(values)}) SELECT {', '.join(values.values())} FROM tasks WHERE task_name = 'waiting';"
+
+
+RECEIVED = (
+    "INSERT INTO checkpoints (task_id, checkpoint_name, state, kind, updated_at) "
+    "SELECT task_id, 'r', '1', 'message', enqueue_at FROM tasks WHERE task_name = 'waiting';"
+)
+
 BREACHES = {
+    "no run sleeps although a message of its topic came in time": [
+        f"{message()} UPDATE waits SET event_name = 'dura.message:' || task_id || '/t'; "
+        f"UPDATE runs SET wake_event = 'dura.any' {of('waiting')}",
+    ],
+    "every message and item belongs to a task": [message(task_id="'ghost'"), item(task_id="'ghost'")],
+    "a message is unread, received or set aside": [
+        message(step_name="'r'"),
+        message(read_at="enqueue_at", step_name="'r'", refusal="'no'"),
+    ],
+    "the step that has received a message has it as its outcome": [
+        message(read_at="enqueue_at", step_name="'r'"),
+        RECEIVED + message(read_at="enqueue_at", step_name="'r'", value="'2'"),
+    ],
+    "a step whose outcome is a message has taken exactly one": [
+        RECEIVED + message(),
+        RECEIVED + "".join(message(read_at="enqueue_at", step_name="'r'", number=each) for each in "12"),
+    ],
+    "an item has a value, or withdraws earlier ones": [item(value="NULL"), item(value="NULL", since="1")],
+    "a task knows that it has items": [item()],
     "every task has the state of its latest run": [
         "UPDATE tasks SET state = 'running' WHERE task_name = 'pending'",
         "UPDATE tasks SET last_attempt_run = 'no such run' WHERE task_name = 'pending'",

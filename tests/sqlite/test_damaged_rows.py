@@ -6,6 +6,7 @@ import os
 import shutil
 import threading
 import traceback
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -20,6 +21,7 @@ from engine import test_counts
 from engine.test_counts import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command
+from support import conversations, stalled
 from support.claims import started
 from support.clocks import ManualClock
 from support.counts import Count
@@ -50,6 +52,32 @@ def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) 
                     raise AssertionError(f"{damage} in {table}.{column}") from error
                 count("damaged columns", 1)
             scene.path.unlink()
+
+
+def test_a_damaged_message_or_item_stops_no_other_task(path: Path, clock: ManualClock, count: Count) -> None:
+    with closing(DurableEngine(path, clock=clock, synchronous="NORMAL")) as engine:
+        victim, sound = (conversations.begin(engine).task_id for _ in range(2))
+    clock.advance(3600)
+    # Without a readable `number` of its latest item, a step waits for a repair before it stores its result.
+    own = [
+        each
+        for each in cells(path)
+        if each[0] in ("dura_messages", "dura_items") and each[:2] != ("dura_items", "number")
+    ]
+    for table, column, damage in own[::EVERY]:
+        where = f"{damage} in {table}.{column}"
+        copy = Path(shutil.copy(path, path.with_name(f"{where}.db")))
+        if not spoil(copy, table, column, damage, f"task_id = '{victim}'"):
+            continue
+        with closing(DurableEngine(copy, clock=clock, synchronous="NORMAL")) as engine:
+            told = [breach for finding in engine.check() for breach in finding.breaches]
+            if damage in ("no UTF-8", "a BLOB"):
+                assert any(breach.startswith(f"{table}.{column} ") for breach in told), where
+            app = conversations.application(engine)
+            stalled.work(engine, app)
+            assert engine.get_task(sound).result == ["one", "two", "three"], where
+            assert len(list(app.tasks["chat"].handle(sound).stream())) == 7, where
+        count("damaged columns", 1)
 
 
 def test_a_damaged_store_of_1_3_0_is_upgraded_anyway(path: Path, clock: ManualClock, count: Count) -> None:

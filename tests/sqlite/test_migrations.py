@@ -53,6 +53,7 @@ ADDED = {
         *(("tasks", "meta"), ("checkpoints", "params"), ("waits", "rate")),
         *(("tasks", "debounce_key"), ("tasks", "debounce_until"), ("tasks", "debounce_spawns")),
     ),
+    11: (("tasks", "has_items"),),
 }
 """Columns by the version that has added them."""
 
@@ -123,6 +124,9 @@ def take_back(path: Path, version: int) -> None:
             store.execute("DROP INDEX tasks_debounced")
             store.execute("DROP TABLE dura_rate_slots")
             store.execute("DROP TABLE dura_schedules")
+        if version < 11:
+            store.execute("DROP TABLE dura_messages")
+            store.execute("DROP TABLE dura_items")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")
         if version < 8:

@@ -28,9 +28,10 @@ OWN_ROWS = re.compile(
 given."""
 
 SORTS_ONE_TASK = re.compile(
-    r"(WHERE (task_id|parent_id) = '\w+'.* ORDER BY rowid|ORDER BY one\.key|WHERE t\.task_id = '\w+'\s+ORDER BY r\.attempt)\s*$"
+    r"(WHERE (task_id|parent_id) = '\w+'.* ORDER BY rowid|ORDER BY one\.key|WHERE t\.task_id = '\w+'\s+ORDER BY r\.attempt"
+    r"|dura_items_step WHERE task_id = '\w+'.* AND step_name = .* GROUP BY stream)\s*$"
 )
-"""Statements that return all outcomes, runs or children of one task, in their order."""
+"""Statements that return all outcomes, runs or children of one task in their order, or the streams of one step."""
 
 
 def costs(statement: str, step: str) -> bool:
@@ -95,6 +96,10 @@ def test_ranges_of_the_claim_use_the_index_that_was_made_for_them(path: Path, cl
         ("events_emitted", "emitted_at<?"),
         ("waits_event_name", "event_name=? AND rowid>?"),
         ("waits_step", "task_id=?"),
+        ("dura_messages_unread", "task_id=? AND topic=?"),
+        ("dura_messages_key", "task_id=? AND key=?"),
+        ("dura_messages_step", "task_id=? AND step_name=?"),
+        ("dura_items_step", "task_id=? AND restarts=? AND step_name=?"),
     ):
         assert re.search(rf"SEARCH \w+ USING (COVERING )?INDEX {index} \({re.escape(bound)}\)", plans), index
 

@@ -8,13 +8,24 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from dura import DurableEngine, EngineError, RetryStrategy
+from dura import ClaimedTask, DurableEngine, EngineError, RetryStrategy
 from dura.ids import new_id
+from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import holders, notices, transitions
-from dura.store.lifecycle.outcomes import Stored, of_group
+from dura.store.lifecycle import holders, mailbox, notices, transitions
+from dura.store.lifecycle.outcomes import CANCELLED, Stored, of_group
 from dura.store.lifecycle.spawn import NewTask
-from dura.store.operations import attempts, children, definitions, events, history, operators, rates
+from dura.store.operations import (
+    attempts,
+    children,
+    definitions,
+    events,
+    history,
+    messages,
+    operators,
+    rates,
+    streams,
+)
 from dura.store.operations.checkpoints import Holder, Result, keep_all
 from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.passing import Search
@@ -147,6 +158,7 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     _steps(engine)
     _passing(engine)
     _pacing(engine, clock)
+    _messages_and_streams(engine)
     clock.advance(10**7)
     batches: list[int] = []
     engine.cleanup(progress=batches.append, stopped=lambda: len(batches) > 1)
@@ -193,6 +205,47 @@ def _pacing(engine: DurableEngine, clock: ManualClock) -> None:
     engine.claim_task(worker_id="w", queue="burst")
     write(lambda tx: debounced(tx, "comes too late"))
     engine.fail_run(run_id=first.run_id, claim_token=first.token, reason={})
+
+
+def _messages_and_streams(engine: DurableEngine) -> None:
+    task_id = engine.spawn_task(name="chat", params=None, queue="chat").task_id
+    successor = engine.spawn_task(name="chat", params=None, queue="unserved").task_id
+    task = engine.claim_task(worker_id="w", queue="chat")
+    assert task is not None
+    engine.database.write(lambda tx: converse(tx, task, successor))
+    engine.cancel_task(task_id)
+    engine.requeue_task(task_id, keep_checkpoints=False)
+    for each in (task_id, successor):
+        engine.cancel_task(each)
+
+
+def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -> None:
+    """The statements about the messages and items of a running task. With a `successor`, also those about all of them."""
+    task_id, holder = task.task_id, Holder(task.run_id, task.claim_token or 0, False)
+    wait = events.Wait(
+        run_id=task.run_id, token=task.claim_token, task_id=task_id, step="next", event=message_event(task_id, "t"),
+        timeout_seconds=None, lease_seconds=None,
+    )  # fmt: skip
+    for key in ("a", "b", None):
+        messages.send(tx, messages.NewMessage(task_id, "t", "1", key))
+    events.wait_for_any(tx, [wait])
+    messages.set_aside(tx, wait, "no")
+    events.wait_for_any(tx, [wait])
+    history.append(tx, task_id, holder, [history.Entry("next", CANCELLED)])
+    events.wait_for_any(tx, [wait])
+    items = [streams.NewItem("s", "answer", None, "1"), streams.NewItem("s", streams.BETWEEN_STEPS, 1, "1")]
+    streams.append_all(tx, [streams.Appending([streams.Batch(holder, items, is_needed=False)], {})])
+    streams.has_published(tx.connection, task_id, "answer")
+    streams.published_between_steps(tx.connection, task_id)
+    streams.withdraw(tx, task_id, "answer")
+    streams.read_page(tx.connection, task_id, "s", 0)
+    streams.last_numbers(tx.connection, [task_id])
+    if successor is not None:
+        overflowing = streams.Batch(holder, items, is_needed=True, after=2 * streams.KEPT_ITEMS - 1)
+        streams.append_all(tx, [streams.Appending([overflowing], {})])
+        history.read_history(tx.connection, task_id, task.run_id)
+        mailbox.hand_over(tx, task_id, successor)
+        mailbox.forget_steps(tx, task_id)
 
 
 def _steps(engine: DurableEngine) -> None:

@@ -124,6 +124,8 @@ TABLES = (
     "step_attempts",
     "dura_rate_slots",
     "dura_schedules",
+    "dura_messages",
+    "dura_items",
 )
 
 

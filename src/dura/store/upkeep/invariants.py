@@ -16,10 +16,12 @@ from dura.reserved import (
     CHILDREN_ENDED,
     ENDED,
     LIMIT_STEP,
+    MESSAGE_EVENT,
     POLL_EVENT,
     RATE_EVENT,
     StateNamespace,
 )
+from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.counts import wrong
 from dura.store.core.damage import Stream, any_text, damaged
@@ -121,6 +123,34 @@ _EXCEPTIONS: Final = {
         SELECT min(task_id) FROM tasks WHERE debounce_key IS NOT NULL GROUP BY debounce_key, task_name HAVING count(*) > 1""",
     "a schedule is in the code or was added, not both": f"""
         SELECT name FROM dura_schedules WHERE name IN (SELECT key FROM state WHERE namespace = '{StateNamespace.SCHEDULES}')""",  # noqa: S608 - constants
+    "no run sleeps although a message of its topic came in time": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        WHERE w.event_name LIKE '{MESSAGE_EVENT}%' AND w.unreached IS NULL AND (
+            SELECT 1 FROM dura_messages m WHERE m.task_id = w.task_id AND m.read_at IS NULL
+            AND w.event_name = '{MESSAGE_EVENT}' || m.task_id || '/' || m.topic
+            AND (w.timeout_at IS NULL OR m.sent_at <= w.timeout_at) LIMIT 1) IS NOT NULL""",  # noqa: S608 - constants
+    "every message and item belongs to a task": f"""
+        SELECT task_id FROM (SELECT task_id FROM dura_messages UNION SELECT task_id FROM dura_items) owners
+        WHERE (SELECT 1 FROM tasks t WHERE t.task_id = owners.task_id) IS NULL
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "a message is unread, received or set aside": """
+        SELECT task_id || '/' || number FROM dura_messages
+        WHERE (read_at IS NULL AND COALESCE(step_name, refusal) IS NOT NULL) OR (step_name IS NOT NULL AND refusal IS NOT NULL)""",
+    # The subqueries for `tasks` leave out those that cleanup is removing.
+    "the step that has received a message has it as its outcome": f"""
+        SELECT m.task_id || '/' || m.number FROM dura_messages m WHERE m.step_name IS NOT NULL AND (
+            SELECT 1 FROM checkpoints c WHERE c.task_id = m.task_id AND c.checkpoint_name = m.step_name
+            AND c.kind = '{OutcomeKind.MESSAGE}' AND c.state = m.value) IS NULL
+        AND (SELECT 1 FROM tasks t WHERE t.task_id = m.task_id) IS NOT NULL""",  # noqa: S608 - a constant
+    "a step whose outcome is a message has taken exactly one": f"""
+        SELECT c.task_id || '/' || c.checkpoint_name FROM checkpoints c WHERE c.kind = '{OutcomeKind.MESSAGE}'
+        AND (SELECT count(*) FROM dura_messages m WHERE m.task_id = c.task_id AND m.step_name = c.checkpoint_name) != 1
+        AND (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id) IS NOT NULL""",  # noqa: S608 - a constant
+    "an item has a value, or withdraws earlier ones": """
+        SELECT task_id || '/' || number FROM dura_items WHERE (value IS NULL) = (since IS NULL) OR since >= number""",
+    "a task knows that it has items": """
+        SELECT task_id FROM (SELECT DISTINCT task_id FROM dura_items) owners
+        WHERE (SELECT 1 FROM tasks t WHERE t.task_id = owners.task_id AND t.has_items IS NULL) IS NOT NULL""",
     "a task has used no more attempts than it was granted": """
         SELECT task_id FROM tasks WHERE attempts > max_attempts""",
 }
