@@ -11,17 +11,21 @@ from unittest.mock import patch
 
 import dura
 from released import handlers
-from released.world import World, until
+from released.world import HOUR, World, until
 
 
 def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStack) -> None:
     from released.cases import CASES
-    from released.program import act, application, work
+    from released.program import HAS_2_1, act, application, work
 
     app = application(engine, world, CASES)
 
     def spawn(when: str) -> int:
-        chosen = {name: case for name, case in CASES.items() if case.spawned == when}
+        chosen = {
+            name: case
+            for name, case in CASES.items()
+            if case.spawned == when and not (case.before_2_1 and HAS_2_1)
+        }
         for name, case in chosen.items():
             if case.by_name:
                 world.ids[name] = engine.spawn_task(name=name, params={"case": name}).task_id
@@ -46,6 +50,10 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
     world.seconds += 0.5
     act(app, world, CASES, "unseen")
     spawn("last")
+    if HAS_2_1:
+        app.add_schedule(
+            "digest", dura.Every(24 * HOUR), app.tasks["digest"].options(meta={"tenant": "acme"}), "ada"
+        )
 
 
 if __name__ == "__main__":

@@ -13,22 +13,30 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
+import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import Calls, Case
-from released.world import HOUR, MIDNIGHT, VALUE
+from released.program import HAS_2_1, Calls, Case
+from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
 
 
-def case(before: str, after: str, *, only_async: bool = False, **more: Any) -> Callable[[Any], None]:
+def case(
+    before: str, after: str, *, only_async: bool = False, possible: bool = True, **more: Any
+) -> Callable[[Any], None]:
     def add(body: Any) -> None:
         for is_async in (True,) if only_async else (False, True):
             name = "async_" * is_async + body.__name__
-            CASES[name] = Case(body=body, is_async=is_async, before=before, after=after, **more)
+            if possible:
+                CASES[name] = Case(body=body, is_async=is_async, before=before, after=after, **more)
 
     return add
+
+
+case_of_2_1 = partial(case, possible=HAS_2_1)
 
 
 @dataclass
@@ -112,15 +120,22 @@ async def changed_code(c: Calls) -> Any:
     return first
 
 
-@case("a", "b", by_name=True, options={"deadline": 60})
+@case("a", "b", by_name=True, before_2_1=True, options={"deadline": 60})
 async def spawned_by_name_gains_no_deadline(c: Calls) -> None:
     await c.do("a")
     await c.upgrade()
     await c.do("b")
 
 
-@case("", "a", by_name=True, spawned="last", options={"deadline": 60})
+@case("", "a", by_name=True, before_2_1=True, spawned="last", options={"deadline": 60})
 async def spawned_by_name_and_not_begun(c: Calls) -> None:
+    await c.do("a")
+
+
+@case_of_2_1(
+    "", "", by_name=True, spawned="last", state="failed", result="DeadlineExceeded", options={"deadline": 60}
+)
+async def spawned_by_name_gains_its_deadline(c: Calls) -> None:
     await c.do("a")
 
 
@@ -368,3 +383,94 @@ async def undo_of_branches(c: Calls) -> None:
         await c.wait_for_event(f"never {name}")
 
     await asyncio.gather(branch("a"), branch("b"))
+
+
+# --- rates, debouncing, metadata and notices ------------------------------------------------------------------------------
+
+
+@case_of_2_1("a", "b")
+async def rate_of_a_step(c: Calls) -> None:
+    for name in ("a", "b"):
+        await c.do(name, rate=dura.Rate(c.case, 1, per=HOUR))
+
+
+@case_of_2_1("call", "call")
+async def rate_of_a_task(c: Calls) -> None:
+    await c.map("all", c.tasks["rated"], [c.case, c.case])
+
+
+@case_of_2_1("", "third")
+async def debouncing(c: Calls) -> None:
+    first = await c.spawn(c.tasks["debounced"], c.case, "first")
+    await c.spawn(c.tasks["debounced"], c.case, "second")
+    await c.upgrade()
+    await c.spawn(c.tasks["debounced"], c.case, "third")
+    await c.result(first)
+
+
+@case_of_2_1("", "acme acme")
+async def metadata(c: Calls) -> None:
+    await c.result(await c.spawn(c.tasks["tenant"].options(meta={"tenant": "acme"}), c.case, 2))
+
+
+@case_of_2_1("ship notice", "ship-GiveUp", state="failed", result="GiveUp")
+async def noticed(c: Calls) -> None:
+    await c.do("ship", GiveUp("no"))
+
+
+# --- messages and streams -----------------------------------------------------------------------------------------------
+
+
+@case_of_2_1("", "", result=["a", "b"], actions={"early": "send a", "go": "send a b"})
+async def waiting_receive(c: Calls) -> Any:
+    return [await c.receive(name, str) for name in ("first", "second")]
+
+
+@case_of_2_1("", "", result=["a", "x", "b", "c"], actions={"early": "send a b other/x", "go": "send c"})
+async def unread_messages(c: Calls) -> Any:
+    first = await c.receive("first")
+    await c.upgrade()
+    return [
+        first,
+        await c.receive("other", topic="other"),
+        await c.receive("second"),
+        await c.receive("third"),
+    ]
+
+
+@case_of_2_1("", "", result="a", actions={"unseen": "send a"})
+async def message_that_no_worker_saw(c: Calls) -> Any:
+    return await c.receive("first", timeout=60, default="late")
+
+
+@case_of_2_1("", "", result="late", actions={"early": "send nonsense"})
+async def message_set_aside(c: Calls) -> Any:
+    return await c.receive("amount", int, timeout=HOUR, default="late")
+
+
+@case_of_2_1("a", "b c", actions={"early": "send a", "unseen": "send b", "go": "send a c"}, shown="a b c")
+async def conversation_with_restarts(c: Calls) -> Any:
+    c.say([await c.do(await c.receive("next"))])
+    return None if c.round == 3 else await c.restart(c.case, c.round + 1)
+
+
+@case_of_2_1("x", "x", result=["a", "b"], actions={"early": "send a b", "go": "requeue second"})
+async def message_given_back_by_a_requeue(c: Calls) -> Any:
+    received = [await c.receive(name) for name in ("first", "second")]
+    await c.do("x", GiveUp("no"), times=1)
+    return received
+
+
+@case_of_2_1("cut", "cut", spawned="killed", shown="hello a b half whole bye")
+async def half_published_step(c: Calls) -> None:
+    def answer() -> None:
+        c.say(["half"])
+        handle = c.tasks[c.case].handle(c.ctx.task_id)
+        until(lambda: "half" in [item.value for item in handle.stream(follow=False)])
+        c.hang("cut")
+        c.say(["whole"])
+
+    c.say(["hello"])
+    await c.step("finished", c.say, ["a", "b"])
+    await c.step("answer", answer)
+    c.say(["bye"])

@@ -140,8 +140,37 @@ _SCRIPT_F67FF24 = """
     dura upgrade STORE --compact --json
 """
 
-_SCRIPTS = {"11dd368": _SCRIPT_11DD368, "f67ff24": _SCRIPT_F67FF24}
-"""Each is run in order on the store of its release. `@case` is the id of a task, and OTHER a file that does not exist."""
+_SCRIPT_2_1 = f"""
+    dura status STORE --check --json
+    dura task STORE @unread_messages --json
+    dura task STORE @message_set_aside --json
+    dura task STORE @half_published_step --json
+    dura task STORE @rate_of_a_step --json
+    dura task STORE @noticed --json
+    dura tasks STORE --filter meta:tenant=acme --json
+    dura why STORE @waiting_map --json
+    dura why STORE @waiting_receive --json
+    dura why STORE @rate_of_a_task --json
+    dura why STORE @failed --json
+    dura why STORE unknown
+    dura metrics STORE --json
+    dura schedules STORE --like digest --json
+    dura stack STORE @running --wait 0.01s --json
+    dura send STORE @waiting_receive hello --key greeting --json
+    dura send STORE @waiting_receive again --key greeting --json
+    dura send STORE @unread_messages --value 1 --topic other --json
+    dura send STORE @completed hello
+    dura spawn STORE child item=a:b --key new --json
+    dura spawn STORE child item=a:c --key new --json
+    dura spawn STORE child unknown=1
+    dura rerun STORE @noticed round_=2 --json
+    dura acknowledge STORE @async_noticed --json
+    dura acknowledge STORE @completed
+    {_SCRIPT_11DD368.strip()}
+"""
+
+_EARLIER_SCRIPTS = {"11dd368": _SCRIPT_11DD368, "f67ff24": _SCRIPT_F67FF24}
+"""Each script is run in order on the store of its release. `@case` is the id of a task, and OTHER a file that does not exist."""
 
 
 def flags() -> dict[str, list[str]]:
@@ -171,7 +200,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.multiple("dura.clock", datetime=Stopped, time=stopped),
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
     ):
-        for line in map(str.strip, _SCRIPTS[release].strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_1).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

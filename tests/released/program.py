@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+import dura
 from dura import AsyncContext, Context, Dura, DurableEngine, Every, GiveUp, Handle, Limit, Step
 from released.world import HOUR, World, until
+
+HAS_2_1 = hasattr(dura, "Item")
+"""Whether the code that runs has the calls of dura 2.1."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,9 +32,13 @@ class Case:
     spawned: str = "first"
     """`first`; `killed`, if it is running when the release ends; or `last`, if the release never runs it."""
     by_name: bool = False
+    before_2_1: bool = False
+    """Whether only earlier releases leave a task that behaves so."""
     actions: dict[str, str] = field(default_factory=dict)
     """By the name of an event: what an operator does when it is emitted (see `act`)."""
     options: dict[str, Any] = field(default_factory=dict)
+    shown: str = ""
+    """What a reader of its stream shows at the end."""
 
 
 class Calls:
@@ -58,6 +66,10 @@ class Calls:
     def hang(self, name: str) -> None:
         self.effect(name)
         self.world.hang(self.case)
+
+    def say(self, words: Iterable[str]) -> None:
+        for word in words:
+            self.ctx.publish(word)
 
     async def do(self, name: str, error: Exception | None = None, times: int = 100, **options: Any) -> Any:
         """A step with an effect of the same name."""
@@ -117,7 +129,38 @@ def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> 
             options |= {"name": f"{name}_today", "was": name}
         app.task(**options)(awaited if case.is_async else ordinary)
     app.schedule("nightly", Every(24 * HOUR), nightly)
+    if HAS_2_1:
+        _add_tasks_of_2_1(app, world)
     return app
+
+
+def _add_tasks_of_2_1(app: Dura, world: World) -> None:
+    @app.task(rate=dura.Rate("crm:{case}", 1, per=HOUR))
+    def rated(case: str) -> None:
+        world.do(case, "call")
+
+    @app.task(debounce=dura.Debounce("{case}", HOUR, at_most=2 * HOUR))
+    def debounced(case: str, text: str) -> None:
+        world.do(case, text)
+
+    @app.task
+    def tenant(ctx: Context, case: str, generations: int) -> None:
+        ctx.wait_for_event("go")
+        ctx.step("note", world.do, case, ctx.meta["tenant"])
+        if generations > 1:
+            tenant.spawn(case, generations - 1).result()
+
+    @app.on_failure
+    @app.task
+    def tell(ctx: Context, notice: dura.Notice) -> None:
+        if notice.name.endswith("noticed"):
+            ctx.step("begin", world.do, notice.name, "notice")
+            ctx.wait_for_event("go")
+            ctx.step("end", world.do, notice.name, f"{notice.step}-{notice.error}")
+
+    @app.task
+    def digest(ctx: Context, customer: str) -> None:
+        ctx.step("send", world.do, "digest", f"{customer} {ctx.meta['tenant']} {ctx.scheduled_for}")
 
 
 def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
@@ -130,6 +173,10 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
             case ["answer", question]:
                 app.answer(world.ids[name], f"{question} at {event}", question=question, by="ada")
+            case ["send", *texts]:
+                for text in texts:
+                    topic, _, message = text.rpartition("/")
+                    app.tasks[name].handle(world.ids[name]).send(message, topic=topic or "default", key=text)
             case other:
                 assert not other
     app.emit(event, event)

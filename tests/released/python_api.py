@@ -33,6 +33,7 @@ def public_names(tree: Path) -> list[str]:
     for module, imported in re.findall(r"from (dura\S*) import (\w+(?:, \w+)*)", text):
         exported = getattr(import_module(module), "__all__", [])
         names |= {f"{module}:{name}" for name in (*imported.split(", "), *exported)}
+    names |= {f"{module}:{name}" for module, name in re.findall(r"(dura\.contrib\.\w+)\.([A-Z]\w+)", text)}
     documented = {*re.findall(r"[.`]([a-z]\w*)", text), *re.findall(r"\b([a-z]\w*)[(=]", text), *_PROTOCOLS}
     documented -= {"awaited", "endings"}  # The documentation means other things by them.
     return sorted(
@@ -57,7 +58,16 @@ def describe(name: str) -> list[str] | None:
         if issubclass(thing, BaseException):
             facts += [f"is {base.__name__}" for base in thing.__mro__[1:-2]]
         # Programs get these, and never make them.
-        if top in ("AsyncContext", "Context", "Handle", "Outcomes", "Task", "Transaction", "Writer"):
+        if top in (
+            "AsyncContext",
+            "Context",
+            "DuraTask",
+            "Handle",
+            "Outcomes",
+            "Task",
+            "Transaction",
+            "Writer",
+        ):
             return facts
         thing = thing.__init__
     if inspect.isfunction(thing) or inspect.ismethod(thing):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -42,7 +44,14 @@ def assert_kept(before: dict[str, list[str]], now: Any) -> None:
 
 
 def test_names_and_parameters_are_kept(released: Any) -> None:
-    assert_kept(released["names"], python_api.describe)
+    found = {name: python_api.describe(name) for name in released["names"] if "dura.contrib" not in name}
+    # In another process, since dura behaves differently once Django is loaded.
+    if extras := sorted(released["names"].keys() - found.keys()):
+        program = "import json, sys, released.python_api as api; print(json.dumps({n: api.describe(n) for n in sys.argv[1:]}))"
+        found |= json.loads(
+            subprocess.check_output([sys.executable, "-c", program, *extras], cwd=FIXTURES.parent)
+        )
+    assert_kept(released["names"], found.get)
 
 
 def test_a_record_is_made_of_the_fields_that_it_had_in_f67ff24() -> None:

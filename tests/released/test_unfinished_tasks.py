@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from dura import DurableEngine, Finding
+from dura import DurableEngine, Finding, Item
 from released import handlers
 from released.cases import CASES
 from released.dumps import restore
 from released.program import act, application, work
-from released.world import HOUR, VALUE, World
-from support.stores import Address
+from released.world import HOUR, RELEASES, VALUE, World
+from support.claims import claim
+from support.stores import Address, rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -30,51 +31,88 @@ class Finished:
     """Right after the upgrade."""
     early_states: dict[str, str]
     """After half an hour."""
+    shown: dict[str, list[str]]
+    """By a reader that began under the release, and has resumed at the end."""
 
 
+@contextmanager
 def finish(store: str, address: Address) -> Iterator[Finished]:
     restore(store, address)
     world = World.load(store)
     with closing(DurableEngine(address, clock=world.now, synchronous="NORMAL")) as engine:
         findings = engine.check()
-        app = application(engine, world, CASES) if "nightly" in world.ledger else None
+        cases = {name: case for name, case in CASES.items() if name in world.ids}
+        app = application(engine, world, cases) if "nightly" in world.ledger else None
+        seen: dict[str, list[Item[Any]]] = {name: [] for name, case in cases.items() if case.shown}
+
+        def read_streams() -> None:
+            for name, items in seen.items():
+                assert app is not None
+                handle = app.tasks[name].handle(world.ids[name])
+                for item in handle.stream(after=items[-1].number if items else 0, follow=False):
+                    items[:] = [each for each in items if not item.withdraws(each)] + [item] * (
+                        not item.reset
+                    )
+
+        def schedules_have_run() -> bool:
+            is_added = app is not None and app.added_schedule("digest") is not None
+            return len(world.ledger["nightly"]) > 2 and ("digest" in world.ledger or not is_added)
 
         def work_at(*minutes: int) -> None:
             for minute in minutes:
                 world.seconds = minute * 60
                 handlers.work(engine, world)
                 if app:
-                    work(app, lambda: world.seconds < 24 * HOUR or len(world.ledger["nightly"]) > 2)
+                    work(app, lambda: world.seconds < 24 * HOUR or schedules_have_run())
 
+        read_streams()
         work_at(5)
         engine.emit_event(event_name="proceed", payload=VALUE)
         for case in ("failed", "cancelled"):
             engine.requeue_task(world.ids[case])
         if app:
-            act(app, world, CASES, "go")
+            act(app, world, cases, "go")
         work_at(5, 10, 20, 30)
         early_states = {case: engine.get_task(task_id).state for case, task_id in world.ids.items()}
         work_at(61, 70, 140, 24 * 60)
-        yield Finished(engine, World.load(store), world, findings, early_states)
+        read_streams()
+        shown = {name: [item.value for item in items] for name, items in seen.items()}
+        yield Finished(engine, World.load(store), world, findings, early_states, shown)
+
+
+def store_of(release: str, server: LocalServer | None) -> str:
+    return f"store-{release}" if server is None else f"store-{release}-postgres"
 
 
 @pytest.fixture(scope="module")
-def of_f67ff24(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Finished]:
-    yield from finish("store-f67ff24", tmp_path_factory.mktemp("released") / "store.db")
+def of(
+    tmp_path_factory: pytest.TempPathFactory, server: LocalServer | None
+) -> Iterator[Callable[[str], Finished]]:
+    """The store of a release, which is finished when a test first asks for it."""
+    tried: dict[str, Finished | None] = {}
+
+    def of(release: str) -> Finished:
+        if release not in tried:
+            tried[release] = None
+            address = (
+                tmp_path_factory.mktemp("released") / "store.db" if server is None else server.new_address()
+            )
+            tried[release] = stack.enter_context(finish(store_of(release, server), address))
+        return tried[release] or pytest.fail("the store could not be finished; the first failure says why")
+
+    with ExitStack() as stack:
+        yield of
 
 
-@pytest.fixture(scope="module")
-def of_11dd368(tmp_path_factory: pytest.TempPathFactory, server: LocalServer | None) -> Iterator[Finished]:
-    if server is None:
-        yield from finish("store-11dd368", tmp_path_factory.mktemp("released") / "store.db")
-    else:
-        yield from finish("store-11dd368-postgres", server.new_address())
+@pytest.fixture(params=[pytest.param("f67ff24", marks=pytest.mark.sqlite), *RELEASES])
+def finished(request: pytest.FixtureRequest, of: Callable[[str], Finished]) -> Finished:
+    return of(request.param)
 
 
-@pytest.fixture(params=[pytest.param("f67ff24", marks=pytest.mark.sqlite), "11dd368"])
-def finished(request: pytest.FixtureRequest, server: LocalServer | None) -> Finished:
-    found: Finished = request.getfixturevalue(f"of_{request.param}")
-    return found
+def recorded(names: Iterable[str]) -> list[tuple[str, str]]:
+    """Each release with those of these cases that it could run."""
+    stores = {release: World.load(f"store-{release}").ids for release in RELEASES}
+    return [(release, name) for release, ids in stores.items() for name in names if name in ids]
 
 
 def test_store_is_sound_after_the_upgrade_and_when_all_tasks_have_ended(finished: Finished) -> None:
@@ -101,25 +139,64 @@ def test_keys_events_and_state_are_kept(finished: Finished) -> None:
     assert engine.get_state(namespace="shop", key="stock") == VALUE
 
 
-@pytest.mark.parametrize("name", CASES)
-def test_task_ends_as_if_there_had_been_no_upgrade(of_11dd368: Finished, name: str) -> None:
-    case, task = CASES[name], of_11dd368.engine.get_task(of_11dd368.world.ids[name])
-    before = of_11dd368.recorded.ledger.get(name, [])
-    after = of_11dd368.world.ledger.get(name, [])[len(before) :]
+@pytest.mark.parametrize(("release", "name"), recorded(CASES))
+def test_task_ends_as_if_there_had_been_no_upgrade(
+    of: Callable[[str], Finished], release: str, name: str
+) -> None:
+    finished = of(release)
+    case, task = CASES[name], finished.engine.get_task(finished.world.ids[name])
+    before = finished.recorded.ledger.get(name, [])
+    after = finished.world.ledger.get(name, [])[len(before) :]
     arranged = list if case.in_order else sorted
 
     assert arranged(before) == arranged(case.before.split())
     assert arranged(after) == arranged(case.after.split()), task
     assert task.state == case.state, task
     assert (task.failure_reason["type"] if task.state == "failed" else task.result) == case.result, task
+    assert finished.shown.get(name, []) == case.shown.split()
 
 
-@pytest.mark.parametrize("name", ["sleeping", "retry_after", "polling", "deadline"])
-def test_task_keeps_its_due_time(of_11dd368: Finished, name: str) -> None:
-    assert of_11dd368.early_states[name] == of_11dd368.early_states[f"async_{name}"] == "sleeping"
+@pytest.mark.parametrize(
+    ("release", "name"),
+    recorded(
+        [
+            "sleeping",
+            "retry_after",
+            "polling",
+            "deadline",
+            "rate_of_a_step",
+            "rate_of_a_task",
+            "debouncing",
+            "message_set_aside",
+        ]
+    ),
+)
+def test_task_keeps_its_due_time(of: Callable[[str], Finished], release: str, name: str) -> None:
+    states = of(release).early_states
+    assert states[name] == states[f"async_{name}"] == "sleeping"
 
 
-def test_schedule_goes_on_and_its_tasks_know_their_times(of_11dd368: Finished) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_schedules_go_on_and_their_tasks_know_their_times(
+    of: Callable[[str], Finished], release: str
+) -> None:
+    finished = of(release)
     expected = [f"{step} 2026-03-0{day} 00:00:00+00:00" for day in (1, 2) for step in ("begin", "end")]
-    assert of_11dd368.recorded.ledger["nightly"] == expected[:1]
-    assert of_11dd368.world.ledger["nightly"] == expected
+    assert finished.recorded.ledger["nightly"] == expected[:1]
+    assert finished.world.ledger["nightly"] == expected
+    if release != "11dd368":
+        assert finished.world.ledger["digest"] == ["ada acme 2026-03-02 00:00:00+00:00"]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_stored_notice_rule_holds_before_any_pool_has_started(
+    path: Address, server: LocalServer | None, release: str
+) -> None:
+    restore(store_of(release, server), path)
+    with closing(DurableEngine(path, clock=World.load(store_of(release, server)).now)) as engine:
+        task_id = engine.spawn_task(name="noticed", params=None, queue="bare").task_id
+        engine.fail_run(
+            run_id=claim(engine, queue="bare").run_id, reason={"type": "OSError"}, retryable=False
+        )
+    told = rows(path, "SELECT task_name FROM tasks WHERE meta LIKE ?", f"%{task_id}%")
+    assert told == ([] if release == "11dd368" else [("tell",)])

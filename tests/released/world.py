@@ -12,6 +12,9 @@ from typing import Any
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
+RELEASES = ("11dd368",)
+"""The commits whose stores have the tasks of cases.py, on both databases."""
+
 HOUR = 3600
 MIDNIGHT = datetime(2026, 3, 1, tzinfo=UTC)
 VALUE = {"name": "Zoë 🚲", "number": 2**62, "items": [0.5, None, False]}
