@@ -34,6 +34,7 @@ SCENES = {
     "many": ["space", "space", "R"],
     "approvals": ["escape", "u", "8"],
     "answer": ["j", "enter"],
+    "conversation": ["escape", "colon", *"assistant", "enter", "m", *"It arrived broken.", "enter"],
     "workers": ["escape", "9"],
     "queues": ["0"],
     "schedules": ["h"],

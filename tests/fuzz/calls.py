@@ -130,6 +130,8 @@ def plausible(name: str, facts: Facts) -> Values:
         "idempotency_key": st.none() | st.sampled_from(["ord_1", "new"]),
         "retry": st.none() | st.just(dura.RetryStrategy(kind="fixed", base_seconds=5)),
         "answer": JSON,
+        "message": JSON,
+        "topic": names,
         "step": st.none() | st.sampled_from(facts.steps),
         "seen_event": st.none() | st.sampled_from(facts.events),
         "undo": st.booleans(),

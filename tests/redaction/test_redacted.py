@@ -136,7 +136,7 @@ NAMES = {
     "task_name", "truncated", "wake_event", "worker_id", "by", "field", "values", "retry", "ending", "form", "to", "unreached",
     "paused_by", "moved", "holders", "in_use", "taken_over_by", "kind", "parent_id", "app", "cron", "tz", "missed", "host", "version",
     "needs", "unknown", "description", "error_type", "subject", "pool_id", "worker_ids", "queues", "task_names", "async_names",
-    "schedules", "function", "notice_of",
+    "schedules", "function", "notice_of", "topic", "stream", "sent_by",
 }  # fmt: skip
 """Fields that hold ids, names, or words of the engine's own."""
 
@@ -170,6 +170,8 @@ def parts_of(hint: Any) -> set[Any]:
 def test_every_field_that_can_hold_text_is_decided_upon(kind: type) -> None:
     hints = typing.get_type_hints(kind)
     texts = {name for name, hint in hints.items() if parts_of(hint) & {str, Any}}
+    if kind is dura.records.Passage:
+        texts.remove("text")  # Its conversation hides it, together with the passages before it.
     undecided = texts - NAMES - set(_VALUES.get(kind, ()))
     assert undecided == set(), f"{kind.__name__}: can these hold a secret? See dura/records/redacted.py"
 

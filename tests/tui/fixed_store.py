@@ -23,6 +23,7 @@ from dura.redaction import BUILT_IN
 from dura.store.lifecycle.transitions import note_progress
 from dura.store.operations import pools
 from support import stalled
+from support.chats import chatted
 from support.claims import claim
 from support.clocks import ManualClock
 from support.scheduling import scheduled
@@ -274,9 +275,15 @@ def _hold_up(night: _Night) -> None:
 
 
 def make(
-    path: Path, *, asks: bool = False, schedules: bool = False, stalls: bool = False, holds: bool = False
+    path: Path,
+    *,
+    asks: bool = False,
+    schedules: bool = False,
+    stalls: bool = False,
+    holds: bool = False,
+    chats: bool = False,
 ) -> None:
-    """Make the store; one in which tasks ask people, are stalled or held up, or that has schedules, only for the pictures of that."""
+    """Make the store; one in which tasks ask people, chat, are stalled or held up, or that has schedules, only for the pictures of that."""
     clock = ManualClock()
     clock.moment = NOW - timedelta(hours=1)
     with _same_every_time(clock):
@@ -286,6 +293,9 @@ def make(
             _ask(night)
         if holds:
             _hold_up(night)
+        if chats:
+            clock.moment = NOW - timedelta(seconds=40)
+            chatted(engine, clock.advance)
         if schedules:
             scheduled(engine)
             engine.run_schedule("nightly")

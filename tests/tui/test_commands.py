@@ -105,6 +105,8 @@ ORDERS: dict[str, Make] = {
     "extend": lambda path: ActionRequest(
         action="extend", target=target(path, "running", "nightly"), until=system_clock() + timedelta(days=2)
     ),
+    "send": lambda path: ActionRequest(action="send", target=target(path, "running", "nightly"), value="-it's \"so\"", topic="chat"),
+    "send a value": lambda path: ActionRequest(action="send", target=target(path, "running", "nightly"), value={"n": [1, None]}),
     "requeue": lambda path: ActionRequest(action="requeue", target=target(path, "failed", "*")),
     "requeue from a step": lambda path: ActionRequest(action="requeue", target=target(path, "failed", "*"), from_step="parse"),
     "requeue from scratch": lambda path: ActionRequest(action="requeue", target=target(path, "failed", "*"), keep_checkpoints=False),
@@ -145,7 +147,7 @@ def test_the_command_of_an_action_leaves_what_the_action_leaves(
     assert alike(ours, before) == alike(theirs, before)
     reasons = [entry["reason"] for entry in entries(ours) if entry["actor"] == present_actor()]
     assert reasons == [request.reason] * done
-    seen = name not in ("emit another", "cleanup")
+    seen = name not in ("emit another", "cleanup", "send", "send a value")
     assert done is not (stale and seen), "what has moved on is refused"
 
 

@@ -116,9 +116,28 @@ def test_an_import_reports_progress_and_logs(monitor: Monitor) -> None:
     wait_until(says_something)
 
 
+def test_the_assistant_streams_its_answers_and_asks_before_it_pays(
+    monitor: Monitor, operator: DurableEngine
+) -> None:
+    def says(task_id: str, words: str) -> bool:
+        detail = monitor.snapshot(Want(task_id=task_id)).task
+        assert detail is not None
+        assert detail.conversation is not None
+        return any(words in (passage.text or "") for passage in detail.conversation.passages)
+
+    [question] = [each for each in operator.open_questions() if "refund" in each.step]
+    assert says(question.task_id, "I can pay ord_1012 back")
+    operator.answer_question(task_id=question.task_id, answer=True)
+    operator.send_message(task_id=question.task_id, message="Thanks!")
+    wait_until(lambda: says(question.task_id, "You are welcome"))
+    assert says(question.task_id, "Done: 49 EUR")
+
+
 def test_questions_have_a_form_of_each_kind_and_are_answered(operator: DurableEngine) -> None:
     answers = {"approval": False, "supplier": "Atelier 9", "delivery": {"day": "Monday", "floor": 4}}
-    asked = {question.step: question for question in operator.open_questions()}
+    asked = {
+        question.step: question for question in operator.open_questions() if "refund" not in question.step
+    }
     assert asked.keys() == answers.keys()
     for step, question in asked.items():
         operator.answer_question(task_id=question.task_id, answer=answers[step], actor="test")

@@ -105,7 +105,9 @@ POOLS: Final = (
     Scene("start-task", "escape o"),
     Scene("start-task-form", "p r i enter"),
 )
+CHATS: Final = (Scene("conversation", "4", "chat", "enter", wide=True), Scene("send", "m H i"))
 _TOURS: Final = {
+    "chats": CHATS,
     "pools": POOLS,
     "steps": STEPS,
     "views": VIEWS,
@@ -221,6 +223,8 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("questions", (200, 50), THEMES[:1]),
         ("steps", (80, 24), THEMES[:1]),
         ("steps", (200, 50), THEMES[:1]),
+        ("chats", (80, 24), THEMES[:1]),
+        ("chats", (200, 50), THEMES[:1]),
         ("pools", (80, 24), THEMES[:1]),
         ("schedules", (80, 24), THEMES[:1]),
         ("schedules", (200, 50), THEMES[:1]),
@@ -236,6 +240,7 @@ async def test_every_view_and_dialog_looks_as_it_did(
         schedules=tour == "schedules",
         stalls=tour == "steps",
         holds=tour == "pools",
+        chats=tour == "chats",
     )
     walks = {theme: await walk(path, _TOURS[tour], theme, size) for theme in themes}
     pictures = {

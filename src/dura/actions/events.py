@@ -1,4 +1,4 @@
-"""Actions that wake waiting tasks: emitting an event, and answering a question."""
+"""Actions that wake waiting tasks: emitting an event, answering a question, and sending a message."""
 
 from __future__ import annotations
 
@@ -59,3 +59,31 @@ class Answer(Request):
             seen_event=self.seen_event,
         )
         return Outcome(f"answered {self.target.title}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Send(Request):
+    """Send a message to the target's task."""
+
+    name = "send"
+
+    message: Any
+    topic: str = "default"
+    key: str | None = None
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """A message whose key the task has had is skipped."""
+        target = self.target
+        sent = engine.send_message(
+            task_id=target.task_id or "",
+            message=self.message,
+            topic=self.topic,
+            key=self.key,
+            actor=person(actor),
+            reason=reason,
+        )
+        if not sent.first:
+            text = f"{target.title} has this key already, in message {sent.number}: nothing was sent"
+            return Outcome(text, Status.SKIPPED, sent=sent)
+        topic = "" if sent.topic == "default" else f", on topic {sent.topic}"
+        return Outcome(f"sent message {sent.number} to {target.title}{topic}", sent=sent)

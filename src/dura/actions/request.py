@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, ClassVar
 
 from dura.errors import ActionRefused, EngineError
-from dura.records import BulkAction, Emitted, TaskRef, UndoStatus
+from dura.records import BulkAction, Emitted, SentMessage, TaskRef, UndoStatus
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
@@ -80,6 +80,7 @@ class Outcome:
     spawned: tuple[TaskRef, ...] = ()
     """The tasks of a spawn, including those that had their keys already."""
     emitted: Emitted | None = None
+    sent: SentMessage | None = None
     lease_ends_at: datetime | None = None
     asked_at: datetime | None = None
     """When a stack was requested."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dura.engine.maintenance import MaintenanceCalls
+from dura.engine.messages import MessageCalls
 from dura.engine.operators import OperatorCalls
 from dura.engine.scheduling import SchedulingCalls
 from dura.engine.state import StateCalls
@@ -35,7 +36,9 @@ __all__ = [
 ]
 
 
-class DurableEngine(TaskCalls, StepCalls, OperatorCalls, SchedulingCalls, StateCalls, MaintenanceCalls):
+class DurableEngine(
+    TaskCalls, StepCalls, OperatorCalls, MessageCalls, SchedulingCalls, StateCalls, MaintenanceCalls
+):
     """A store, open for work. Any number of threads may share one engine, and any number of processes one file.
 
     Every call that changes something is one transaction, and returns only once it is committed. Calls raise EngineError

@@ -12,7 +12,7 @@ from itertools import groupby
 from typing import Final
 
 from dura.display import of_limit, printable
-from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, is_limit, is_rate
+from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, is_limit, is_rate, topic_of
 from dura.records import Lease, TaskRow
 from dura.states import SleepCause, State
 
@@ -79,6 +79,8 @@ def cause(name: str | None, event: str | None = None, *, debounced: bool = False
         return cell(f"{LIMITED} limit", "magenta")
     if is_rate(event):
         return cell(f"{LIMITED} rate", "magenta")
+    if topic_of(event) is not None:
+        return cell(f"{CAUSE_GLYPHS[SleepCause.EVENT]} message", "magenta")
     if debounced:
         return cell(f"{CAUSE_GLYPHS[SleepCause.DELAY]} debounce", "magenta")
     if name is None:

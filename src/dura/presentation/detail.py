@@ -32,6 +32,7 @@ from dura.presentation.text import (
     json_line,
     stored_size,
     took,
+    topic_of,
     undoing,
     unfit,
     what_remains,
@@ -102,6 +103,9 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
     if task.remaining is not None:
         until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
         return (("waits for ", FAINT), (what_remains(task.remaining), "cyan"), *until)
+    if task.wake_event and topic_of(task.wake_event) is not None:
+        until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
+        return (("waits for ", FAINT), (awaited(task.wake_event), "cyan"), *until)
     if is_poll(task.wake_event):
         return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
     if task.state == State.SLEEPING:
@@ -157,6 +161,10 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
         # From the first attempt to the last, a task may have lain for a week before somebody requeued it.
         what = "took" if last.attempt == 1 else "last attempt took"
         pieces += [(f"   {what} ", FAINT), (duration((task.ended_at - last.started_at).total_seconds()), "")]
+    if detail.conversation and (unread := detail.conversation.unread):
+        pieces += [
+            (f"   {plural(unread, 'message')} {'never read' if task.ended_at else 'unread'}", "yellow")
+        ]
     if task.idempotency_key:
         pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
     if task.debounce is not None:

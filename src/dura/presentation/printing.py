@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
@@ -35,6 +36,15 @@ def to_text(pieces: Cell) -> Text:
 def lines(cells: Sequence[Cell]) -> Text:
     """One cell per line."""
     return Text("\n").join(map(to_text, cells))
+
+
+def end_of_line(text: str) -> str:
+    """As much of the end of a text as fits into one line of the terminal."""
+    room = Console(stderr=True).width - 1
+    text = text[-room:]
+    while cell_len(text) > room:
+        text = text[1:]
+    return text
 
 
 class Page:

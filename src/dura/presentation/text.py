@@ -36,6 +36,7 @@ _AWAITED: Final = {
     WaitKind.CHILDREN: "the children of {}",
     WaitKind.LIMIT: "a slot of {}",
     WaitKind.RATE: "its turn under {}",
+    WaitKind.MESSAGE: "a message on {}",
     WaitKind.SEVERAL: "several things",
 }
 
@@ -182,6 +183,8 @@ def awaited(event: str, question: Question | None = None, remaining: Remaining |
     if remaining is not None:
         return what_remains(remaining)
     kind, subject = wait_target(event)
+    if topic_of(event) == "default":
+        return "a message"
     return printable(_AWAITED[kind].format(short_id(subject) if kind is WaitKind.TASK else subject))
 
 
@@ -198,6 +201,12 @@ def is_limit(event: str | None) -> bool:
 def is_rate(event: str | None) -> bool:
     """Whether a run that sleeps on this event waits for its turn under a rate limit."""
     return event is not None and wait_target(event).kind is WaitKind.RATE
+
+
+def topic_of(event: str | None) -> str | None:
+    """The topic, if a step that waits for this event receives a message."""
+    kind, subject = wait_target(event or "")
+    return subject if kind is WaitKind.MESSAGE else None
 
 
 def is_timer(event: str) -> bool:

@@ -20,7 +20,7 @@ _MOST_LINKS: Final = 8
 _LONGEST_NOTE: Final = 120
 
 _MOVING: Final = frozenset(
-    {Cause.RUNNING, Cause.READY, Cause.TIMER, Cause.RETRY, Cause.EVENT, Cause.QUESTION}
+    {Cause.RUNNING, Cause.READY, Cause.TIMER, Cause.RETRY, Cause.EVENT, Cause.QUESTION, Cause.MESSAGE}
 )
 
 _ADVICE: Final = {
@@ -35,6 +35,7 @@ _ADVICE: Final = {
     Cause.CANNOT_RUN: "start a worker with code that fits, or cancel the tasks",
     Cause.PAUSED: "resume the queue",
     Cause.QUESTION: "answer the question",
+    Cause.MESSAGE: "send it one, with `dura send` or from the monitor",
     Cause.EVENT: "emit the event",
     Cause.DEBOUNCE: "wake the task to start it now",
 }
@@ -126,6 +127,9 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             return cell(f"{what} in {left or '0s'}{f', after {note}' if note else ''}")
         case Cause.EVENT:
             return (("waits for event ", ""), (subject, "cyan"), (at_most, ""))
+        case Cause.MESSAGE:
+            topic = "" if reason.subject == "default" else f" on {subject}"
+            return (("waits for ", ""), (f"a message{topic}", "cyan"), (at_most, ""))
         case Cause.QUESTION:
             return ((f"has waited{since} for an answer to ", ""), (f"“{note}”", "cyan"), (at_most, ""))
         case Cause.PAUSED:

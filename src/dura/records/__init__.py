@@ -13,6 +13,7 @@ from dura.records.calls import (
     maker,
 )
 from dura.records.choices import KnownWords, Removable, StepCount
+from dura.records.conversation import Conversation, MessageRow, MessageState, Passage, SentMessage
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
 from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
@@ -88,6 +89,7 @@ __all__ = [
     "CheckpointRow",
     "ClaimedTask",
     "Condition",
+    "Conversation",
     "CountRow",
     "Debouncing",
     "DeferredTasks",
@@ -109,9 +111,12 @@ __all__ = [
     "Lease",
     "Loss",
     "LostRun",
+    "MessageRow",
+    "MessageState",
     "NamespaceRow",
     "OpenFailures",
     "OpenQuestion",
+    "Passage",
     "PausedQueue",
     "PayloadTemplate",
     "PoolRow",
@@ -128,6 +133,7 @@ __all__ = [
     "ScheduleRow",
     "ScheduledTask",
     "SeenTask",
+    "SentMessage",
     "Sleeper",
     "Snapshot",
     "StackFrame",

@@ -37,6 +37,7 @@ class Cause(StrEnum):
     RETRY = "retry"
     EVENT = "event"
     QUESTION = "question"
+    MESSAGE = "message"
     UNKNOWN = "unknown"
 
     # These need an operator, unless another worker takes over.
@@ -61,7 +62,7 @@ class Reason:
     name: str
     queue: str
     subject: str = ""
-    """The key, event, step, worker or operator that the cause is about."""
+    """The key, event, topic, step, worker or operator that the cause is about."""
     note: str = ""
     """The text of a question, the error before a retry, or why no worker can run the task."""
     since: datetime | None = None

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 import operator
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
 from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 from dura.records.calls import FailureInfo
+from dura.records.conversation import Conversation, MessageRow, Passage, shared_length
 from dura.records.numbers import FailureGroup
 from dura.records.pools import RegisteredTask, StackFrame
 from dura.records.progress import Progress
@@ -68,7 +70,7 @@ _WRAPPED: Final[dict[str | None, str]] = {OutcomeKind.ANSWER: "answer", OutcomeK
 
 def _outcome(rules: Redaction, step: CheckpointRow, value: str) -> str:
     """Hide secrets in an outcome. The step's name stands for the application's value, also inside the engine's own object."""
-    names = (step.name,)
+    names = (step.name, step.topic or "")
     hidden = rules.json(value, names, bare=True)
     if (key := _WRAPPED.get(step.kind)) is None:
         return hidden
@@ -79,6 +81,47 @@ def _outcome(rules: Redaction, step: CheckpointRow, value: str) -> str:
         return rules.json(value, names)
     after = rules.json(before, names, bare=True)
     return hidden if after == before else json.dumps(whole | {key: json.loads(after)})
+
+
+def _message(rules: Redaction, message: MessageRow, value: str) -> str:
+    return rules.json(value, (message.topic, message.step_name or ""), bare=True)
+
+
+def _refusal(rules: Redaction, message: MessageRow, why: str) -> str:
+    """It may quote any part of the message, without that part's name."""
+    is_harmless = _message(rules, message, message.value) is message.value
+    return rules.text(why) if is_harmless else f"it does not fit: {MARK}"
+
+
+_UNDECIDED: Final = re.compile(rf"(://[^\s/:@]*:|\b(?i:bearer|basic)\s+)(?!{re.escape(MARK)})[^\s@]+\Z")
+"""The end of a text that only the next tokens can show to be a secret."""
+
+_WITHOUT_NAME: Final = re.compile(r"(?s:(?:(?!-----BEGIN).)*?-----END)|.{0,1000}[!-~]*")
+"""The beginning of a text that was cut: it could be the rest of a private key, or of a secret whose name is missing."""
+
+_CONTEXT: Final = 4_000
+"""How many characters before a passage are searched for the beginning of a secret."""
+
+
+def _passages(rules: Redaction, _: Any, passages: tuple[Passage, ...]) -> tuple[Passage, ...]:
+    """Hide secrets in the text of each stream, also those that begin in an earlier passage."""
+    found: list[Passage] = []
+    earlier: dict[str, str] = {}
+    for passage in passages:
+        text = passage.text
+        if text is not None:
+            before = earlier.get(passage.stream, "")
+            joined = before + text
+            earlier[passage.stream] = joined[-_CONTEXT:] if "-----BEGIN" in joined else joined[-200:]
+            if (hidden := rules.text(joined)) is not joined:
+                text = hidden[shared_length(hidden, rules.text(before)) :]
+            text = rules.text(text)
+            if not passage.finished:
+                text = _UNDECIDED.sub(r"\1", text)
+            if passage.cut:
+                text = _WITHOUT_NAME.sub(MARK, text, count=1)
+        found.append(passage if text == passage.text else replace(passage, text=text))
+    return passages if all(map(operator.is_, found, passages)) else tuple(found)
 
 
 def _state(rules: Redaction, row: StateRow, value: str) -> str:
@@ -125,13 +168,16 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     AttemptRow: {"failure_reason": _json, "unfit": _text, "log": _text},
     AuditRow: {"before": _change, "after": _change, "reason": _text, "value": _audit_entry},
     CheckpointRow: {"value": _outcome},
+    Conversation: {"passages": _passages},
     DeferredTasks: {"unfit": _text},
     Descendant: {"params": _json},
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
     FailureGroup: {"latest_error": _text},
     FailureInfo: {"failure_reason": _decoded, "reason_text": _json, "params": _json},
     Lease: {"params": _json},
+    MessageRow: {"value": _message, "refusal": _refusal},
     OpenFailures: {"latest_error": _text},
+    Passage: {"value": _json},
     PausedQueue: {"reason": _text},
     Reason: {"note": _text},
     RegisteredTask: {"form": lambda rules, _, form: hide_in_form(rules, form), "about": _text},
@@ -168,7 +214,7 @@ def redacted(record: R, rules: Redaction) -> R:
         if (after := redacted(before, rules)) is not before:
             changes[name] = after
     for name, hide in _VALUES.get(record_type, {}).items():
-        before = getattr(found, name)
+        before = changes.get(name, getattr(found, name))
         if before is not None and (after := hide(rules, found, before)) is not before:
             changes[name] = after
     return replace(found, **changes) if changes else record

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
+from dura.records.conversation import Conversation
 from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import PoolRow, StepInProgress
 from dura.records.progress import Progress, Remaining
@@ -287,6 +288,8 @@ class TaskDetail:
     """The id of the task whose failure or question it reports, as a notice or a descendant of one."""
     reported: TaskRow | None = None
     """That task; None if cleanup has removed it."""
+    conversation: Conversation | None = None
+    """None if it has neither messages nor items."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

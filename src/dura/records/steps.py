@@ -44,6 +44,8 @@ class CheckpointRow:
     kind: str | None = None
     """An `OutcomeKind`; None for a plain value. In a file older than version 8, it is derived from the name and the value, and is
     None for spawns."""
+    topic: str | None = None
+    """That of the message, if the step has received one."""
 
     @property
     def timed_out(self) -> bool:

@@ -98,6 +98,31 @@ class _Answer(Action):
         return [request.target.task_id or "", answer], [f"--question={question.event_name}"]
 
 
+class _Send(Action):
+    name = "send"
+    hotkey = "m"
+    label = "send message"
+    help = "Send a message to a task"
+    title = "Send a message"
+    button = "Send"
+    confirms = False
+    allows_many = False
+    states = frozenset(LIVE)
+    needs = "only a task that has not ended reads messages"
+
+    def is_likely(self, target: Target) -> bool:
+        return target.converses
+
+    def prepare(self, request: ActionRequest) -> Request:
+        return events.Send(target=request.target, message=request.value, topic=request.topic)
+
+    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+        names, topic = [request.target.task_id or ""], f"--topic={request.topic}"
+        if isinstance(request.value, str) and request.value:
+            return [*names, request.value], [topic]
+        return names, [f"--value={as_json(request.value)}", topic]
+
+
 class _Extend(Action):
     name = "extend"
     hotkey = "x"
@@ -216,6 +241,8 @@ class _Wake(Action):
             return reason
         if target.sleep_cause == "limit":
             return f"{target.title} waits until a task that shares its limit has ended"
+        if target.sleep_cause == "message":
+            return f"{target.title} waits for a message: send it one instead"
         if target.sleep_cause == "rate":
             return f"{target.title} waits for its turn under a rate limit; dura wake lets it ask again"
         if target.sleep_cause is not None and target.sleep_cause not in WAKEABLE:
@@ -374,6 +401,7 @@ ACTIONS: Final[dict[str, Action]] = {
     for action in (
         _Emit(),
         _Answer(),
+        _Send(),
         _Extend(),
         _Requeue(),
         _Acknowledge(),

@@ -27,6 +27,8 @@ class Target(request.Target):
     sleep_cause: str | None = None
     question: Question | None = None
     """What the task asks people there."""
+    converses: bool = False
+    """Whether the task waits for a message, or has had one."""
     worker_gone: bool = False
     """Whether the process of its worker is known to be gone."""
     acknowledged: bool = False
@@ -113,7 +115,9 @@ class ActionRequest:
     children: bool = True
     """Whether its children are cancelled with it."""
     value: Any = None
-    """The new value of the state key, or the answer."""
+    """The new value of the state key, the answer, or the message."""
+    topic: str = "default"
+    """Of the message."""
     merges: bool = False
     """Whether to keep what others have changed in it since `base`."""
     base: Any = None

@@ -6,6 +6,7 @@ for a task.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Hashable, Iterator
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ from threading import Event
 from time import monotonic
 from typing import Final
 
-from rich.console import Console
+from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
@@ -24,12 +25,13 @@ from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation import cells, pacing
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.conversation import Transcript
 from dura.presentation.detail import summary
 from dura.presentation.journal import added, latest_log, log_lines, progress_line
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.presentation.printing import to_text
 from dura.presentation.steps import failure_of_step, outcome, retry_wait
-from dura.presentation.text import at, awaited, failure, is_rate, took, who_lost, whole_duration
+from dura.presentation.text import at, awaited, failure, is_rate, took, topic_of, who_lost, whole_duration
 from dura.records import AttemptRow, Progress, TaskDetail, Want
 from dura.shown_time import is_local, show_local, time_of_day
 from dura.states import TERMINAL, State
@@ -44,6 +46,10 @@ _STEPS_BEFORE: Final = 12
 """How many past events are printed at the start."""
 _LINES_BEFORE: Final = 10
 """How many lines of the log are printed at the start."""
+_CONVERSATION_BEFORE: Final = 20
+"""How many lines of the conversation are printed at the start."""
+_UNFINISHED_CELLS: Final = 600
+"""How much of a line that is being published is shown above the last line."""
 _RESULT_CELLS: Final = 2_000
 
 
@@ -88,7 +94,7 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
     told: set[Hashable] = set()
     pause = Event()
     live = Live(console=console, auto_refresh=False, transient=True) if console.is_terminal else None
-    shown, logs = "", _Logs(console)
+    shown, logs, transcript = "", _Logs(console), Transcript()
     earlier: Progress | None = None
     with live or nullcontext(), ExitStack() as afterwards:
         show_local(console.is_terminal)
@@ -103,7 +109,7 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
                 if detail is None:
                     console.print(Text(f"task {task_id} is not in the store any more"))
                     return NOT_FOUND
-                _tell(console, list(happenings(detail, now)), told, now)
+                _tell(console, list(happenings(detail, now)), transcript.news(detail, now), told, now)
                 logs.print_new(detail)
                 if detail.task.state in TERMINAL:
                     console.print(to_text(_outcome(detail)), soft_wrap=True)
@@ -112,9 +118,10 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
                 earlier = detail.attempts[-1].progress if detail.attempts and earlier is None else earlier
                 done = progress_line(detail, now, earlier, width=10)
                 line = to_text((*identity, ("   ", ""), *(done or doing)))
-                if live is not None and line.plain != shown:
-                    shown = line.plain
-                    live.update(line, refresh=True)
+                writing = Text("\n".join(map(cells.plain, transcript.unfinished))[-_UNFINISHED_CELLS:])
+                if live is not None and writing.plain + line.plain != shown:
+                    shown = writing.plain + line.plain
+                    live.update(Group(writing, line) if writing else line, refresh=True)
             left = None if ends is None else ends - monotonic()
             if left is not None and left <= 0:
                 console.print(Text("not ended in time; it goes on, unwatched"))
@@ -144,7 +151,15 @@ class _Logs:
                 self._console.print(to_text((("  │ ", FAINT), *line)), soft_wrap=True)
 
 
-def _tell(console: Console, happened: list[Happening], told: set[Hashable], now: datetime) -> None:
+def _tell(
+    console: Console,
+    happened: list[Happening],
+    said: list[tuple[datetime | None, Cell]],
+    told: set[Hashable],
+    now: datetime,
+) -> None:
+    """Print the happenings that are new, and between them the new lines of the conversation."""
+    lines = deque(said if told else said[-_CONVERSATION_BEFORE:])
     new = [happening for happening in happened if happening.key not in told]
     if not told and len(new) > _STEPS_BEFORE:
         console.print(Text(f"… {plural(len(new) - _STEPS_BEFORE, 'line')} before", style="dim"))
@@ -152,8 +167,12 @@ def _tell(console: Console, happened: list[Happening], told: set[Hashable], now:
         new = new[-_STEPS_BEFORE:]
     for happening in new:
         told.add(happening.key)
+        while lines and (lines[0][0] is None or lines[0][0] <= (happening.at or now)):
+            console.print(to_text(lines.popleft()[1]), soft_wrap=True)
         time = f"{_time(happening.at)}  " if happening.at else " " * (len(_time(now)) + 2)
         console.print(to_text(((time, FAINT), *happening.pieces)), soft_wrap=True)
+    for _, line in lines:
+        console.print(to_text(line), soft_wrap=True)
 
 
 def _time(moment: datetime) -> str:
@@ -184,7 +203,11 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
         if debounce := pacing.gathering(task.debounce, task.sleep_cause):
             on = ((" after ", ""), *pacing.spawns(debounce))
         cause = cells.cause(task.sleep_cause, task.wake_event, debounced=debounce is not None)
-        key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at)
+        if task.wake_event and topic_of(task.wake_event) is not None:
+            cause, on = cell("◐ waits for ", "magenta"), cell(awaited(task.wake_event), "cyan")
+        # Each receive waits for the same event.
+        steps = tuple(wait.step_name for wait in detail.waits if topic_of(wait.event_name) is not None)
+        key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at, steps)
         yield Happening(key, now, (*cause, *on, (due, "")))
 
 

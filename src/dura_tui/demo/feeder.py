@@ -12,6 +12,7 @@ from typing import Final
 
 from dura import Handle
 from dura_tui.demo import shop
+from dura_tui.demo.assistant import assistant
 from dura_tui.demo.shop import Order, app
 
 _PRODUCTS: Final = ("kettle", "lamp", "notebook", "chair", "desk", "headphones", "bicycle bell", "tent")
@@ -79,6 +80,13 @@ class Feeder:
             if chore.due <= now:
                 chore.due = now + timedelta(seconds=chore.every_seconds * self._dice.uniform(0.8, 1.2))
                 chore.do()
+
+    def chats(self) -> None:
+        """Two customers write to the assistant. One wants money back."""
+        for messages in (("The lamp of ord_1012 is broken.",), ("Hello!", "Where is ord_1007?")):
+            chat = assistant.spawn(self._someone())
+            for message in messages:
+                app.engine.send_message(task_id=chat.task_id, message=message)
 
     def invoices(self, count: int) -> None:
         """Send the invoices of some orders."""

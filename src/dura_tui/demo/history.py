@@ -61,6 +61,7 @@ def play(clock: CatchingUpClock, feeder: Feeder, jam_printer: Callable[[], None]
     world.tax_office_answers = False
     feeder.invoices(_INVOICES)
     feeder.every(300, feeder.newsletter)
+    feeder.chats()
     _play_until(timedelta(0), clock, feeder)
     world.tax_office_answers = True
 
@@ -80,7 +81,7 @@ def _play_until(behind: timedelta, clock: CatchingUpClock, feeder: Feeder) -> No
 
 def _answer() -> None:
     """Answer the question that has waited longest."""
-    for question in app.engine.open_questions()[:1]:
+    for question in [each for each in app.engine.open_questions() if each.step in _ANSWERS][:1]:
         app.answer(question.task_id, _ANSWERS[question.step], question=question, by="mia@office")
 
 

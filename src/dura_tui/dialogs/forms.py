@@ -24,6 +24,7 @@ from dura_tui.dialogs.answer import AnswerDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.emit import EmitDialog
 from dura_tui.dialogs.requeue import RequeueDialog
+from dura_tui.dialogs.send import SendDialog
 from dura_tui.dialogs.spawn import RerunDialog, SpawnDialog
 from dura_tui.dialogs.state import DeleteDialog, EditDialog
 from dura_tui.widgets.entry import Entry
@@ -241,6 +242,7 @@ class _CleanupDialog(ActionDialog):
 _DIALOGS: Final[dict[str, type[ActionDialog]]] = {
     "emit": EmitDialog,
     "answer": AnswerDialog,
+    "send": SendDialog,
     "cancel": _CancelDialog,
     "extend": _ExtendDialog,
     "requeue": RequeueDialog,

@@ -14,6 +14,7 @@ from textual.widgets import Static
 
 from dura.display import printable, prose_lines
 from dura.presentation.cells import EMPTY, Cell, cell, plain
+from dura.presentation.conversation import awaited_topics, conversation_lines
 from dura.presentation.detail import FACTS, Fact, facts, summary, why_lines
 from dura.presentation.error import failed_attempt
 from dura.presentation.family import family_progress
@@ -21,19 +22,21 @@ from dura.presentation.journal import latest_log, log_lines, progress_line
 from dura.presentation.printing import lines, to_text
 from dura.presentation.table import Column
 from dura.presentation.why import stack_lines
-from dura.records import Condition, Progress, TaskDetail, TaskQuery, Want
+from dura.records import Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
+from dura.states import State
 from dura_tui.actions.requests import Target
 from dura_tui.views import timeline
 from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Line
+from dura_tui.widgets.conversation_view import ConversationView
 from dura_tui.widgets.error_text import ErrorText
 from dura_tui.widgets.live_table import LiveTable, Row
 from dura_tui.widgets.log_view import LogView
 from dura_tui.widgets.text_view import TextView, failure_view, json_view, wrap
 
-_WAYS: Final = ("facts", "log", "timeline", "latest attempt")
+_WAYS: Final = ("conversation", "facts", "log", "timeline", "latest attempt")
 """What the view shows below its summary, in the order of the key that changes it."""
-_FACTS, _LOG, _TIMELINE, _LATEST = _WAYS
+_CONVERSATION, _FACTS, _LOG, _TIMELINE, _LATEST = _WAYS
 
 _WHY_LINES: Final = 4
 
@@ -53,6 +56,8 @@ class DetailView(View):
         "line under the cursor in full: for an error, the traceback and the attempt's log.",
         "{other-way}  switches to the log, the timeline, and the timeline of the latest attempt. The log "
         "follows new lines until you scroll up; {last} follows again.",
+        "A task with messages or streams begins with them, as a conversation: ▸ came in, ◂ was published. "
+        "{send-message}  sends it a message.",
         "A step takes from the end of the previous one, or the start of its attempt, to its own end, waits "
         "included. ≤ marks a step that took less, because its run was interrupted.",
     )
@@ -73,6 +78,7 @@ class DetailView(View):
         self._earlier: tuple[str, Progress] | None = None
         """The run whose progress was seen first, and that progress: it tells how fast the run gets on."""
         self.log_view = LogView(id="log")
+        self.conversation = ConversationView(id="conversation")
         self.table = LiveTable[Fact](FACTS.columns, empty=FACTS.empty)
         self.times = LiveTable[Fact](
             (
@@ -93,6 +99,7 @@ class DetailView(View):
         with Horizontal(id="facts"):
             yield self.table
             yield self._reading
+        yield self.conversation
         yield self.log_view
         yield self.times
 
@@ -105,9 +112,10 @@ class DetailView(View):
         self._last = self._earlier = None
         self.snapshot = None
         self.log_view.clear()
-        self.remove_class("-has-log")
-        if self._way == _LOG:
-            self._show(_FACTS)
+        self.conversation.clear()
+        self.remove_class("-has-log", "-has-conversation")
+        if self._way in (_LOG, _CONVERSATION):
+            self._switch(_FACTS)
         self.table.reset()
         self.times.reset()
         for line in self._summary:
@@ -121,10 +129,11 @@ class DetailView(View):
         return self._task_id
 
     def enter(self) -> None:
-        {_FACTS: self.table, _LOG: self.log_view}.get(self._way, self.times).focus()
+        ways = {_CONVERSATION: self.conversation, _FACTS: self.table, _LOG: self.log_view}
+        ways.get(self._way, self.times).focus()
 
     def toggle(self) -> bool:
-        """Show the facts, the log if there is one, the timeline, or the timeline of the latest attempt."""
+        """Show the next of `_WAYS` that the task has."""
         self._show(self._next_way)
         self.enter()
         self.draw_again()
@@ -132,11 +141,19 @@ class DetailView(View):
 
     @property
     def _next_way(self) -> str:
-        ways = [way for way in _WAYS if way != _LOG or self.has_class("-has-log")]
+        ways = [way for way in _WAYS if way not in (_LOG, _CONVERSATION) or self.has_class(f"-has-{way}")]
         return ways[(ways.index(self._way) + 1) % len(ways)]
+
+    def _switch(self, way: str) -> None:
+        """Show it in another way, without taking the focus from a list beside it."""
+        has_focus = self.screen.focused is not None and self in self.screen.focused.ancestors
+        self._show(way)
+        if has_focus:
+            self.enter()
 
     def _show(self, way: str) -> None:
         self._way = way
+        self.set_class(way == _CONVERSATION, "-converses")
         self.set_class(way == _LOG, "-logs")
         self.set_class(way in (_TIMELINE, _LATEST), "-times")
 
@@ -160,6 +177,7 @@ class DetailView(View):
         self._error.put(detail, now, self.size.width)
         self._draw_progress(detail, now)
         self._draw_log(detail)
+        self._draw_conversation(detail, now, first=first)
         if first:
             # Enter then leads to the end of the chain, or reads the traceback or the stack.
             failed, telling = (
@@ -198,6 +216,16 @@ class DetailView(View):
         if attempt is not None and attempt.log:
             self.log_view.follow(attempt.run_id, attempt.log)
 
+    def _draw_conversation(self, detail: TaskDetail, now: datetime, *, first: bool) -> None:
+        if detail.conversation is None and not awaited_topics(detail):
+            self.conversation.follow([])
+            return
+        self.add_class("-has-conversation")
+        # Of a task in trouble, the traceback or the chain matters more.
+        if first and self._way == _FACTS and detail.task.state != State.FAILED and not self._why.display:
+            self._switch(_CONVERSATION)
+        self.conversation.follow(conversation_lines(detail, now))
+
     def _draw_times(self, detail: TaskDetail, known: dict[str, Fact], now: datetime) -> None:
         width = self.times.width_of(1)
         of = timeline.scale(detail, now, latest=self._way == _LATEST)
@@ -219,7 +247,10 @@ class DetailView(View):
 
     @property
     def _fact(self) -> Fact | None:
-        """The line under the cursor, in the table that has the focus."""
+        """The line under the cursor, in the table that has the focus. In the conversation, that of an open question."""
+        if self._way == _CONVERSATION and not self.table.has_focus:
+            asked = (wait.question for wait in (self._last.waits if self._last else ()) if wait.question)
+            return next((Fact(question=question) for question in asked), None)
         return (self.times if self.times.has_focus else self.table).record
 
     def _preview(self) -> None:
@@ -234,7 +265,8 @@ class DetailView(View):
             return None
         under_cursor = self._fact.question if self._fact else None
         asked = (wait.question for wait in self._last.waits if wait.question is not None)
-        return replace(target, question=under_cursor or next(asked, None))
+        converses = bool(awaited_topics(self._last) or (self._last.conversation or Conversation()).messages)
+        return replace(target, question=under_cursor or next(asked, None), converses=converses)
 
     def hints(self) -> list[Hint]:
         fact, read = self._fact, list[Hint]()

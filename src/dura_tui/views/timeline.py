@@ -21,7 +21,7 @@ from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.periods import has_waited, periods
 from dura.presentation.steps import mark, retry_history
-from dura.presentation.text import ago, is_timer, took, who_lost
+from dura.presentation.text import ago, is_timer, took, topic_of, who_lost
 from dura.records import AttemptRow, CheckpointRow, StepRetry, TaskDetail, Waiter
 from dura.shown_time import time_of_day
 from dura.states import TERMINAL, SleepCause, State
@@ -229,7 +229,8 @@ def _wait(wait: Waiter, start: datetime, now: datetime) -> Track:
     name = printable(wait.step_name)
     if wait.rate is not None:
         glyph, name = cells.LIMITED, printable(wait.rate.step_name or "its rate limit")
-    left = cells.due_countdown(wait.timeout_at, now) if wait.timeout_at else cell("no end", FAINT)
+    end = "no end" if topic_of(wait.event_name) is None else "a message"
+    left = cells.due_countdown(wait.timeout_at, now) if wait.timeout_at else cell(end, FAINT)
     return Track(
         f"step\0{wait.step_name}",
         ((f"{glyph} ", "magenta"), (name, "")),

@@ -11,37 +11,19 @@ _MOST_LINES: Final = 5_000
 """Maximum number of lines that the view keeps after the store has dropped them."""
 
 
-class LogView(TextView):
-    """A log that grows at its end. The store keeps only its last part; this view also keeps the lines that it has shown before."""
+class TailView(TextView):
+    """Lines whose end stays in sight until the user scrolls up."""
 
-    def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
-        super().__init__(id=id)
-        self._run_id = ""
-        self._log = ""
-        self.follows = True
-        """Whether the end stays in sight."""
+    follows = True
+    """Whether the end stays in sight."""
 
     def clear(self) -> None:
         """Forget everything."""
-        self._run_id = self._log = ""
         self.follows = True
         self.replace_lines([])
 
-    def follow(self, run_id: str, log: str) -> None:
-        """Show the log of a run as it is now."""
-        if (run_id, log) == (self._run_id, self._log):
-            return
-        new = added(self._log, log) if run_id == self._run_id else None
-        self._run_id, self._log = run_id, log
-        follows = self.follows
-        if new is None or (follows and self.line_count > _MOST_LINES):
-            self.replace_lines(log_lines(log))
-        else:
-            self.add_lines(log_lines(new))
-        if follows:
-            self._to_end()
-
-    def _to_end(self) -> None:
+    def to_end(self) -> None:
+        """Show the end, and follow it."""
         self.follows = True
         self.scroll_to(y=self.max_scroll_y, animate=False, force=True, immediate=True)
 
@@ -56,4 +38,32 @@ class LogView(TextView):
         follows = self.follows
         super().on_resize()
         if follows:
-            self._to_end()
+            self.to_end()
+
+
+class LogView(TailView):
+    """A log that grows at its end. The store keeps only its last part; this view also keeps the lines that it has shown before."""
+
+    def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._run_id = ""
+        self._log = ""
+
+    def clear(self) -> None:
+        """Forget everything."""
+        self._run_id = self._log = ""
+        super().clear()
+
+    def follow(self, run_id: str, log: str) -> None:
+        """Show the log of a run as it is now."""
+        if (run_id, log) == (self._run_id, self._log):
+            return
+        new = added(self._log, log) if run_id == self._run_id else None
+        self._run_id, self._log = run_id, log
+        follows = self.follows
+        if new is None or (follows and self.line_count > _MOST_LINES):
+            self.replace_lines(log_lines(log))
+        else:
+            self.add_lines(log_lines(new))
+        if follows:
+            self.to_end()

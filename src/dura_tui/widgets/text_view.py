@@ -184,16 +184,20 @@ class TextView(ScrollView, can_focus=True):
         if self._part or not width:
             self._wrap()
             return
-        self._wrapped += [part for line in lines for part in wrap(line, width)]
+        self._wrapped += [part for line in lines for part in self.broken(line, width)]
         self.virtual_size = Size(width, len(self._wrapped))
         self.refresh()
+
+    def broken(self, line: Cell, width: int) -> list[Cell]:
+        """A line as it is drawn in this width."""
+        return wrap(line, width)
 
     def _wrap(self) -> None:
         width = self.scrollable_content_region.width
         if not width:
             return  # The first layout wraps them.
         lines = [marked(line, self._part) for line in self._lines] if self._part else self._lines
-        self._wrapped = [part for line in lines for part in wrap(line, width)]
+        self._wrapped = [part for line in lines for part in self.broken(line, width)]
         self._found = [
             place for place, line in enumerate(self._wrapped) if any(_FOUND in style for _, style in line)
         ]

@@ -21,7 +21,7 @@ from dura.presentation.documents import document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.text import ago
 from dura.records import Want
-from dura.reserved import ANSWER, RESERVED
+from dura.reserved import ANSWER, MESSAGE_EVENT, RESERVED
 
 _MOST_NAMED: Final = 20
 """Woken tasks that are listed."""
@@ -83,6 +83,10 @@ def emit(args: Namespace) -> Exit:
             f"{args.event!r} is the event of an answer. Use `dura answer`, which checks the answer.\n"
             "`dura questions` lists the tasks that ask.",
             Exit.USAGE,
+        )
+    if args.event.startswith(MESSAGE_EVENT):
+        raise CommandFailed(
+            f"{args.event!r} stands for a message, not an event. Use `dura send`.", Exit.USAGE
         )
     require_permission(args)
     payload = read_value("payload", args.payload, args.payload_file)

@@ -18,6 +18,7 @@ from dura.filters import why_nothing
 from dura.monitor import Monitor
 from dura.presentation import detail
 from dura.presentation.cells import FAINT
+from dura.presentation.conversation import conversation_lines
 from dura.presentation.documents import document
 from dura.presentation.error import error_lines
 from dura.presentation.family import family_progress
@@ -121,6 +122,8 @@ def _task_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "--failures", "N", help_text, values.count_or_none, default=1)
     help_text = "how many lines of its log to print, the last ones (default 10)"
     arguments.add(parser, "--log", "N", help_text, values.count_or_none, default=10)
+    help_text = "how many lines of its messages and streams to print, the last ones (default 40)"
+    arguments.add(parser, "--conversation", "N", help_text, values.count_or_none, default=40)
     arguments.reveal(parser)
 
 
@@ -128,7 +131,7 @@ def _task_arguments(parser: ArgumentParser) -> None:
     name="task",
     group=Group.SHOW,
     summary="everything about one task",
-    about="Progress, steps, attempts, failures with their tracebacks, log, parameters, result and metadata of one task.",
+    about="Progress, steps, attempts, failures with their tracebacks, log, messages, streams, parameters, result and metadata of one task.",
     takes="ID",
     arguments=_task_arguments,
     examples=("dura task orders.db 7f3a9c12", "dura task orders.db 7f3a9c12 --failures 5 --log 100"),
@@ -144,11 +147,11 @@ def task(args: Namespace) -> Exit:
     if args.json:
         say_json(document(snapshot.task, taken_at=snapshot.taken_at))
     else:
-        _print_task(snapshot, failures=args.failures, log=args.log)
+        _print_task(snapshot, failures=args.failures, log=args.log, conversation=args.conversation)
     return Exit.DONE
 
 
-def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
+def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: int) -> None:
     from dura.presentation.printing import Page
 
     page, found, now = Page(), snapshot.task, snapshot.taken_at
@@ -183,6 +186,12 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int) -> None:
             f"attempt {logged.attempt}, the last {number(min(log, len(lines)))} of {plural(len(lines), 'line')}; see --log",
         )
         for line in lines[-log:]:
+            page.line(("  ", ""), *line)
+    if found.conversation is not None and conversation:
+        lines = conversation_lines(found, now)
+        part = f"the last {number(conversation)} of {plural(len(lines), 'line')}; see --conversation"
+        page.heading("Conversation", part if len(lines) > conversation else "")
+        for line in lines[-conversation:]:
             page.line(("  ", ""), *line)
     for title, value in (("Parameters", found.params), ("Result", found.result), ("Metadata", found.meta)):
         if value is not None:

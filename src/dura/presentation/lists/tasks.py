@@ -13,7 +13,7 @@ from dura.presentation.journal import in_list
 from dura.presentation.parameters import Differences, differences_in, is_told_by
 from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
-from dura.presentation.text import NOTHING, ago, compact, is_limit, is_poll, is_rate
+from dura.presentation.text import NOTHING, ago, compact, is_limit, is_poll, is_rate, topic_of
 from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura.states import TERMINAL, SleepCause, State
 
@@ -70,6 +70,8 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
             word = "polls"
         elif is_rate(task.wake_event):
             word = "rate"
+        elif topic_of(task.wake_event) is not None:
+            word = "message" if task.due_at else "a message"
         elif task.next_retry is not None:
             word = "waits"
         if task.due_at is None:

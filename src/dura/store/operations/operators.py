@@ -16,8 +16,8 @@ from typing import Any, Final
 from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused, TaskNotFound
 from dura.ids import new_id
-from dura.records import TaskRef
-from dura.reserved import LIMIT_EVENT, RATE_EVENT, StateNamespace
+from dura.records import SentMessage, TaskRef
+from dura.reserved import LIMIT_EVENT, RATE_EVENT, StateNamespace, WaitKind, wait_target
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.counts import count_failure, uncount_failure
@@ -30,7 +30,7 @@ from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
-from dura.store.operations import attempts, rates, streams
+from dura.store.operations import attempts, messages, rates, streams
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import Member, follow_replacements, last_failures
@@ -38,6 +38,11 @@ from dura.store.operations.history import Entry
 
 _MOST_WOKEN: Final = 1_000
 """Idle workers that wake when a queue is resumed."""
+
+_INSTEAD_OF_WAKING: Final = {
+    WaitKind.MESSAGE: "waits for a message: send it one with `dura send`",
+    WaitKind.ANSWER: "waits for an answer: give it with `dura answer`",
+}
 
 
 def extend(tx: Transaction, run_id: str, token: int | None, seconds: float, seen: Seen, by: Actor) -> str:
@@ -237,6 +242,8 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
         if (task.wake_event or "").startswith(LIMIT_EVENT):
             what = "waits until a task that shares its limit has ended"
+        elif waits and (kind := wait_target(task.wake_event or "").kind) is not WaitKind.EVENT:
+            what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` tells for what")
         raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
     run = task.run
     attempts.make_due(tx, task_id)
@@ -245,6 +252,18 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING, on_task=True
     )
     return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def send(tx: Transaction, new: messages.NewMessage, by: Actor) -> SentMessage:
+    """Send a message. The audit names it by its number, since it outlives the task, and a message may be private."""
+    if not messages.send(tx, new):
+        number, topic = tx.execute(
+            "SELECT number, topic FROM dura_messages WHERE task_id = ? AND key = ?", (new.task_id, new.key)
+        ).fetchone()
+        return SentMessage(task_id=new.task_id, number=number, topic=topic, first=False)
+    number = mailbox.last_number(tx.connection, new.task_id)
+    record(tx, by, "send", new.task_id, after=f"message {number} on topic {new.topic}", on_task=True)
+    return SentMessage(task_id=new.task_id, number=number, topic=new.topic, first=True)
 
 
 def release(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:

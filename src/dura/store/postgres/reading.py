@@ -43,7 +43,7 @@ _LEAST_SECONDS: Final = 0.05
 """What a query gets when its part's time is over: enough to look up a row."""
 
 _INDEXES: Final = frozenset(
-    ("events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children", "tasks_live", "tasks_terminal")
+    ("dura_messages_unread", "events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children", "tasks_live", "tasks_terminal")
 )  # fmt: skip
 """Those that queries ask about, because older files lack them."""
 

@@ -25,6 +25,7 @@ from dura.store.lifecycle.transitions import LONGEST_LOG
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
+from dura.store.queries.conversation import conversation, has_conversations
 from dura.store.queries.limits import key_limit
 from dura.store.queries.pacing import RATE, rate_in
 from dura.store.queries.pools import steps_in_progress
@@ -60,6 +61,11 @@ _EXACT_BELOW: Final = 1.0
 
 _HAS_CHILDREN: Final = "EXISTS (SELECT 1 FROM tasks c WHERE c.parent_id = tasks.task_id)"
 
+_TOPIC: Final = f"""
+    CASE WHEN kind = '{OutcomeKind.MESSAGE}' THEN (
+        SELECT m.topic FROM dura_messages m WHERE m.task_id = checkpoints.task_id AND m.step_name = checkpoint_name LIMIT 1) END
+"""  # noqa: S608 - a constant
+
 
 def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDetail | None:
     """Return everything about one task; None if it is not in the store."""
@@ -84,6 +90,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
     limit = None
     if row["limit_key"] is not None:
         limit = key_limit(tx, task_id)
+    checkpoints = _checkpoints(tx, tasks[0], attempts)
     return record(
         TaskDetail,
         row,
@@ -92,7 +99,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         result=shortened(row["result"], _DETAIL_VALUE_LIMIT),
         steps=declared_steps(row["steps"]) or (),
         attempts=attempts,
-        checkpoints=_checkpoints(tx, tasks[0], attempts),
+        checkpoints=checkpoints,
         waits=waits,
         retries=retries_of(tx, tasks[0], waits),
         abandoned=abandoned_steps(tx, task_id),
@@ -106,6 +113,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         meta=None if row["meta"] is None else shortened(str(row["meta"]), _DETAIL_VALUE_LIMIT),
         notice_of=notice_of,
         reported=reported[0] if reported else None,
+        conversation=conversation(tx, tasks[0], {step.name for step in checkpoints}),
     )
 
 
@@ -188,7 +196,8 @@ def _checkpoints(
         with_fragments(
             f"""
         SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(@outcome_bytes), 0) AS size,
-               owner_run_id AS run_id, updated_at AS finished_at, microseconds, {tx.outcome_kind} AS kind
+               owner_run_id AS run_id, updated_at AS finished_at, microseconds, {tx.outcome_kind} AS kind,
+               {_TOPIC if has_conversations(tx) else "NULL"} AS topic
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid DESC LIMIT ?
         """  # noqa: S608 - constants
         ),

@@ -21,6 +21,7 @@ _CAN_COME: Final = (
     Cause.RETRY,
     Cause.EVENT,
     Cause.QUESTION,
+    Cause.MESSAGE,
     Cause.UNKNOWN,
 )
 TROUBLE: Final = (

@@ -47,7 +47,7 @@ _WAITS: Final = f"""
 _CAUSES: Final = {
     WaitKind.EVENT: Cause.EVENT, WaitKind.SLEEP: Cause.TIMER, WaitKind.POLL: Cause.TIMER, WaitKind.ANSWER: Cause.QUESTION,
     WaitKind.TASK: Cause.TASK, WaitKind.CHILDREN: Cause.CHILDREN, WaitKind.LIMIT: Cause.KEY, WaitKind.RATE: Cause.RATE,
-    WaitKind.SEVERAL: Cause.UNKNOWN,
+    WaitKind.MESSAGE: Cause.MESSAGE, WaitKind.SEVERAL: Cause.UNKNOWN,
 }  # fmt: skip
 
 
@@ -182,7 +182,7 @@ class LiveTasks:
             )
         if kind is WaitKind.RATE:
             return Wait(replace(reason, rate=None if wait is None else rate_in(wait)))
-        if wait is not None and kind is not WaitKind.EVENT:
+        if wait is not None and kind not in (WaitKind.EVENT, WaitKind.MESSAGE):
             reason = replace(reason, subject=str(wait["step_name"]))
         if wait is not None and (question := question_in(wait)) is not None:
             reason = replace(reason, note=question.text, since=question.asked_at)

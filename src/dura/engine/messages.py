@@ -1,0 +1,45 @@
+"""The call with which operators send a message to a task."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dura.checks import check_optional_name, check_text
+from dura.engine.base import OpenedStore, actor_of
+from dura.records import SentMessage
+from dura.store.operations import operators
+from dura.store.operations.messages import NewMessage
+
+
+class MessageCalls(OpenedStore):
+    """Sends messages. Applications use `Handle.send`, which also takes typed values, and sends only once inside a task."""
+
+    def send_message(
+        self,
+        *,
+        task_id: str,
+        message: Any,
+        topic: str = "default",
+        key: str | None = None,
+        actor: str | None = None,
+        reason: str | None = None,
+    ) -> SentMessage:
+        """Send a task a message, which it reads with `ctx.receive`, and wake it if it waits for one.
+
+        Args:
+            task_id: The task.
+            message: Any JSON value.
+            topic: Which receives get it.
+            key: If the task has had a message with this key, nothing is sent, and the result has `first=False`.
+            actor: Who sends, for the message and the audit. The audit has the message's number and topic, not its value.
+            reason: Why, for the audit.
+
+        Raises:
+            InvalidValue: The message cannot be stored as JSON, or is too large (`NotStorable`).
+            ActionRefused: The task has ended, undoes its steps, or has too many unread messages.
+            TaskNotFound: The task does not exist.
+        """
+        check_text(task_id, "task_id")
+        by = actor_of(check_optional_name(actor, "actor"), reason)
+        new = NewMessage.of(task_id, message, topic, key, by.actor)
+        return self.database.write(lambda tx: operators.send(tx, new, by))

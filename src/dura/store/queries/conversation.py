@@ -1,0 +1,175 @@
+"""The end of a task's messages and streams. However long they are, only so much is read."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Sequence
+from contextlib import closing, suppress
+from typing import Final
+
+from dura.records import Conversation, MessageRow, MessageState, Passage, TaskRow
+from dura.states import TERMINAL, State
+from dura.store.core.connection import Row
+from dura.store.queries.read_transaction import (
+    LAST_ROWID,
+    OutOfTimeError,
+    ReadTransaction,
+    json_of,
+    moment_of,
+    record,
+    shortened,
+)
+
+_MOST_MESSAGES: Final = 100
+_LONGEST_MESSAGE: Final = 20_000
+
+_MOST_ITEMS: Final = 4_000
+_MOST_CHARACTERS: Final = 120_000
+_LINE_COST: Final = 100
+"""What an item that begins a passage counts besides its characters."""
+
+_PAGE: Final = 250
+"""Items in one query, since a server sends all of them, and each may be large."""
+
+_ITEMS: Final = """
+    SELECT number, stream, restarts, step_name, published_at, value FROM dura_items
+    WHERE task_id = ? AND number < ? ORDER BY number DESC LIMIT ?
+"""
+
+_EARLIER: Final = """
+    SELECT restarts, step_name FROM dura_items
+    WHERE task_id = ? AND restarts = ? AND step_name = ? AND since IS NULL AND number < ? LIMIT 1
+"""
+
+
+def has_conversations(tx: ReadTransaction) -> bool:
+    """Whether the store has the tables; older files lack them."""
+    return "dura_messages_unread" in tx.indexes
+
+
+def conversation(tx: ReadTransaction, task: TaskRow, finished_steps: Collection[str]) -> Conversation | None:
+    """Return the latest messages and items of a task; None if it has had neither."""
+    if not has_conversations(tx):
+        return None
+    messages = _messages(tx, task)
+    items, items_from = _items(tx, task.task_id)
+    if not messages and not items:
+        return None
+    unread = "SELECT count(*) FROM dura_messages WHERE task_id = ? AND read_at IS NULL"
+    return Conversation(
+        messages=messages,
+        unread=tx.count(unread, (task.task_id,)),
+        passages=_passages(tx, task, items, items_from, messages, finished_steps),
+        items_from=items_from,
+    )
+
+
+def _messages(tx: ReadTransaction, task: TaskRow) -> tuple[MessageRow, ...]:
+    rows = tx.rows(
+        """
+        SELECT number, topic, key, sent_at, sent_by, read_at, step_name, refusal, substr(value, 1, ?) AS value
+        FROM dura_messages WHERE task_id = ? ORDER BY number DESC LIMIT ?
+        """,
+        (_LONGEST_MESSAGE + 1, task.task_id, _MOST_MESSAGES),
+    )
+    return tuple(
+        record(MessageRow, row, state=_state(row, task), value=shortened(str(row["value"]), _LONGEST_MESSAGE))
+        for row in reversed(rows)
+    )
+
+
+def _state(message: Row, task: TaskRow) -> MessageState:
+    if message["read_at"] is None:
+        return MessageState.NEVER_READ if task.state in TERMINAL else MessageState.UNREAD
+    return MessageState.READ if message["refusal"] is None else MessageState.SET_ASIDE
+
+
+def _items(tx: ReadTransaction, task_id: str) -> tuple[list[Row], int]:
+    """Return the latest items without the resets, the oldest first, and `Conversation.items_from`."""
+    found: list[Row] = []
+    steps = set()
+    before, left = LAST_ROWID, _MOST_CHARACTERS
+    with suppress(OutOfTimeError):
+        for _ in range(_MOST_ITEMS // _PAGE):
+            count = 0
+            with closing(tx.stream(_ITEMS, (task_id, before, _PAGE))) as rows:
+                for row in rows:
+                    if left <= 0:
+                        return found[::-1], before
+                    before, count = row["number"], count + 1
+                    if row["value"] is not None:
+                        found.append(row)
+                        value, step = str(row["value"]), _step_of(row)
+                        left -= len(value) + _LINE_COST * (step not in steps or not value.startswith('"'))
+                        steps.add(step)
+            if count < _PAGE or before == 1:
+                return found[::-1], 0
+    return found[::-1], before if found else 0
+
+
+def _step_of(item: Row) -> tuple[int, str]:
+    return item["restarts"], item["step_name"]
+
+
+def _passages(
+    tx: ReadTransaction,
+    task: TaskRow,
+    items: Sequence[Row],
+    items_from: int,
+    messages: Sequence[MessageRow],
+    finished_steps: Collection[str],
+) -> tuple[Passage, ...]:
+    steps = [(task.task_id, *step, items_from) for step in set(map(_step_of, items))] if items_from else []
+    earlier = {_step_of(row) for row in tx.rows_for_each(_EARLIER, steps)}
+    groups, growing = _grouped(items, messages)
+    seen: set[object] = set()
+    found = []
+    for group in groups:
+        first, step = group[0], _step_of(group[0])
+        texts = [json_of(str(item["value"])) for item in group] if _is_text(first) else None
+        has_ended = step[1] in finished_steps if step[1] else task.state != State.RUNNING
+        is_past = step[0] != items[-1]["restarts"] or task.state == State.COMPLETED
+        found.append(
+            Passage(
+                stream=str(first["stream"]),
+                step_name=str(step[1]) or None,
+                first=first["number"],
+                last=group[-1]["number"],
+                published_at=moment_of(first["published_at"]),
+                text=None if texts is None else "".join(map(str, texts)),
+                value=str(first["value"]) if texts is None else None,
+                cut=texts is not None and step in earlier and (first["stream"], step) not in seen,
+                finished=first["number"] not in growing or has_ended or is_past,
+            )
+        )
+        seen.add((first["stream"], step))
+    return tuple(found)
+
+
+def _grouped(items: Sequence[Row], messages: Sequence[MessageRow]) -> tuple[list[list[Row]], set[int]]:
+    """Return the items of each passage, and the first numbers of those that a further string would join."""
+    reads = sorted(message.read_at for message in messages if message.read_at is not None)
+    groups: list[list[Row]] = []
+    growing: dict[tuple[str, object], list[Row]] = {}
+    for item in items:
+        stream, step = item["stream"], _step_of(item)
+        # Text outside of steps ends with the next step that publishes, and with the next message.
+        if step[1]:
+            growing.pop((stream, None), None)
+        key = stream, step if step[1] else None
+        group = growing.pop(key, None) if _is_text(item) else None
+        if group is not None and not step[1]:
+            times = [moment_of(each["published_at"]) for each in (group[-1], item)]
+            if len({bisect_right(reads, time) for time in times if time is not None}) > 1:
+                group = None
+        if group is None:
+            groups.append(group := [])
+            growing.pop(key, None)
+        group.append(item)
+        if _is_text(item):
+            growing[key] = group
+    return groups, {group[0]["number"] for group in growing.values()}
+
+
+def _is_text(item: Row) -> bool:
+    return str(item["value"]).startswith('"')

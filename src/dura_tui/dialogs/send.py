@@ -1,0 +1,109 @@
+"""The dialog that sends a message to a task."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, ClassVar
+
+from textual.binding import Binding, BindingType
+from textual.containers import Horizontal
+from textual.widget import Widget
+
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.conversation import awaited_topics, likely_topics
+from dura.presentation.printing import to_text
+from dura.records import Snapshot, TaskDetail, Want
+from dura.typed_json import InvalidJson, read_json
+from dura_tui import format as fmt
+from dura_tui.actions.requests import ActionRequest
+from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.dialog import Paragraph, put
+from dura_tui.widgets.entry import Entry
+
+
+class SendDialog(ActionDialog):
+    """Asks for a text or a JSON value, and the topic. As in any chat, Enter sends."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+t", "other_kind", show=False)]
+
+    field_keys = "enter sends · ^t text or JSON · tab moves · esc leaves"
+
+    _is_json = False
+    _detail: TaskDetail | None = None
+    _is_entered = False
+    """Whether Enter was pressed before the topic was known."""
+
+    def fields(self) -> Sequence[Widget]:
+        self._kind = Paragraph(classes="label")
+        self._line = Entry(id="message", compact=True, select_on_focus=False)
+        self._topic = Entry(id="topic", compact=True)
+        self._awaited = Paragraph()
+        topic = Horizontal(Paragraph("Topic", classes="name"), self._topic, classes="row", id="topic-row")
+        return self._kind, self._line, self.error, topic, self._awaited
+
+    def first_field(self) -> Widget:
+        return self._line
+
+    def field_wants(self, want: Want) -> Want:
+        return replace(want, task_id=self.targets[0].task_id)
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        if snapshot.task is None or snapshot.task.task.task_id != self.targets[0].task_id:
+            return
+        if self._detail is None and not self._topic.value:
+            self._topic.value = likely_topics(snapshot.task)[0]
+        self._detail = snapshot.task
+        if self._is_entered:
+            self._is_entered = False
+            self.call_later(self.action_go_on)
+
+    @property
+    def ready(self) -> bool:
+        return self._detail is not None
+
+    def action_go_on(self) -> None:
+        """Send it, as soon as the topic is known."""
+        if self.ready:
+            super().action_go_on()
+        else:
+            self._is_entered = True
+
+    def action_other_kind(self) -> None:
+        """Switch between text and JSON."""
+        self._is_json = not self._is_json
+        self.redraw()
+
+    def draw_fields(self) -> None:
+        kind, other = ("JSON", "text") if self._is_json else ("text", "JSON")
+        put(self._kind, to_text((("Message, as ", FAINT), (kind, "bold"), (f"  ^t for {other}", FAINT))))
+        put(self._awaited, to_text(self._outlook()))
+
+    def _outlook(self) -> Cell:
+        if self._detail is None:
+            return EMPTY
+        topics = awaited_topics(self._detail)
+        if topics == [self._topic.value]:
+            return cell("It waits for this message.", FAINT)
+        if topics:
+            style = FAINT if self._topic.value in topics else "yellow"
+            return cell(fmt.printable(f"It waits for topic {', '.join(topics)}."), style)
+        return cell("It does not wait for a message now. This one is kept until it does.", "yellow")
+
+    def _message(self) -> Any:
+        return read_json(self._line.value) if self._is_json else self._line.value
+
+    def fault(self) -> Cell:
+        if not self._line.value:
+            return cell("Type the message.", FAINT)
+        try:
+            self._message()
+        except InvalidJson as error:
+            return cell(f"✗ {fmt.printable(str(error))}", "red")
+        return cell("✗ the topic is missing", "red") if self.ready and not self._topic.value else EMPTY
+
+    def go_to_fault(self) -> None:
+        (self._topic if self._line.value and not self._topic.value else self._line).focus()
+
+    def complete(self, request: ActionRequest) -> ActionRequest:
+        return replace(request, value=self._message(), topic=self._topic.value)

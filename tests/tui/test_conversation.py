@@ -1,0 +1,53 @@
+"""A task's conversation in the monitor, and the key that sends a message."""
+
+from __future__ import annotations
+
+import io
+
+from rich.console import Console
+
+from dura.monitor import Monitor
+from dura.redaction import BUILT_IN
+from dura_tui.command.watch import TIMED_OUT, watch
+from support.chats import Chat, chatted
+from tui.harness import go_to, running, says, text
+
+
+async def test_a_message_is_sent_with_one_key_and_its_answer_appears(engine, path, clock) -> None:
+    chat = Chat(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", chat.task_id)
+        await pilot.press("enter")
+        await says(pilot, "◐ waits for a message on chat", "m send message")
+        await pilot.press("m", *"[b]7", "enter")
+        await says(pilot, "▸ message 1", "1 message unread")
+        chat.work()
+        await says(pilot, "You said: [b]7")
+        await pilot.press("m", "ctrl+t", "[", "enter")
+        await says(pilot, "as JSON", "✗")
+        await pilot.press("]", "enter")
+        await says(pilot, "▸ message 2")
+        chat.work()
+        await says(pilot, "set aside")
+        await pilot.press("t")
+        await says(pilot, "ATTEMPTS")
+        assert "You said" not in text(pilot)
+        await pilot.press("t")
+        await says(pilot, "TIMELINE", "◆ message 2")
+
+
+async def test_a_read_only_monitor_sends_nothing(engine, path, clock) -> None:
+    chat = Chat(engine)
+    async with running(path, clock, read_only=True) as pilot:
+        await go_to(pilot, "4", chat.task_id)
+        await pilot.press("m")
+        await says(pilot, "send message is refused: read-only")
+
+
+def test_watch_prints_the_conversation_before_what_the_task_waits_for(engine, path, clock) -> None:
+    chat, printed = chatted(engine, clock.advance), io.StringIO()
+    clock.advance(1)
+    with Monitor(path, clock=clock, redaction=BUILT_IN) as monitor:
+        assert watch(monitor, chat.task_id, Console(file=printed), refresh=1, timeout=0) == TIMED_OUT
+    assert "You said: Where is [b]ord_7[/b]? token=[hidden]\n" in printed.getvalue()
+    assert printed.getvalue().splitlines()[-2].endswith("waits for a message on chat")
