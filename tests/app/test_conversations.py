@@ -1,6 +1,7 @@
 """Messages and streams together with crashes, races, failures and the other calls of a task."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -44,8 +45,9 @@ def receiver(app):
 # --- messages that do not fit -----------------------------------------------------------------------------------------
 
 
-@both_kinds
-def test_a_misfit_is_set_aside_although_its_run_has_ended_before_it_could(sandbox, app, kind, monkeypatch):
+@pytest.fixture
+def interrupted(monkeypatch):
+    """The first run that wants to set a message aside ends before it can."""
     set_aside = RunStore.set_aside
 
     def fail_once(*_):
@@ -54,6 +56,9 @@ def test_a_misfit_is_set_aside_although_its_run_has_ended_before_it_could(sandbo
 
     monkeypatch.setattr(RunStore, "set_aside", fail_once)
 
+
+@both_kinds
+def test_a_misfit_is_set_aside_by_a_later_run_too(sandbox, app, kind, interrupted):
     @task_of(app, kind)
     async def job(ctx: AsyncContext) -> Order:
         ctx.on_failure("undo", lambda: None)
@@ -63,6 +68,25 @@ def test_a_misfit_is_set_aside_although_its_run_has_ended_before_it_could(sandbo
     handle.send("nonsense"), handle.send(Order(1))
     sandbox.advance(seconds=10)
     assert handle.result() == Order(1)
+
+
+@both_kinds
+def test_an_undo_run_stops_at_a_misfit_that_the_function_has_never_seen(
+    sandbox, app, done, kind, interrupted
+):
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        ctx.on_failure("undo", done.append, "undone")
+        with suppress(Exception):
+            await ctx.receive("order", Order)
+        ctx.on_failure("refund", done.append, "refunded")
+
+    handle = job.spawn()
+    handle.send("nonsense")
+    sandbox.drain()
+    handle.cancel()
+    sandbox.advance(seconds=10)
+    assert (handle.status(), done) == ("cancelled", ["undone"])
 
 
 @both_kinds

@@ -220,13 +220,15 @@ class _Task:
         if not is_right and not self.timeouts():
             yield f"publish: the function has published {published}, and the stream has {between}"
         for name in dict.fromkeys(entry.name for entry in self.of("streams")):
+            if self.of("hang", name=name):
+                continue  # Its thread may publish at the moment when it is abandoned.
             parts = [
                 item.removeprefix(f"{self.job}/") for item in items if item.startswith(f"{self.job}/{name}#")
             ]
             seen = str(next((entry.value for entry in self.of("saw", name=name)), ""))
             if "#" in seen:
                 whole = [f"{seen} {part}" for part in PARTS]
-            elif seen.startswith("StepFailed") and not self.of("hang", name=name):
+            elif seen.startswith("StepFailed"):
                 whole = []
             else:  # A call that was cut short keeps what it has published, since no other follows.
                 whole = [f"{first.partition(' ')[0]} {part}" for first in parts[:1] for part in PARTS][

@@ -8,7 +8,7 @@ from typing import Any, Final, NoReturn
 
 from dura.app.attempt import attempt_in
 from dura.app.questions import read_payload
-from dura.app.run import TaskRun
+from dura.app.run import Stop, TaskRun
 from dura.display import printable
 from dura.errors import ActionRefused, TaskNotFound, Unfit
 from dura.log import logger_of
@@ -82,13 +82,15 @@ def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
     try:
         return read_payload(codec, payload)
     except Unfit as error:
-        if run.replaying or run.memory.has_used(step):
+        if run.memory.has_used(step):
             raise
         raise Misfit(str(error).replace("the stored result", "it", 1)) from error
 
 
 def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
     """Refuse a message, and end the run. The next one waits for another message."""
+    if run.replaying:
+        raise Stop  # The function has never got further.
     run.holding(run.store.set_aside, receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
     run.memory.finished.pop(receiving.step, None)
     logger.warning(
