@@ -288,7 +288,8 @@ class _Writer:
         if self.chance(0.4):
             lines += self.block()
         if self.chance(0.15):
-            lines.append(f"{self.wait}ctx.step({self.name('cancel')!r}, run.cancel, {name}[0], {items}[0])")
+            step = self.name("cancel")
+            lines.append(self.seen(step, f"{self.wait}ctx.step({step!r}, run.cancel, {name}[0], {items}[0])"))
         if self.chance(0.15):
             return lines
         timeout = self.random.choice(["", "", self.seconds()])

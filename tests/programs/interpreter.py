@@ -258,7 +258,7 @@ class Run:
     def saw(self, name: str, value: object) -> object:
         # While a run that has stopped waits for its last steps, its sleeps end without being recorded.
         is_over = (run := current_run.get()) is not None and run.stopped and not isinstance(value, Exception)
-        if run is not None and run.replaying and run.loop is not None and "#" in str(value):
+        if run is not None and run.replaying and run.loop is not None:
             self.diverted |= (task := asyncio.current_task()) is not None and task.cancelling() > 0
         if not (self.ended or self.diverted or is_over):
             self.write("saw", name, _plain(value))
