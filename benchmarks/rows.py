@@ -76,7 +76,7 @@ def _conversations(prefix: str, title: str, ours: System, *peers: System) -> tup
             f"{title}100 streams of 50 tokens/s",
             "tokens",
             (*_RATE, Measure("second half", "seconds", "delay", reference="first half")),
-            peers=peers,
+            peers=peers[-1:],
             sized={
                 "tiny": {"conversations": 2},
                 "quick": {"conversations": 5},
@@ -85,16 +85,17 @@ def _conversations(prefix: str, title: str, ours: System, *peers: System) -> tup
         ),
         row(
             f"{prefix}idle",
-            f"{title}Per 1,000 idle conversations",
+            f"{title}Idle conversations",
             "idle",
-            (Measure("memory", "bytes", "memory"), Measure("threads", "number", "threads")),
+            (Measure("memory", "bytes", "memory per 1,000"), Measure("threads", "number", "more threads")),
             peers=peers[:1],
             sized={
                 "tiny": {"conversations": 10, "of_peers": 10},
                 "quick": {"conversations": 200, "of_peers": 20},
-                "full": {"conversations": 10_000, "of_peers": 500},
+                "full": {"conversations": 10_000, "of_peers": 300},
             },
             timed=False,
+            most_rounds=1,
         ),
     )
 

@@ -23,12 +23,12 @@ async def async_reply(turn: int) -> str:
     return reply(turn)
 
 
-async def stream_reply(tokens: int, publish: Callable[[float], Awaitable[None]]) -> str:
+async def stream_reply(tokens: int, not_before: float, publish: Callable[[float], Awaitable[None]]) -> str:
     """Publish tokens at a model's pace. Each is the time at which it was due, so a publisher that falls behind counts as a delay."""
-    began = time.perf_counter()
+    began = not_before or time.perf_counter()
     for number in range(tokens):
         due = began + number / TOKENS_PER_SECOND
-        if number:
+        if number or not_before:
             await asyncio.sleep(due - time.perf_counter())
         await publish(due)
     return reply(tokens)

@@ -54,8 +54,8 @@ class Chat(Protocol):
     async def until_idle(self) -> None:
         """Wait until all conversations are parked, if the system parks them."""
 
-    def send(self, conversation: str, tokens: int) -> None:
-        """Send a message, and return after the commit."""
+    def send(self, conversation: str, tokens: int, not_before: float = 0.0) -> None:
+        """Send a message, and return after the commit. `not_before`: when the answer begins, by `perf_counter`."""
 
     def read(self, conversation: str) -> AsyncIterator[float]:
         """All tokens of a conversation, as they come."""

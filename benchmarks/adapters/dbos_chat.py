@@ -1,4 +1,4 @@
-"""Conversations on DBOS, with its defaults, but that its client listens for notifications.
+"""Conversations on DBOS, with its defaults, except that its client listens for notifications on PostgreSQL.
 
 The workflows are async, so that they need no thread each, and are started directly, which is faster than a queue.
 """
@@ -22,15 +22,15 @@ _begun = asyncio.Semaphore(0)
 
 
 @DBOS.step()  # type: ignore[untyped-decorator]
-async def _reply(tokens: int) -> str:
-    return await stream_reply(tokens, partial(DBOS.write_stream_async, _STREAM))
+async def _reply(tokens: int, not_before: float) -> str:
+    return await stream_reply(tokens, not_before, partial(DBOS.write_stream_async, _STREAM))
 
 
 @DBOS.workflow()  # type: ignore[untyped-decorator]
 async def _chat() -> None:
     _begun.release()
-    while tokens := await DBOS.recv_async(timeout_seconds=PATIENCE_SECONDS):
-        await _reply(tokens)
+    while message := await DBOS.recv_async(timeout_seconds=PATIENCE_SECONDS):
+        await _reply(*message)
 
 
 class System:
@@ -65,8 +65,8 @@ class System:
     def _client(self) -> Any:
         return DBOSClient(system_database_url=self._url, use_listen_notify=self._on_server)
 
-    def send(self, conversation: str, tokens: int) -> None:
-        self._client.send(conversation, tokens)
+    def send(self, conversation: str, tokens: int, not_before: float = 0.0) -> None:
+        self._client.send(conversation, [tokens, not_before])
 
     async def read(self, conversation: str) -> AsyncIterator[float]:
         pause = self.poll_seconds or None

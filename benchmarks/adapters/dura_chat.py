@@ -11,14 +11,16 @@ from typing import ClassVar
 from benchmarks.turn import stream_reply
 from dura import AsyncContext, Dura, DurableEngine
 
+_BULK = 500
+
 
 async def chat(ctx: AsyncContext) -> None:
     async def publish(token: float) -> None:
         ctx.publish(token)
 
     for turn in count():
-        tokens = await ctx.receive(f"message {turn}", int)
-        await ctx.step(f"reply {turn}", stream_reply, tokens, publish)
+        tokens, not_before = await ctx.receive(f"message {turn}")
+        await ctx.step(f"reply {turn}", stream_reply, tokens, not_before, publish)
 
 
 class System:
@@ -38,17 +40,20 @@ class System:
             yield
 
     async def start(self, conversations: int) -> list[str]:
-        started = [self._chat.spawn().task_id for _ in range(conversations)]
+        started: list[str] = []
+        while left := min(conversations - len(started), _BULK):
+            new = self._app.engine.spawn_many([{"name": "chat", "params": {}, "undoes": True}] * left)
+            started += [each.task_id for each in new]
         await self.until_idle()
         return started
 
     async def until_idle(self) -> None:
         counts = self._app.engine.task_counts_by_state
         while any(number for state, number in counts().items() if state != "sleeping"):
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0.05)
 
-    def send(self, conversation: str, tokens: int) -> None:
-        self._chat.handle(conversation).send(tokens)
+    def send(self, conversation: str, tokens: int, not_before: float = 0.0) -> None:
+        self._chat.handle(conversation).send([tokens, not_before])
 
     async def read(self, conversation: str) -> AsyncIterator[float]:
         async for item in self._chat.handle(conversation).astream(float):

@@ -52,7 +52,7 @@ async def _answer(system: Chat, conversation: str, tokens: AsyncIterator[float])
     """The reader waits already. The pause before the message is random, so that no polling interval fits it."""
     first = asyncio.ensure_future(anext(tokens))
     await system.until_idle()
-    await asyncio.sleep(random.uniform(0.1, 0.15 + system.poll_seconds))
+    await asyncio.sleep(random.Random().uniform(0.1, 0.15 + system.poll_seconds))
     began = time.perf_counter()
     system.send(conversation, _TOKENS)
     await first

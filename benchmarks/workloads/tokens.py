@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import statistics
 import time
 
@@ -13,34 +14,39 @@ from benchmarks.workloads.chat_worker import with_worker
 
 _PATIENCE = 60.0
 
+_SEND_SECONDS = 0.01
+"""For each message, so that all are sent before the first answer begins."""
+
 
 def run(store: Store, *, seconds: float, conversations: int) -> dict[str, float]:
-    """The period begins when every reader has a token. A backlog that grows shows as a longer delay in its second half."""
+    """The period follows a warm-up. A backlog that grows shows as a longer delay in its second half."""
     arrivals: list[tuple[float, float]] = []
 
-    async def read(system: Chat, conversation: str, begun: asyncio.Event) -> None:
+    async def read(system: Chat, conversation: str) -> None:
         async for due in system.read(conversation):
-            arrivals.append((time.perf_counter(), due))
-            begun.set()
+            arrivals.append((time.perf_counter(), due))  # noqa: PERF401 - it never ends
 
     async def measure(system: Chat, ids: list[str]) -> tuple[float, float]:
-        begun = {each: asyncio.Event() for each in ids}
+        begins = time.perf_counter() + len(ids) * _SEND_SECONDS + system.poll_seconds
         for each in ids:
-            system.send(each, PATIENCE_SECONDS * TOKENS_PER_SECOND)
-        async with asyncio.timeout(_PATIENCE), asyncio.TaskGroup() as group:
-            readers = [group.create_task(read(system, *each)) for each in begun.items()]
-            for event in begun.values():
-                await event.wait()
-            began, before = time.perf_counter(), len(arrivals)
-            await asyncio.sleep(seconds)
-            del arrivals[:before]
-            for reader in readers:
-                reader.cancel()
-            return began, time.perf_counter()
+            offset = random.Random().random() / TOKENS_PER_SECOND
+            system.send(each, PATIENCE_SECONDS * TOKENS_PER_SECOND, begins + offset)
+        readers = asyncio.gather(*(read(system, each) for each in ids))
+        await asyncio.sleep(max(begins - time.perf_counter(), 0) + seconds / 4)
+        arrivals.clear()
+        began = time.perf_counter()
+        async with asyncio.timeout(_PATIENCE):
+            while time.perf_counter() < began + seconds or not arrivals:
+                if (await asyncio.wait([readers], timeout=seconds / 4))[0]:
+                    raise RuntimeError(f"the streams have ended: {readers.exception()}")
+        ended = time.perf_counter()
+        readers.cancel()
+        return began, ended
 
-    with with_worker(store) as (system, start):
-        began, ended = asyncio.run(measure(system, start(conversations)["ids"]))
-    delays, half = [at - due for at, due in arrivals] or [ended - began], len(arrivals) // 2
+    # The worker ends first, since the loop waits for readers that it may keep from the store.
+    with asyncio.Runner() as runner, with_worker(store) as (system, start):
+        began, ended = runner.run(measure(system, start(conversations)["ids"]))
+    delays, half = [at - due for at, due in arrivals], len(arrivals) // 2
     return {
         "rate": len(arrivals) / (ended - began),
         "first half": statistics.median(delays[: half + 1]),

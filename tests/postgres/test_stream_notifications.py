@@ -1,0 +1,44 @@
+"""Readers of streams are notified of items."""
+
+from __future__ import annotations
+
+import threading
+
+import psycopg
+import pytest
+
+from dura import Context, Dura
+from dura.store.postgres import sessions
+from dura.store.postgres.server import Server
+from postgres.server import LocalServer
+from support.waiting import wait_until
+
+
+def test_items_notify_although_another_commit_has_just_done_so(
+    server: LocalServer, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sessions, "NOTIFY_SECONDS", 3600)
+    app, go_on = Dura(path), threading.Event()
+
+    @app.task
+    def job(ctx: Context) -> None:
+        ctx.publish("one")
+        go_on.wait(60)
+        ctx.publish("two")
+
+    payloads: list[str] = []
+
+    def has_heard_both() -> bool:
+        payloads.extend(each.payload for each in listener.notifies(timeout=0.05))
+        return len(payloads) >= 2
+
+    with psycopg.connect(server.url, autocommit=True) as listener:
+        listener.execute(f'LISTEN "{Server(path).schema}"')
+        items = job.spawn().stream(timeout=60)
+        with app.workers(1):
+            assert next(items).value == "one"
+            go_on.set()
+            assert [item.value for item in items] == ["two"]
+        wait_until(has_heard_both)
+    assert payloads == ["", sessions.ITEMS]
+    app.engine.close()
