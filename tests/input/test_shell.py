@@ -104,6 +104,10 @@ def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, An
             {"name": a, "params": json.dumps(value), "key": option, "priority": -1, "delay": 90.5},
         ),
         "rerun": ({"target": task, "params": value}, {"id": "task", "params": json.dumps(value)}),
+        "send": (
+            {"target": task, "value": a, "topic": f"x{b}"},
+            {"task": "task", "text": a, "topic": f"x{b}"},
+        ),
         "wake": ({"target": task}, {"ids": ["run"]}),
         "release": ({"target": task}, {"ids": ["run@3"]}),
         "pause": ({"target": named}, names),
@@ -139,6 +143,13 @@ def test_two_dashes_can_be_a_name(names: tuple[str, str]) -> None:
     request = ActionRequest(action="delete", target=Target(namespace=names[0], key=names[1]))
     [words] = seen_by_shell([commands([request], "/s.db") or ""])
     assert (parsed(words)["namespace"], parsed(words)["key"]) == names
+
+
+@pytest.mark.parametrize("text", ["--", "-x", "--topic=a"])
+def test_a_message_can_look_like_an_option(text: str) -> None:
+    request = ActionRequest(action="send", target=Target(task_id="task"), value=text)
+    [words] = seen_by_shell([commands([request], "/s.db") or ""])
+    assert parsed(words)["text"] == text
 
 
 def test_the_command_of_a_bookmark_has_its_path_and_filter() -> None:

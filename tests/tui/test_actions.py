@@ -361,7 +361,7 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
         engine.pause_queue("default")
     tasks = {
         "extend": shop.running, "requeue": shop.failed, "cancel": shop.running, "wake": shop.backed_off, "release": shop.running,
-        "acknowledge": shop.failed, "stack": shop.running, "rerun": shop.failed,
+        "acknowledge": shop.failed, "stack": shop.running, "rerun": shop.failed, "send": shop.running,
     }  # fmt: skip
     async with running(path, clock) as pilot:
         if name in tasks:
@@ -382,21 +382,27 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
         await pilot.press(ACTIONS[name].hotkey)
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
         known = {"answer": "Refund it?", "emit": "Wakes 1 run", "requeue": "kept: load", "set": "as JSON"}
-        known |= {"spawn": "Type the name", "rerun": "Parameters"}
+        known |= {"spawn": "Type the name", "rerun": "Parameters", "send": "This one is kept"}
         await says(pilot, known.get(name, "dura "))
         if name == "emit":
             await pilot.press("ctrl+t")
         elif name == "spawn":
             await pilot.press("a", "enter")
+        elif name == "send":
+            await pilot.press("enter", "a")
         elif name == "answer":
             await pilot.press("enter", "enter", "down")
         if ACTIONS[name].confirms:
             await pilot.press("ctrl+s")
         focused = pilot.app.focused
         assert focused is not None
-        assert focused.id == {"extend": "seconds", "answer": "yes", "stack": "yes", "cleanup": "count"}.get(
-            name, "no"
-        )
+        assert focused.id == {
+            "extend": "seconds",
+            "send": "message",
+            "answer": "yes",
+            "stack": "yes",
+            "cleanup": "count",
+        }.get(name, "no")
         dialog = pilot.app.screen
         assert isinstance(dialog, ActionDialog)
         assert str(dialog.command()).startswith("dura ")
