@@ -174,9 +174,8 @@ def read_page(connection: Connection, task_id: str, stream: str, after: int) -> 
     Raises:
         TaskNotFound: The task does not exist.
     """
-    task = connection.execute("SELECT terminal_at FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
-    if task is None:
-        raise TaskNotFound.of(task_id)
+    # It is fetched after the rows, so that a server gets both statements in one exchange.
+    found = connection.execute("SELECT terminal_at FROM tasks WHERE task_id = ?", (task_id,))
     rows: list[Any] = connection.execute(
         """
         SELECT stream = :stream, number, step_name, since, CASE WHEN stream = :stream THEN value END
@@ -184,6 +183,8 @@ def read_page(connection: Connection, task_id: str, stream: str, after: int) -> 
         """,
         {"stream": stream, "task": task_id, "after": after, "most": _PAGE},
     ).fetchall()
+    if (task := found.fetchone()) is None:
+        raise TaskNotFound.of(task_id)
     own = [tuple(row[1:]) for row in rows if row[0]]
     return Page(own, rows[-1][1] if rows else after, len(rows) == _PAGE, task[0] is not None)
 
