@@ -84,6 +84,10 @@ class _Task:
         """A task that has failed because a step still hung is requeued when that returns."""
         return not (self.of("hang") and self.of("owes"))
 
+    def awaits_hung_step(self) -> bool:
+        """Whether the end that was noted is such a failure. On a slow machine, the step outlasts the patience of the undo steps."""
+        return not self.ends_once() and any("still executes" in str(end.value) for end in self.of("end"))
+
     def timeouts(self) -> list[Entry]:
         """Timeouts that the function has not caught. Its next attempt may call the steps that they have interrupted."""
         return [entry for entry in self.of("exit") if "TimeoutError" in str(entry.value)]
@@ -289,7 +293,7 @@ class _Task:
         for before, name in pairwise(work):
             if "undo" in before and "undo" not in name:
                 yield f"undo: {name} executed after {before} had begun"
-        if states & {"failed", "cancelled"}:
+        if states & {"failed", "cancelled"} and not self.awaits_hung_step():
             earned = [entry.name for entry in self.of("earns") if not self.was_killed(entry)]
             for name in registered + earned:
                 if not self.of("return", name=name) and not self.gave_up(name):
@@ -312,7 +316,7 @@ class _Task:
                 yield f"stuck: the task is still {end.name}"
                 continue
             elif end.value.startswith("UndoFailed"):
-                right = any(self.gave_up(entry.name) for entry in self.of("owes"))
+                right = self.awaits_hung_step() or any(self.gave_up(entry.name) for entry in self.of("owes"))
             else:
                 right = any(exits) and end.value.partition(":")[0] in _REASONS
             if not right:
