@@ -74,7 +74,7 @@ test-versions: ## Run all tests on the newest Python, and on the oldest with the
 	    exit 1; \
 	}; done
 	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test test-long test-postgres test-hosted
-	PYTEST_ADDOPTS="--deselect tests/docs/test_programs.py::test_tests_on_a_page_pass[agent] $$PYTEST_ADDOPTS" \
+	PYTEST_ADDOPTS="--ignore-glob='*/test_pydantic_ai*' --ignore-glob='*/examples/test_chat.py' -k 'not agent' $$PYTEST_ADDOPTS" \
 	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test test-long test-postgres test-hosted
 
 lowest: $(STAMP)
@@ -151,7 +151,7 @@ images: $(STAMP) ## Update the images in docs/images
 pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 	DURA_TEST_PICTURES=take $(BIN)/pytest -n 2 tests/tui/test_pictures.py
 
-bench: postgres ## Compare dura with other queues (about 20 minutes), and update docs/benchmarks.md
+bench: postgres ## Compare dura with other queues (about 30 minutes), and update docs/benchmarks.md
 	@$(BIN)/python -m benchmarks --publish
 
 bench-quick: postgres ## The same in small (about two minutes), without the update

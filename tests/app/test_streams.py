@@ -7,7 +7,18 @@ from datetime import timedelta
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Step, TaskFailed, current_context
+from dura import (
+    AsyncContext,
+    Context,
+    Dura,
+    EventTimeout,
+    GiveUp,
+    InvalidValue,
+    Step,
+    TaskFailed,
+    Unfit,
+    current_context,
+)
 from dura.store.operations import streams
 from support.kinds import both_kinds, task_of
 
@@ -189,3 +200,14 @@ def test_readers_get_items_while_the_step_executes_and_can_time_out(path):
             next(handle.stream(after=first.number, timeout=0.01))
         assert (first.value, asyncio.run(rest(first.number))) == ("one", ["two"])
     app.engine.close()
+
+
+def test_an_item_that_does_not_fit_is_named_after_the_items_before_it(app):
+    handle = app.task(name="mixed")(lambda: say(1, "two", 3)).spawn()
+    items = handle.stream(int)
+    assert next(items).value == 1
+    with pytest.raises(Unfit, match=f"item 2 of task {handle.task_id} .* pass after=2"):
+        next(items)
+    assert shown(handle.stream(int, after=2)) == [3]
+    with pytest.raises(InvalidValue, match="a type is needed"):
+        handle.stream([])

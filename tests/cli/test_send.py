@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import time
 from types import SimpleNamespace
@@ -9,9 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from cli.shop import NASTY, Command
-from dura import DurableEngine
+from dura import AsyncContext, DurableEngine, RetryAfter
 from dura.cli.commands import send
 from support.chats import Chat
+from support.waiting import wait_until
 
 
 @pytest.fixture
@@ -88,3 +90,23 @@ def test_watching_prints_only_the_answer_to_this_message(
     unfit = dura("send", path, chat.task_id, "--value", "3", "--watch")
     assert (unfit.code, "has set it aside" in unfit.err) == (1, True)
     assert dura("send", path, chat.task_id, "bye", "--watch", "--json").json["state"] == "completed"
+
+
+def test_a_task_that_pauses_in_its_answer_gets_no_ordinary_message_on_its_other_topic(
+    dura: Command, path, chat: Chat
+) -> None:
+    def busy() -> None:
+        raise RetryAfter(3600)
+
+    @chat.app.task(queue="chat")
+    async def assistant(ctx: AsyncContext) -> None:
+        await ctx.receive("question")
+        await asyncio.gather(ctx.receive("stop", topic="stop"), ctx.step("answer", busy))
+
+    handle = assistant.spawn()
+    handle.send("first")
+    with chat.app.workers(1):
+        wait_until(lambda: handle.status() == "sleeping")
+    assert dura("send", path, handle.task_id, "second", "--json").json["topic"] == "default"
+    watched = dura("send", path, handle.task_id, "third", "--watch", "--timeout", "0.01s")
+    assert "is still sleeping" in watched.err

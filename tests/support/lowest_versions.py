@@ -8,7 +8,9 @@ from itertools import chain
 from pathlib import Path
 
 project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
-for requirement in chain(project["dependencies"], *project["optional-dependencies"].values()):
+# Pydantic AI needs a later pydantic than the lowest. The tests pin its own lowest version anyway.
+extras = [each for name, each in project["optional-dependencies"].items() if name != "pydantic-ai"]
+for requirement in chain(project["dependencies"], *extras):
     if ">=" not in requirement:
         sys.exit(f"pyproject.toml: {requirement} needs a lower bound, with >=")
     sys.stdout.write(f"{requirement.replace('>=', '==')}\n")

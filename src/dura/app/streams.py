@@ -18,7 +18,17 @@ from dura.app.run import TaskRun
 from dura.checks import check_integer, check_label, timeout_of
 from dura.codec import decode, encode
 from dura.durations import Duration
-from dura.errors import EventTimeout, InvalidValue, NotStorable, TransactionError
+from dura.errors import (
+    UNREADABLE,
+    DamagedValue,
+    EventTimeout,
+    InvalidValue,
+    NotStorable,
+    TransactionError,
+    Unfit,
+    raised_by_dura,
+)
+from dura.store.core.damage import unreadable
 from dura.store.operations.streams import BETWEEN_STEPS, NewItem, read_page
 from dura.values import as_payload, codec_of
 
@@ -54,6 +64,7 @@ class Item(Generic[T_co]):
 def publish(run: TaskRun, value: Any, stream: str) -> None:
     """See `Context.publish`."""
     attempt, ordinal = attempt_in(run), None
+    check_label(stream, "stream")
     if run.engine.database.in_transaction():
         run.misused = True
         raise TransactionError(
@@ -72,7 +83,7 @@ def publish(run: TaskRun, value: Any, stream: str) -> None:
             f"an item of the stream {stream!r} has {len(text):,} characters as JSON, and can have {LONGEST_ITEM:,}. Publish it in parts."
         )
     step, outbox = BETWEEN_STEPS if attempt is None else attempt.step.first_name, run.store.outbox()
-    outbox.add(NewItem(check_label(stream, "stream"), step, ordinal, text))
+    outbox.add(NewItem(stream, step, ordinal, text))
     if len(outbox.waiting) >= MOST_WAITING:
         run.holding(outbox.flush)
 
@@ -157,12 +168,31 @@ class Reader:
         for number, step, since, value in page.rows:
             # A reset of items that this reader has never seen is of no use to it.
             if since is None or since <= self._seen:
-                loaded = None if since is not None else self._codec.load_payload(decode(value))
+                try:
+                    loaded = None if since is not None else self._load(number, value)
+                except (Unfit, DamagedValue):
+                    if not items:
+                        raise
+                    # The caller gets the items before it first.
+                    self._read_to, self._is_idle = self._seen, False
+                    return items
                 items.append(Item(number=number, step=step or None, value=loaded, since=since))
                 self._seen = number
         self._is_over = not page.is_full and (page.has_ended or not self._follows)
         self._is_idle, self._read_to = page.last == self._read_to and not self._is_over, page.last
         return items
+
+    def _load(self, number: int, value: str | None) -> Any:
+        what = f"item {number} of task {self._task_id}"
+        try:
+            stored = decode(value)
+        except raised_by_dura(*UNREADABLE) as error:
+            raise unreadable(error, self._app.engine.db_path, what) from error
+        try:
+            return self._codec.load_payload(stored)
+        except Unfit as error:
+            why = str(error).replace("the stored result", what, 1).removesuffix(".")
+            raise Unfit(f"{why}. To go on behind it, pass after={number}.") from None
 
     def _seconds_left(self) -> float | None:
         return None if self._timeout is None else max(self._item_at + self._timeout - monotonic(), 0)

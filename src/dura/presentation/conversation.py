@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
 from dura.display import folded, number, plural, printable, prose_lines, short_id
+from dura.notes import may_have_notes, without_notes
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.steps import outcome
 from dura.presentation.text import at, is_cut, json_line, topic_of
@@ -36,8 +38,13 @@ def awaited_topics(detail: TaskDetail) -> list[str]:
 
 
 def likely_topics(detail: TaskDetail) -> list[str]:
-    """The topics that a task waits for; else the one that it has read last, or the default."""
+    """The default topic if a task has read from it; else those that it waits for, or the one that it has read last.
+
+    While a task answers, it may wait only for a topic such as `stop`, which must not get the next ordinary message.
+    """
     read = [each.topic for each in _of(detail).messages if each.read_at is not None]
+    if "default" in read:
+        return ["default"]
     return awaited_topics(detail) or read[-1:] or ["default"]
 
 
@@ -254,5 +261,8 @@ def _text(text: str, style: str = "") -> list[Cell]:
 
 
 def _value(value: str | None) -> list[Cell]:
+    if value is not None and may_have_notes(value) and not is_cut(value):
+        with suppress(ValueError, RecursionError):
+            value = json.dumps(without_notes(json.loads(value)), ensure_ascii=False)
     line = json_line(value, _LONGEST_VALUE)
     return [cell(INDENT + line + "…" * (len(value or "") > _LONGEST_VALUE <= len(line)), "blue")]

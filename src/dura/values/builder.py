@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections import abc
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from datetime import datetime, time
 from enum import Enum
 from functools import lru_cache
@@ -170,6 +170,8 @@ class _Builder:
             return union_codec(
                 [self.codec(each) for n, each in enumerate(members) if each not in members[:n]]
             )
+        if not isinstance(annotation, Hashable):
+            raise InvalidValue(f"a type is needed, such as list[str], not a {type(annotation).__name__}")
         annotation = _SAME.get(annotation, annotation)
         if annotation in SCALARS:
             self.has_notes |= annotation in (datetime, time)

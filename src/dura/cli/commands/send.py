@@ -44,7 +44,12 @@ def _send_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "--text-file", "FILE", "read the text from a file; - is standard input", str)
     arguments.add(parser, "--value", "JSON", "send this value instead of a text")
     arguments.add(parser, "--value-file", "FILE", "read the value from a file; - is standard input", str)
-    arguments.add(parser, "--topic", "TOPIC", "default: the one that the task waits for, or has read last")
+    arguments.add(
+        parser,
+        "--topic",
+        "TOPIC",
+        "default: `default` once the task has read from it, else the one that it waits for",
+    )
     arguments.add(parser, "--key", "KEY", "send nothing if the task has had a message with this key")
     help_text = "print what the task publishes, until it waits for a message or an answer, or ends"
     parser.add_argument("--watch", action="store_true", help=help_text)
@@ -147,7 +152,7 @@ def _watch(args: Namespace, monitor: Monitor, snapshot: Snapshot, sent: SentMess
         else:
             detail = snapshot.task or detail
             is_over = detail.task.state in TERMINAL or (
-                detail.task.state == State.SLEEPING and any(awaited_lines(detail))
+                detail.task.state == State.SLEEPING and any(awaited_lines(detail)) and not detail.retries
             )
             if not args.json:
                 _print_news(transcript, detail, snapshot)
