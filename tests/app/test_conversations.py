@@ -13,6 +13,7 @@ from dura import (
     Context,
     GiveUp,
     RetryAfter,
+    Step,
     StoreBusy,
     TaskFailed,
     current_context,
@@ -387,3 +388,34 @@ def test_a_step_is_not_repeated_if_the_store_is_busy_with_its_items(app, done, k
 
     handle = job.spawn()
     assert (handle.result(), values(handle), done.count("call")) == (None, ["answer"], 1)
+
+
+def test_a_requeue_publishes_what_follows_the_step_that_had_failed(sandbox, app, done):
+    @app.task
+    def job(ctx: Context) -> None:
+        try:
+            ctx.publish(ctx.step(Step("ask", attempts=1), lambda: done[0]))
+        except Exception:
+            ctx.publish("failed")
+            raise
+
+    handle = job.spawn()
+    sandbox.drain()
+    done.append("answer")
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert values(handle) == ["answer"]
+
+
+def test_a_requeue_withdraws_the_items_of_a_step_that_it_has_dropped(sandbox, app, done):
+    @app.task
+    def job(ctx: Context) -> None:
+        if not ctx.step("check", lambda: bool(done)):
+            ctx.step("decline", ctx.publish, "declined")
+            raise GiveUp("no")
+
+    handle = job.spawn()
+    sandbox.drain()
+    done.append("repaired")
+    app.engine.requeue_task(handle.task_id, from_step="check")
+    assert (handle.result(), values(handle)) == (None, [])

@@ -74,7 +74,7 @@ def sleep_of(task: asyncio.Task[Any] | None) -> float | None:
 def frames_of(thread: int) -> list[FrameType]:
     """The frames of a thread, the outermost first; of a worker, only those of its handler."""
     frame, found = sys._current_frames().get(thread), []  # noqa: SLF001 - there is no other way to another thread's stack
-    while frame is not None and frame.f_globals.get("__name__") != "dura.workers.executor":
+    while frame is not None and _globals(frame).get("__name__") != "dura.workers.executor":
         found.append(frame)
         frame = frame.f_back
     return found[::-1]
@@ -131,7 +131,7 @@ def _awaited_tasks(task: asyncio.Task[Any], in_asyncio: object) -> list[asyncio.
 
 
 def _package(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
+    return str(_globals(frame).get("__name__")).partition(".")[0]
 
 
 def _is_installed(frame: FrameType) -> bool:
@@ -152,3 +152,8 @@ def _stored(frame: FrameType, packages: Collection[str]) -> Frame:
         code = linecache.getline(path, line).strip()
     function = frame.f_code.co_name[:_LONGEST_TEXT]
     return Frame(path[-_LONGEST_TEXT:], line, function, code[:_LONGEST_TEXT], _is_own(frame, packages))
+
+
+def _globals(frame: FrameType) -> dict[str, Any]:
+    """Python can give None for a frame of another thread, which goes on meanwhile."""
+    return frame.f_globals or {}

@@ -107,8 +107,9 @@ def requeue(
         )
     if from_step is not None or (not keep_checkpoints and task.ending is None):
         mailbox.give_back_dropped(tx, task_id)
-        streams.withdraw_after_last_step(tx, task_id)
+        streams.withdraw_dropped(tx, task_id)
     if task.ending is None:
+        streams.withdraw_after_last_step(tx, task_id)
         follow_replacements(tx, task_id)
         tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
     tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))

@@ -168,6 +168,20 @@ def withdraw_after_last_step(tx: Transaction, task_id: str) -> None:
     withdraw(tx, task_id, BETWEEN_STEPS, from_time=at or "")
 
 
+def withdraw_dropped(tx: Transaction, task_id: str) -> None:
+    """Withdraw the items of steps whose outcomes a requeue has deleted. The function may never call them again."""
+    steps = tx.execute(
+        """
+        SELECT DISTINCT step_name FROM dura_items INDEXED BY dura_items_step
+        WHERE task_id = :task AND restarts = (SELECT restarts FROM tasks WHERE task_id = :task) AND since IS NULL AND step_name != ''
+        AND step_name NOT IN (SELECT COALESCE(was, checkpoint_name) FROM checkpoints WHERE task_id = :task)
+        """,
+        {"task": task_id},
+    ).fetchall()
+    for (step,) in steps:
+        withdraw(tx, task_id, step)
+
+
 def read_page(connection: Connection, task_id: str, stream: str, after: int) -> Page:
     """The next rows of a stream.
 
