@@ -275,3 +275,28 @@ def test_emit_tells_whether_it_was_the_first_and_a_loop_is_sent_to_messages(app)
     assert [app.emit("message", text) for text in ("one", "two")] == [True, False]
     with pytest.raises(TaskFailed, match=r"An event happens only once.*ctx.receive"):
         loop.spawn().result()
+
+
+@dataclass
+class Refund:
+    amount: int
+
+
+@pytest.mark.parametrize("message", [Order(1), Refund(1), "text"])
+@pytest.mark.parametrize("kind", [Order | Refund | str, Refund | Order | str | None])
+def test_a_message_keeps_its_class_among_others_with_the_same_fields(app, message, kind):
+    @app.task
+    def job(ctx: Context) -> bool:
+        return ctx.receive("typed", kind) == message and ctx.receive("plain") == {"amount": 2}
+
+    handle = job.spawn()
+    handle.send(message), handle.send(Order(2))
+    assert handle.result()
+
+
+def test_a_duplicate_of_a_message_that_was_never_read_is_refused(app):
+    handle = app.task(name="deaf")(lambda: None).spawn()
+    assert handle.send("late", key="k")
+    handle.result()
+    with pytest.raises(ActionRefused, match="Spawn a new task"):
+        handle.send("late", key="k")

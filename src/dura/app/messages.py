@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, NoReturn
 
 from dura.app.attempt import attempt_in
@@ -12,19 +13,23 @@ from dura.app.run import Stop, TaskRun
 from dura.display import printable
 from dura.errors import ActionRefused, TaskNotFound, Unfit
 from dura.log import logger_of
+from dura.notes import split_note, with_note
 from dura.store.operations.events import Wait
 from dura.store.operations.messages import NewMessage
-from dura.values import Codec, as_payload
+from dura.values import Codec, as_payload, codec_of
 
 logger = logger_of("dura.app")
 
 _LONGEST_REFUSAL: Final = 500
 
+_TYPE: Final = "class"
+"""The key in the note of a message."""
+
 
 def new_message(run: TaskRun | None, task_id: str, message: Any, topic: str, key: str | None) -> NewMessage:
     """The arguments of `send`, checked and encoded. `run` is the sender's."""
     return NewMessage.of(
-        task_id, as_payload(message), topic, key, None if run is None else f"task {run.task_id}"
+        task_id, _with_type(message), topic, key, None if run is None else f"task {run.task_id}"
     )
 
 
@@ -80,7 +85,7 @@ def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
         Unfit: It does not fit, but earlier code has gone on with it.
     """
     try:
-        return read_payload(codec, payload)
+        return _load(codec, payload)
     except Unfit as error:
         if run.memory.has_used(step):
             raise
@@ -93,8 +98,28 @@ def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
         raise Stop  # The function has never got further.
     run.holding(run.store.set_aside, receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
     run.memory.finished.pop(receiving.step, None)
+    # Without the reason, which may quote a secret.
     logger.warning(
-        "%s: task %s has set aside a message that does not fit %r: %s",
-        *(run.claim.task.name, run.task_id, receiving.step, misfit),
+        "%s: task %s has set aside a message that does not fit %r. `dura task` shows why",
+        *(run.claim.task.name, run.task_id, receiving.step),
     )
     raise run.pause()
+
+
+def _with_type(message: Any) -> Any:
+    """A message as JSON. An object notes the name of its class, since the members of a union may have the same fields."""
+    stored = as_payload(message)
+    if type(stored) is not dict or isinstance(message, dict):
+        return stored
+    value, note = split_note(stored)
+    return with_note(value, note | {_TYPE: codec_of(type(message)).wanted})
+
+
+def _load(codec: Codec, payload: Any) -> Any:
+    value, note = split_note(payload)
+    if (name := note.get(_TYPE)) is not None:
+        payload = with_note(value, {key: each for key, each in note.items() if key != _TYPE})
+        if name != codec.wanted and name in codec.wanted.split(" | "):
+            with suppress(Unfit):  # The union needs no name for this member.
+                return codec.load_payload({f"${name}": payload})
+    return read_payload(codec, payload)

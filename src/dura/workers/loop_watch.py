@@ -86,7 +86,7 @@ class LoopWatch:
     def _blocking_task(self) -> str | None:
         """The task in whose context the loop's callback runs. That includes the asyncio tasks which its function has created."""
         for frame in frames_of(self._thread):
-            if frame.f_globals.get("__name__") == "asyncio.events" and frame.f_code.co_name == "_run":
+            if frame.f_code is asyncio.Handle._run.__code__:  # noqa: SLF001
                 context = getattr(frame.f_locals.get("self"), "_context", None)
                 claim = None if context is None else context.get(current)
                 return None if claim is None else str(claim.task.task_id)

@@ -46,7 +46,7 @@ class NewMessage(NamedTuple):
 
 
 def send(tx: Transaction, new: NewMessage) -> bool:
-    """Store a message, and wake its task if it waits for one. Returns False if the task has had one with this key.
+    """Store a message, and wake its task if it waits for one. Returns False if the task has read one with this key, or still may.
 
     Raises:
         TaskNotFound: The task does not exist.
@@ -57,7 +57,7 @@ def send(tx: Transaction, new: NewMessage) -> bool:
     row = tx.execute(
         """
         SELECT state, terminal_at IS NOT NULL, ending IS NOT NULL,
-               (SELECT 1 FROM dura_messages WHERE task_id = :task AND key = :key),
+               (SELECT read_at IS NOT NULL OR terminal_at IS NULL FROM dura_messages WHERE task_id = :task AND key = :key),
                (SELECT count(*) FROM dura_messages INDEXED BY dura_messages_unread WHERE task_id = :task AND read_at IS NULL)
         FROM tasks WHERE task_id = :task
         """,
@@ -71,7 +71,8 @@ def send(tx: Transaction, new: NewMessage) -> bool:
     if has_ended or is_ending:
         how = f"has ended as {state}" if has_ended else "is undoing its steps, and then ends"
         raise ActionRefused(
-            f"task {task_id} {how}, so it reads no messages. Nothing was sent.", present=state
+            f"task {task_id} {how}, so it reads no messages. Nothing was sent. Spawn a new task for this one.",
+            present=state,
         )
     if unread >= MOST_UNREAD:
         raise ActionRefused(
