@@ -9,7 +9,7 @@ from rich.console import Console
 from dura.monitor import Monitor
 from dura.redaction import BUILT_IN
 from dura_tui.command.watch import TIMED_OUT, watch
-from support.chats import Chat, chatted
+from support.chats import Chat, chatted, publish, publisher
 from tui.harness import go_to, running, says, text
 
 
@@ -51,3 +51,13 @@ def test_watch_prints_the_conversation_before_what_the_task_waits_for(engine, pa
         assert watch(monitor, chat.task_id, Console(file=printed), refresh=1, timeout=0) == TIMED_OUT
     assert "You said: Where is [b]ord_7[/b]? token=[hidden]\n" in printed.getvalue()
     assert printed.getvalue().splitlines()[-2].endswith("waits for a message on chat")
+
+
+async def test_a_page_turns_to_the_conversation_when_that_begins(engine, path, clock) -> None:
+    task = publisher(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task.task_id)
+        await pilot.press("enter")
+        await says(pilot, "ATTEMPTS")
+        publish(engine, task, "answer", "Good ", "morning")
+        await says(pilot, "Good morning")

@@ -177,7 +177,7 @@ class DetailView(View):
         self._error.put(detail, now, self.size.width)
         self._draw_progress(detail, now)
         self._draw_log(detail)
-        self._draw_conversation(detail, now, first=first)
+        self._draw_conversation(detail, now)
         if first:
             # Enter then leads to the end of the chain, or reads the traceback or the stack.
             failed, telling = (
@@ -216,13 +216,14 @@ class DetailView(View):
         if attempt is not None and attempt.log:
             self.log_view.follow(attempt.run_id, attempt.log)
 
-    def _draw_conversation(self, detail: TaskDetail, now: datetime, *, first: bool) -> None:
+    def _draw_conversation(self, detail: TaskDetail, now: datetime) -> None:
         if detail.conversation is None and not awaited_topics(detail):
             self.conversation.follow([])
             return
+        is_new = not self.has_class("-has-conversation")
         self.add_class("-has-conversation")
         # Of a task in trouble, the traceback or the chain matters more.
-        if first and self._way == _FACTS and detail.task.state != State.FAILED and not self._why.display:
+        if is_new and self._way == _FACTS and detail.task.state != State.FAILED and not self._why.display:
             self._switch(_CONVERSATION)
         self.conversation.follow(conversation_lines(detail, now))
 
