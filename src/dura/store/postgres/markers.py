@@ -37,9 +37,12 @@ class ServerMarkers:
         if driver.autocommit and driver.pgconn.transaction_status == TransactionStatus.IDLE:
             return None
         with psycopg.Cursor(driver, row_factory=tuple_row) as cursor:
-            [(marker,)] = cursor.execute(_CREATE).execute(_ADD).fetchall()
+            [(marker,)] = cursor.execute(_CREATE, prepare=False).execute(_ADD, prepare=False).fetchall()
         if (address := driver.info.dsn) not in self._own:
-            own = psycopg.connect(address, password=driver.info.password or None, autocommit=True)
+            # A pooler may keep no prepared statements.
+            own = psycopg.connect(
+                address, password=driver.info.password or None, autocommit=True, prepare_threshold=None
+            )
             self._own[address] = self._stack.enter_context(own)
         return partial(_fate, self._own[address], marker)
 
