@@ -133,7 +133,8 @@ def _circumstances(machine: dict[str, str], rows: Sequence[RowResult]) -> str:
 
 
 def _listed(words: set[str]) -> str:
-    return " and ".join(sorted(words - {""}))
+    ordered = sorted(words - {""}, key=lambda word: (len(word), word))
+    return " and ".join(filter(None, [", ".join(ordered[:-1]), *ordered[-1:]]))
 
 
 def _written(found: Spread | None, unit: Unit) -> str:
