@@ -11,8 +11,11 @@ from support.stores import Address
 
 def test_two_tasks_that_send_to_each_other_in_transactions_both_get_one_message(path: Address) -> None:
     app, sent = Dura(path), {"a": threading.Event(), "b": threading.Event()}
+    begun = {name: threading.Event() for name in sent}
 
     def tell(tx: Transaction, name: str, other: str) -> None:
+        begun[name].set()
+        assert all(each.wait(60) for each in begun.values())  # A task that is locked could not get here.
         tx.send(other, name)
         sent[name].set()
         assert all(each.wait(60) for each in sent.values())  # Each now holds the lock that the other needs.

@@ -10,7 +10,6 @@ import atexit
 import os
 import threading
 import time
-from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -29,10 +28,9 @@ _PAUSE: Final = 0.02
 
 _ERROR_PAUSE: Final = 0.5
 
-_IDLE_SECONDS: Final = 2.0
-"""How long the thread stays without items."""
-
-_END_SECONDS: Final = 1.0
+_POOL_END_SECONDS: Final = 5.0
+_EXIT_SECONDS: Final = 1.0
+"""How long the end of a pool, and that of the process, wait for the thread."""
 
 MOST_WAITING: Final = 10_000
 """Items of one run. Beyond that, `publish` waits for the store."""
@@ -94,32 +92,25 @@ class _Writer:
         self._due: dict[Outbox, None] = {}
         self._writing = Lock()
         self._starting = Lock()
-        self._woken = Lock()
-        """Released to wake the thread."""
-        self._is_running = self._exiting = False
+        self._thread: threading.Thread | None = None
+        self._is_running = False
 
     def notify(self, outbox: Outbox, database: Backend) -> None:
         with self._starting:
             self._due[outbox] = None
             if not self._is_running:
-                thread = threading.Thread(
+                self._thread = threading.Thread(
                     target=self._work, args=(database,), name="dura-streams", daemon=True
                 )
-                thread.start()
+                self._thread.start()
                 self._is_running = True
-                atexit.register(self._end, thread)
-        self._wake()
 
-    def _wake(self) -> None:
-        with suppress(RuntimeError):  # It is awake already.
-            self._woken.release()
-
-    def _end(self, thread: threading.Thread) -> None:
-        """End the thread when the process exits. It would keep the store open, whose log would stay behind."""
-        self._exiting = True
-        self._wake()
-        if thread.is_alive():
-            thread.join(_END_SECONDS)
+    def wait(self, seconds: float) -> None:
+        """Wait for the thread, which ends when no items are left."""
+        with self._starting:
+            thread = self._thread
+        if thread is not None:
+            thread.join(seconds)
 
     def write(self, database: Backend, needed: Outbox | None = None) -> None:
         """Write all waiting items. Those of tasks that another transaction has locked stay, unless they are `needed`."""
@@ -171,20 +162,15 @@ class _Writer:
                 time.sleep(_PAUSE)
         except BaseException:
             self._is_running = False
-            raise
-        finally:
             database.close()
+            raise
 
     def _is_wanted(self, database: Backend) -> bool:
-        """Wait for items. Returns False if the thread is to end."""
+        """Whether items wait. If not, the thread ends."""
         if not self._due:
             database.close()
-        while not (self._due or self._exiting) and self._woken.acquire(timeout=_IDLE_SECONDS):
-            pass
         with self._starting:
-            self._is_running = bool(self._due) and not self._exiting
-            if not (self._is_running or self._exiting):
-                atexit.unregister(self._end)
+            self._is_running = bool(self._due)
             return self._is_running
 
 
@@ -194,4 +180,14 @@ os.register_at_fork(after_in_child=_writers.clear)
 
 
 def _writer_for(database: Backend) -> _Writer:
-    return _writers.get(database) or _writers.setdefault(database, _Writer())
+    if (writer := _writers.get(database)) is None:
+        writer = _writers.setdefault(database, _Writer())
+        database.at_pool_end.append(partial(writer.wait, _POOL_END_SECONDS))
+    return writer
+
+
+@atexit.register
+def _wait_at_exit() -> None:
+    """A thread that is still writing would keep its store open, whose log would stay behind."""
+    for writer in list(_writers.values()):
+        writer.wait(_EXIT_SECONDS)

@@ -110,6 +110,8 @@ def run_threads(
         engine.database.work_signals.remove(options.signal)
         if async_runs is not None:
             async_runs.close()
+        for wait in engine.database.at_pool_end:
+            wait()
         logging.getLogger().removeHandler(run_log)
         with engine.database.reconnecting_until(options.stop_event.is_set):
             write_journals(engine)

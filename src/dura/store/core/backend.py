@@ -72,6 +72,8 @@ class Backend(ABC):
         """Returns seconds by the same clock, for differences. It is quick, and never asks a server."""
         self.work_signals: list[WorkSignal] = []
         """Of the pools in this process. They are notified when a commit has made runs due."""
+        self.at_pool_end: list[Callable[[], None]] = []
+        """What a pool calls when its runs have ended, so that it leaves no thread behind."""
         self.due_timer = DueCheckTimer()
         self.busy_seconds = busy_timeout_ms / 1000
         """The longest wait for a lock."""
