@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from pathlib import Path
+from unittest.mock import patch
 
 from textual.pilot import Pilot
 
@@ -65,7 +66,11 @@ async def settle(pilot: Pilot[None], app: DuraApp) -> None:
 
 async def main() -> None:
     """Let the demo run for a while, then create the images."""
-    with DemoStore() as demo:
+    with (
+        patch("getpass.getuser", return_value="mia"),
+        patch("socket.gethostname", return_value="office"),
+        DemoStore() as demo,
+    ):
         await asyncio.sleep(15)
         app = DuraApp(demo.path, demo=True, settings=Settings(utc=True))
         async with app.run_test(size=SIZE) as pilot:
