@@ -6,6 +6,7 @@ option for it, and read it back from the connections that did the work.
 
 from __future__ import annotations
 
+import functools
 import sqlite3
 import sys
 import threading
@@ -22,6 +23,8 @@ class Watch:
         self.synchronous: str | None = None
         """The level to set on each new connection; None to leave it."""
         self._connections: list[tuple[int, weakref.ref[sqlite3.Connection]]] = []
+        self._closing = threading.RLock()
+        """Python crashes if one thread closes a connection while another executes on it."""
         self._levels: set[str] = set()
         self._journals: set[str] = set()
 
@@ -30,11 +33,19 @@ class Watch:
         module: Any = sys.modules["sqlite3"]
         watch, original = self, module.connect
 
-        class Watched(module.Connection):  # type: ignore[misc]
-            """Allows weak references."""
+        @functools.cache
+        def watched(factory: Any) -> type:
+            class Watched(factory):  # type: ignore[misc]
+                """Allows weak references, and is not closed while it is read back."""
 
-        def connect(*args: Any, **options: Any) -> Any:
-            connection = original(*args, **{"factory": Watched, **options})
+                def close(self) -> None:
+                    with watch._closing:
+                        super().close()
+
+            return Watched
+
+        def connect(*args: Any, factory: Any = module.Connection, **options: Any) -> Any:
+            connection = original(*args, factory=watched(factory), **options)
             watch._opened(connection)
             return connection
 
@@ -57,8 +68,9 @@ class Watch:
             if connection is None or (mine and thread != threading.get_ident()):
                 continue
             try:
-                self._levels.add(_LEVELS[connection.execute("PRAGMA synchronous").fetchone()[0]])
-                self._journals.add(connection.execute("PRAGMA journal_mode").fetchone()[0])
+                with self._closing:
+                    self._levels.add(_LEVELS[connection.execute("PRAGMA synchronous").fetchone()[0]])
+                    self._journals.add(connection.execute("PRAGMA journal_mode").fetchone()[0])
             except module.Error:
                 continue  # closed, or bound to its thread, which has read it already
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import importlib
 import json
 import re
+import sqlite3
 import subprocess
 import sys
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +59,27 @@ def test_row_is_measured_and_reported(row: str, tmp_path: Path, harness: Any) ->
     assert keys <= series["rounds"][0].keys()
     assert f"| {definition.title}" in done.stdout
     assert not (tmp_path / "stores").exists()
+
+
+@pytest.mark.parametrize("options", [{}, {"factory": type("Own", (sqlite3.Connection,), {})}])
+def test_connection_is_not_closed_while_it_is_read_back(options, harness, monkeypatch):
+    for module in (sqlite3, sqlite3.dbapi2):
+        monkeypatch.setattr(module, "connect", module.connect)  # Restored afterwards.
+    watch = harness("watching").Watch()
+    watch.install()
+    connection = sqlite3.connect(":memory:", check_same_thread=False, **options)
+    owner = threading.Thread(target=connection.close)
+
+    def close_meanwhile(cursor, row):
+        if owner.ident is None:
+            owner.start()
+            owner.join(0.2)
+        return row
+
+    connection.row_factory = close_meanwhile
+    watch.read_back(mine=False)
+    owner.join()
+    assert watch.durability() == {"synchronous": ["FULL"], "journal": ["memory"]}
 
 
 def test_every_workload_is_tried(harness: Any) -> None:
