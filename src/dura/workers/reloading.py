@@ -56,7 +56,7 @@ def run_reloading(
 
     Raises:
         ImportError: `watchfiles` is not installed.
-        InvalidValue: The command is no list of words, or a path is no folder.
+        InvalidValue: The command is not a list of words, or a path is not a folder.
         OSError: The command cannot be started.
         PoolFailed: The folders cannot be watched.
     """
