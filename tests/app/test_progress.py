@@ -38,7 +38,7 @@ def test_progress_and_log_can_be_read_while_the_task_runs(
         ctx.progress(1, 3, "reading")
         ctx.progress(2, 3, "writing")
         logging.getLogger("shop").info("two of %d", 3)
-        wait_until(lambda: said(app)[0])
+        wait_until(lambda: said(app)[1])  # The progress, which came first, can be stored before the line.
         seen.append(said(app))
         logging.getLogger("shop").warning("x" * 30_000)
         ctx.progress(3, 3)
