@@ -12,6 +12,7 @@ from dura import AsyncContext, Context, Dura, process_task, run_worker, run_work
 from dura.monitor import Monitor
 from dura.records import Progress, Want
 from dura.testing import Sandbox
+from dura.workers import journal
 from dura.workers.journal import RunLog, write_journals
 from support.claims import claim
 from support.stores import Address, plain, rows
@@ -145,3 +146,27 @@ def test_what_a_task_logs_while_the_store_is_locked_is_written_later(
     progress, log = said(app)
     assert progress["done"] == 2
     assert [line[9:] for line in log.splitlines()] == ["INFO line 1", "INFO line 2"]
+
+
+def test_what_a_task_reports_while_its_journal_is_being_written_is_not_lost(app, caplog, monkeypatch):
+    find, writers = journal._journal, []
+
+    def find_while_a_pool_writes(claim):
+        found = find(claim)
+        writers.append(threading.Thread(target=write_journals, args=(app.engine,)))
+        writers[-1].start()
+        writers[-1].join(0.2)  # In vain, if it has to wait for this thread.
+        return found
+
+    @app.task
+    def load(ctx: Context) -> None:
+        ctx.progress(3, 3)
+        writers[-1].join()
+        logging.getLogger("shop").info("done")
+        writers[-1].join()
+
+    monkeypatch.setattr(journal, "_journal", find_while_a_pool_writes)
+    with caplog.at_level(logging.INFO), app.workers(1):
+        load.spawn().result(timeout=60)
+    progress, log = said(app)
+    assert (progress.get("done"), log[9:]) == (3, "INFO done\n")

@@ -7,6 +7,7 @@ killed, the last second is lost.
 from __future__ import annotations
 
 import logging
+import os
 from collections import deque
 from typing import Final
 
@@ -14,6 +15,7 @@ from dura.codec import encode
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
+from dura.locks import RLock
 from dura.log import logger_of
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
@@ -42,10 +44,18 @@ class Journal:
 
 
 _journals: Final[dict[int, Journal]] = {}
-"""Of all pools in this process, by the identity of their claims.
+"""Of all pools in this process, by the identity of their claims."""
 
-There is no lock, which a forked child could find locked: each change is a single call of a dict's or a deque's method.
-"""
+_lock = RLock()
+"""Keeps a writer from taking a journal to which another thread is adding. Reentrant, since a signal handler may log."""
+
+
+def _renew_lock() -> None:
+    global _lock
+    _lock = RLock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
 
 
 def _journal(claim: CurrentClaim) -> Journal:
@@ -55,12 +65,15 @@ def _journal(claim: CurrentClaim) -> Journal:
 def report(engine: DurableEngine, claim: CurrentClaim, done: float, total: float | None, note: str) -> None:
     """Note how far a run is."""
     progress = {"done": done, "total": total, "note": note, "at": engine.database.now()}
-    _journal(claim).progress = encode(progress, "the progress")
+    text = encode(progress, "the progress")
+    with _lock:
+        _journal(claim).progress = text
 
 
 def note_activity(claim: CurrentClaim, activity: str) -> None:
     """Note the slow steps of a run; see `slow_steps`."""
-    _journal(claim).activity = activity
+    with _lock:
+        _journal(claim).activity = activity
 
 
 class RunLog(logging.Handler):
@@ -88,7 +101,8 @@ class RunLog(logging.Handler):
         except Exception:  # noqa: BLE001 - as every handler of `logging` does
             self.handleError(record)
             return
-        _journal(claim).lines.append(line[:_LONGEST_LINE])
+        with _lock:
+            _journal(claim).lines.append(line[:_LONGEST_LINE])
 
 
 def write_journals(engine: DurableEngine) -> None:
@@ -96,12 +110,12 @@ def write_journals(engine: DurableEngine) -> None:
 
     If the store is locked, the next call tries again. After any other error they are lost, but not the slow steps.
     """
-    ours = [key for key, journal in list(_journals.items()) if journal.claim.engine is engine]
-    if not ours:
+    with _lock:
+        taken = _take(engine)
+    if not taken:
         return
-    taken = [_journals.pop(key) for key in ours]
     written = [
-        (journal.claim.task.run_id, journal.progress, "".join(f"{line}\n" for line in list(journal.lines)))
+        (journal.claim.task.run_id, journal.progress, "".join(f"{line}\n" for line in journal.lines))
         for journal in taken
     ]
 
@@ -130,10 +144,15 @@ def write_journals(engine: DurableEngine) -> None:
                 _put_back(Journal(journal.claim, journal.activity))
 
 
+def _take(engine: DurableEngine) -> list[Journal]:
+    return [_journals.pop(key) for key, journal in list(_journals.items()) if journal.claim.engine is engine]
+
+
 def _put_back(journal: Journal) -> None:
-    newer = _journals.setdefault(id(journal.claim), journal)
-    if newer is not journal:
-        newer.progress = newer.progress or journal.progress
-        newer.activity = journal.activity if newer.activity is None else newer.activity
-        latest_first = [*reversed(journal.lines)]
-        newer.lines.extendleft(latest_first[: _MOST_LINES - len(newer.lines)])
+    with _lock:
+        newer = _journals.setdefault(id(journal.claim), journal)
+        if newer is not journal:
+            newer.progress = newer.progress or journal.progress
+            newer.activity = journal.activity if newer.activity is None else newer.activity
+            latest_first = [*reversed(journal.lines)]
+            newer.lines.extendleft(latest_first[: _MOST_LINES - len(newer.lines)])
