@@ -58,13 +58,9 @@ def test_a_damaged_message_or_item_stops_no_other_task(path: Path, clock: Manual
     with closing(DurableEngine(path, clock=clock, synchronous="NORMAL")) as engine:
         victim, sound = (conversations.begin(engine).task_id for _ in range(2))
     clock.advance(3600)
-    # Without a readable `number` of its latest item, a step waits for a repair before it stores its result.
-    own = [
-        each
-        for each in cells(path)
-        if each[0] in ("dura_messages", "dura_items") and each[:2] != ("dura_items", "number")
-    ]
-    for table, column, damage in own[::EVERY]:
+    own = [each for each in cells(path) if each[0] in ("dura_messages", "dura_items")]
+    numbers = [each for each in own if each[:2] == ("dura_items", "number")]
+    for table, column, damage in dict.fromkeys(own[::EVERY] + numbers):
         where = f"{damage} in {table}.{column}"
         copy = Path(shutil.copy(path, path.with_name(f"{where}.db")))
         if not spoil(copy, table, column, damage, f"task_id = '{victim}'"):

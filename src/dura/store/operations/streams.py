@@ -31,10 +31,8 @@ _ITEMS: Final = Insert(
     "(?, ?, ?, ?, ?, ?, ?, ?)",
 )
 
-_LAST: Final = (
-    "COALESCE((SELECT number FROM dura_items WHERE task_id = t.task_id ORDER BY number DESC LIMIT 1), 0)"
-)
-"""The number of the latest row of the task `t`."""
+_LAST: Final = f"COALESCE((SELECT number FROM dura_items WHERE task_id = t.task_id AND number < {2**53} ORDER BY number DESC LIMIT 1), 0)"  # noqa: S608 - a constant
+"""The number of the latest row of the task `t`. The bound skips damaged numbers, behind which no item could be appended."""
 
 _OF_STEP: Final = "task_id = :task AND restarts = (SELECT restarts FROM tasks WHERE task_id = :task) AND step_name = :step AND since IS NULL"
 
