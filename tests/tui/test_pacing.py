@@ -1,12 +1,12 @@
 """The screens of tasks that wait for a rate limit, are debounced, or are notices."""
 
 from monitor import test_pacing
-from tui.harness import gone, running, says, text, unbroken
+from tui.harness import gone, running, says, unbroken
 
 site = test_pacing.site
 
 
-async def test_only_a_debounced_task_can_be_woken(site, path, clock):
+async def test_a_wake_starts_a_debounced_task_and_warns_one_that_waits_for_its_rate(site, path, clock):
     debounced = site.spawn("build", "[bold]docs")
     site.spawn("fetch", "acme")
     site.spawn("fetch", "acme", meta={"user": "[red]ann"})
@@ -15,8 +15,9 @@ async def test_only_a_debounced_task_can_be_woken(site, path, clock):
         await pilot.press("3")
         await says(pilot, "◷ debounce", "1 spawn of site:[bold]docs", "‖ rate", "crm:acme (1 per 1m)")
         await pilot.press("j", "w")
-        await says(pilot, "rate limit")
-        assert "Wake this task?" not in text(pilot)
+        await says(pilot, "Wake this task?", "It gives up its turn")
+        await pilot.press("escape")
+        await gone(pilot, "Wake this task?")
         await pilot.press("enter")
         await says(pilot, '{"user": "[red]ann"}')
         assert "waits for rate limit crm:acme (1 per 1m); its turn is in" in unbroken(pilot)

@@ -12,8 +12,9 @@ from itertools import groupby
 from typing import Final
 
 from dura.display import of_limit, printable
-from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, is_limit, is_rate, topic_of
+from dura.presentation.text import NOTHING, ago, at_most, bar, countdown, shown_cause
 from dura.records import Lease, TaskRow
+from dura.reserved import WaitKind
 from dura.states import SleepCause, State
 
 Cell = tuple[tuple[str, str], ...]
@@ -75,12 +76,11 @@ def state(name: str) -> Cell:
 
 def cause(name: str | None, event: str | None = None, *, debounced: bool = False) -> Cell:
     """Why a run sleeps, by glyph and word, for example `↻ backoff`."""
-    if is_limit(event):
-        return cell(f"{LIMITED} limit", "magenta")
-    if is_rate(event):
-        return cell(f"{LIMITED} rate", "magenta")
-    if topic_of(event) is not None:
-        return cell(f"{CAUSE_GLYPHS[SleepCause.EVENT]} message", "magenta")
+    name = shown_cause(name, event)
+    if name in (WaitKind.LIMIT, WaitKind.RATE):
+        return cell(f"{LIMITED} {name}", "magenta")
+    if name == WaitKind.MESSAGE:
+        return cell(f"{CAUSE_GLYPHS[SleepCause.EVENT]} {name}", "magenta")
     if debounced:
         return cell(f"{CAUSE_GLYPHS[SleepCause.DELAY]} debounce", "magenta")
     if name is None:

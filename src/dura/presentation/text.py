@@ -203,6 +203,12 @@ def is_rate(event: str | None) -> bool:
     return event is not None and wait_target(event).kind is WaitKind.RATE
 
 
+def shown_cause(stored: str | None, event: str | None) -> str | None:
+    """Why a run sleeps, as people see it: a `SleepCause`, or the `WaitKind` of a limit, a rate or a message."""
+    kind = wait_target(event or "").kind
+    return kind if kind in (WaitKind.LIMIT, WaitKind.RATE, WaitKind.MESSAGE) else stored
+
+
 def topic_of(event: str | None) -> str | None:
     """The topic, if a step that waits for this event receives a message."""
     kind, subject = wait_target(event or "")

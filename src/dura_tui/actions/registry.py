@@ -17,7 +17,7 @@ from dura.actions.request import Outcome, Request
 from dura.actions.state import DeleteState, SetState
 from dura.clock import to_text
 from dura.errors import InvalidValue
-from dura.reserved import RESERVED
+from dura.reserved import RESERVED, WaitKind
 from dura.states import LIVE, WAKEABLE, SleepCause, State
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action, as_json
@@ -239,13 +239,11 @@ class _Wake(Action):
         """A task that sleeps inside a step waits for something that waking cannot replace."""
         if reason := super().why_not(target):
             return reason
-        if target.sleep_cause == "limit":
+        if target.sleep_cause == WaitKind.LIMIT:
             return f"{target.title} waits until a task that shares its limit has ended"
-        if target.sleep_cause == "message":
+        if target.sleep_cause == WaitKind.MESSAGE:
             return f"{target.title} waits for a message: send it one instead"
-        if target.sleep_cause == "rate":
-            return f"{target.title} waits for its turn under a rate limit; dura wake lets it ask again"
-        if target.sleep_cause is not None and target.sleep_cause not in WAKEABLE:
+        if target.sleep_cause not in (None, WaitKind.RATE, *WAKEABLE):
             instead = "emit its event instead" if target.event_name else "only its own deadline ends that"
             if target.question is not None:
                 instead = "answer its question instead"
@@ -258,6 +256,8 @@ class _Wake(Action):
     def effect(self, target: Target) -> str:
         if target.sleep_cause is None:
             return ""
+        if target.sleep_cause == WaitKind.RATE:
+            return "It gives up its turn and asks its rate limit for room now. Without room, it goes to the back."
         return "It is due at once" + (
             "."
             if target.sleep_cause == SleepCause.DEFERRED

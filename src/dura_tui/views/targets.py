@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import singledispatch
 from typing import Any
 
-from dura.presentation.text import is_limit, is_rate, json_line, topic_of
+from dura.presentation.text import json_line, shown_cause, topic_of
 from dura.records import (
     Approval,
     AwaitedEvent,
@@ -34,12 +34,6 @@ def _emitted(event: str | None) -> str | None:
     return None if event is None or event.startswith(RESERVED) else event
 
 
-def _cause(stored: str | None, event: str | None) -> str | None:
-    if topic_of(event) is not None:
-        return "message"
-    return "limit" if is_limit(event) else "rate" if is_rate(event) else stored
-
-
 @target_of.register
 def _task(row: TaskRow) -> Target:
     return Target(
@@ -48,7 +42,7 @@ def _task(row: TaskRow) -> Target:
         claim_token=row.claim_token,
         name=row.name,
         state=row.state,
-        sleep_cause=_cause(row.sleep_cause, row.wake_event),
+        sleep_cause=shown_cause(row.sleep_cause, row.wake_event),
         converses=topic_of(row.wake_event) is not None,
         event_name=_emitted(row.wake_event),
         waiting_run_id=row.run_id if _emitted(row.wake_event) else None,
@@ -78,7 +72,7 @@ def _sleeper(row: Sleeper) -> Target:
         run_id=row.run_id,
         name=row.name,
         state=State.SLEEPING,
-        sleep_cause=_cause(row.cause, row.event_name),
+        sleep_cause=shown_cause(row.cause, row.event_name),
         converses=topic_of(row.event_name) is not None,
         event_name=event,
         waiting_run_id=row.run_id if event else None,
