@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from dura.records import ClaimedTask
 from dura.store.lifecycle.spawn import NewTask
@@ -44,6 +44,14 @@ class ExecutingStep(Protocol):
         """The number of this attempt, from 1, and how many the step has."""
 
 
+class Listening(NamedTuple):
+    """The waits of an async run that is not parked. Its pool tells it of their messages and events."""
+
+    steps: frozenset[str]
+    notify: Callable[[], object]
+    """Any thread may call it."""
+
+
 class CurrentClaim:
     """The claim of a running handler, which may share it with threads."""
 
@@ -52,6 +60,7 @@ class CurrentClaim:
         "async_task",
         "ended",
         "engine",
+        "listening",
         "notes",
         "once",
         "pool",
@@ -80,6 +89,7 @@ class CurrentClaim:
         """The thread of the handler, or of its event loop; 0 unless a pool is executing it."""
         self.async_task: asyncio.Task[Any] | None = None
         """That of an async function."""
+        self.listening: Listening | None = None
 
     def enter(self, executing: set[CurrentClaim], began: float) -> None:
         """Join the claims whose handlers a pool is executing, on the calling thread."""
@@ -89,7 +99,7 @@ class CurrentClaim:
     def leave(self, executing: set[CurrentClaim]) -> None:
         """Note that the handler has ended. Its steps and its asyncio task refer to the claim, which must not wait for the garbage collector."""
         executing.discard(self)
-        self.thread, self.async_task = 0, None
+        self.thread, self.async_task, self.listening = 0, None, None
         self.steps.clear()
 
 

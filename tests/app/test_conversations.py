@@ -11,6 +11,7 @@ from dura import (
     ActionRefused,
     AsyncContext,
     Context,
+    Dura,
     GiveUp,
     RetryAfter,
     Step,
@@ -18,9 +19,12 @@ from dura import (
     TaskFailed,
     current_context,
 )
+from dura.app import async_work
 from dura.app.run_store import RunStore
-from dura.store.operations import streams
+from dura.store.operations import events, streams
 from support.kinds import both_kinds, task_of
+from support.stores import rows
+from support.waiting import wait_until
 
 
 @dataclass
@@ -419,3 +423,25 @@ def test_a_requeue_withdraws_the_items_of_a_step_that_it_has_dropped(sandbox, ap
     done.append("repaired")
     app.engine.requeue_task(handle.task_id, from_step="check")
     assert (handle.result(), values(handle)) == (None, [])
+
+
+@pytest.mark.parametrize("by", ["message", "event"])
+def test_a_step_is_stopped_without_waiting_for_the_regular_look(path, monkeypatch, by):
+    monkeypatch.setattr(async_work, "_LOOK_SECONDS", 3600)
+    app = Dura(path)
+
+    @app.task
+    async def chat(ctx: AsyncContext) -> str:
+        stop = ctx.receive("stop", topic="a/stop") if by == "message" else ctx.wait_for_event("stop")
+        answer = asyncio.ensure_future(ctx.step("answer", asyncio.Event().wait))
+        reason = await stop
+        answer.cancel()
+        return reason
+
+    with app.workers(1):
+        handle = chat.spawn()
+        handle.send("for later")
+        wait_until(lambda: rows(path, "SELECT 1 FROM waits"))
+        assert app.engine.database.read(lambda store: events.arrived(store, [handle.task_id])) == set()
+        assert handle.send("enough", topic="a/stop") if by == "message" else app.emit("stop", "enough")
+        assert handle.result(timeout=60) == "enough"

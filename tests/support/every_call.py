@@ -230,6 +230,7 @@ def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -
         messages.send(tx, messages.NewMessage(task_id, "t", "1", key))
     events.wait_for_any(tx, [wait])
     messages.set_aside(tx, wait, "no")
+    events.arrived(tx.connection, [task_id])
     events.wait_for_any(tx, [wait])
     history.append(tx, task_id, holder, [history.Entry("next", CANCELLED)])
     events.wait_for_any(tx, [wait])

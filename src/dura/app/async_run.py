@@ -159,6 +159,7 @@ class AsyncRun:
             return 0.0
         if has_stored:
             return 0.0
+        work.listen()
         retry = work.seconds_to_retry() if self._may_begin else math.inf
         return min(work.seconds_to_look(), retry)
 

@@ -21,6 +21,7 @@ from dura.app.retrying import Retry, pending_retry
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
+from dura.current import Listening
 from dura.reserved import MESSAGE_EVENT, SLEEP_EVENT
 from dura.states import OutcomeKind
 from dura.store.lifecycle.outcomes import CANCELLED, TIMED_OUT, Stored
@@ -30,7 +31,7 @@ from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer
 
 _LOOK_SECONDS: Final = 1.0
-"""How often to check whether waits are over while steps execute."""
+"""How often to check whether waits are over while steps execute. The pool reports messages and events sooner (`listen`)."""
 
 _FEW_WAITS: Final = 16
 """Up to so many waits, each look stores one outcome. The function may then wait for something that has happened before the next one."""
@@ -66,7 +67,7 @@ class Work:
         call: Calls a function that waits for the store, on another thread.
         activity: Has the function's timers.
         stored: Is given each outcome after its commit, or an error that belongs to the call.
-        changed: Is called when a step has ended.
+        changed: Is called when a step has ended, or a wait may have.
     """
 
     def __init__(
@@ -228,6 +229,19 @@ class Work:
         due_at = 0.0 if self._activity.has_rung or self.is_catching_up else self._look_at
         return max(due_at, self._rested_at) - monotonic()
 
+    def listen(self) -> None:
+        """Have the pool report the next message or event for the waits, until the next look."""
+        claim = self._run.claim
+        if 0 < len(self.waiting) <= _FEW_WAITS:
+            notify = partial(self._activity.loop.call_soon_threadsafe, self._look_now)
+            claim.listening = Listening(frozenset(self._watched()), notify)
+        else:
+            claim.listening = None
+
+    def _look_now(self) -> None:
+        self._look_at = 0.0
+        self._changed()
+
     def seconds_to_retry(self) -> float:
         """How long until a step may be due again. The store's clock need not be the real one."""
         if self.new:
@@ -242,7 +256,7 @@ class Work:
     async def look(self, *, parks: bool | None = False) -> bool:
         """Store the outcomes of waits and timers that are over. Returns whether there were any. `parks`: see `RunStore.look`."""
         run, activity, began = self._run, self._activity, monotonic()
-        calls = self._watched()
+        calls, run.claim.listening = self._watched(), None
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
             run.wanted(
                 name, SLEEP_EVENT, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True

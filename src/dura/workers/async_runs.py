@@ -17,7 +17,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar, cast
 
-from dura.current import CurrentClaim, Pool, current
+from dura.current import CurrentClaim, Listening, Pool, current
 from dura.engine import DurableEngine
 from dura.errors import StoreError, StoreMoved
 from dura.locks import Lock
@@ -88,6 +88,11 @@ class AsyncRuns:
     def tasks(self) -> list[ClaimedTask]:
         """The runs that are being executed."""
         return list(self._running.copy().values())
+
+    def listening(self) -> dict[str, Listening]:
+        """The runs that want to hear of messages and events, by their tasks."""
+        claims = self._options.executing.copy()
+        return {claim.task.task_id: found for claim in claims if (found := claim.listening) is not None}
 
     def start(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
         """Take over a run that a worker has claimed, and the slot that it has reserved."""

@@ -12,9 +12,11 @@ from typing import Final
 
 from dura.engine import DurableEngine
 from dura.records import ClaimedTask
+from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
 from dura.store.operations.claim import claim_notes
+from dura.store.operations.events import arrived
 from dura.workers.async_runs import AsyncRuns
 from dura.workers.takeover import PATIENCE
 from dura.workers.worker import Worker
@@ -23,9 +25,9 @@ _RENEWALS_PER_LEASE: Final = 4
 
 
 class LeaseKeeper:
-    """Renews leases, ends runs at their deadlines, and interrupts async runs whose claims have ended.
+    """Renews leases, ends runs at their deadlines, and tells async runs that their claims or their waits have ended.
 
-    The pool's main thread calls it several times a second.
+    The pool's main thread calls it after commits, and at least several times a second.
     """
 
     def __init__(
@@ -46,8 +48,7 @@ class LeaseKeeper:
         self._async_runs.check_loop()
         tasks = self._async_runs.tasks()
         if tasks:
-            live = self._engine.database.read(transitions.live_claims)
-            self._async_runs.interrupt([task for task in tasks if not _may_go_on(task, live)])
+            self._tell_async_runs(tasks)
         tasks += [task for worker in self._workers if (task := worker.task) is not None]
         for task in tasks:
             notes = claim_notes(task.run_id, task.claim_token)
@@ -62,6 +63,18 @@ class LeaseKeeper:
             ):
                 pause = min(pause, PATIENCE)
             self._next = time.monotonic() + pause
+
+    def _tell_async_runs(self, tasks: Sequence[ClaimedTask]) -> None:
+        listening = self._async_runs.listening()
+
+        def read(connection: Connection) -> tuple[dict[str, tuple[int, int]], set[tuple[str, str]]]:
+            live = transitions.live_claims(connection)
+            return live, arrived(connection, list(listening)) if listening else set()
+
+        live, waits = self._engine.database.read(read)
+        self._async_runs.interrupt([task for task in tasks if not _may_go_on(task, live)])
+        for task_id in {task_id for task_id, step in waits if step in listening[task_id].steps}:
+            listening[task_id].notify()
 
     def _renew(self, tx: Transaction, claims: list[tuple[str, int]]) -> bool:
         """Returns False if some were left out because their tasks are locked."""

@@ -183,6 +183,20 @@ def look(
     return Look(outcomes, min(deadlines), parked=True)
 
 
+def arrived(connection: Connection, task_ids: Sequence[str]) -> set[tuple[str, str]]:
+    """The waits of these tasks, by task and step, whose event was emitted or for which a message is unread."""
+    rows = connection.execute(
+        f"""
+        SELECT w.task_id, w.step_name FROM json_each(?) one CROSS JOIN waits w ON w.task_id = one.value
+        WHERE (SELECT 1 FROM events WHERE event_name = w.event_name) = 1 OR (w.event_name LIKE '{MESSAGE_EVENT}%' AND (
+            SELECT 1 FROM dura_messages INDEXED BY dura_messages_unread WHERE task_id = w.task_id AND read_at IS NULL
+            AND topic = substr(w.event_name, length('{MESSAGE_EVENT}' || w.task_id || '/') + 1) ORDER BY number LIMIT 1) = 1)
+        """,  # noqa: S608 - constants
+        (json.dumps(list(task_ids)),),
+    )
+    return set(rows.fetchall())
+
+
 def ends_by_time(event: str) -> bool:
     """Whether only time ends the waits for this event."""
     return event == SLEEP_EVENT or precedes_call(event)
