@@ -24,6 +24,7 @@ def assert_restricted(app: Dura) -> None:
 def test_a_sandbox_has_no_superuser_but_timeouts_and_a_pooler(app: Dura) -> None:
     assert_restricted(app)
     assert app.engine.database.pool_lock().suffix == ""
+    assert app.engine.database.read(lambda connection: connection.prepared) is None
 
 
 def test_many_clients_share_few_sessions_between_their_transactions(path: Address) -> None:

@@ -21,7 +21,7 @@ from psycopg.pq.abc import PGconn
 from dura.store.postgres.connection import ServerConnection
 from postgres.server import has_empty_store
 
-_RESET: Final = b"UNLISTEN *; RESET ALL; SELECT pg_advisory_unlock_all()"
+_RESET: Final = b"UNLISTEN *; RESET ALL; DEALLOCATE ALL; SELECT pg_advisory_unlock_all()"
 
 _MOST: Final = 8
 """Idle sessions for each set of options. Other tests need the server's remaining ones."""

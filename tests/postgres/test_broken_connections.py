@@ -22,6 +22,12 @@ from support.threads import together
 from support.waiting import wait_until
 
 
+@pytest.fixture(autouse=True)
+def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The proxy recognises statements by their text, which is not sent for a prepared one."""
+    monkeypatch.setattr("dura.store.postgres.prepared._MOST_PREPARED", 0)
+
+
 @pytest.fixture
 def proxy(server: LocalServer, path: str, engine: DurableEngine) -> Iterator[Proxy]:
     with Proxy(server, path) as running:

@@ -6,6 +6,7 @@ The server logs what each statement has read, also inside functions (auto_explai
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import sys
@@ -24,6 +25,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
+from dura.store.postgres import prepared
 from dura.store.queries.tasks import StepTotals
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows
@@ -129,6 +131,14 @@ def look(monitor: Monitor) -> None:
         if query in COMMON_LISTS and page.tasks:
             monitor.snapshot(Want(tasks=replace(query, after=page.next_page), task_id=page.tasks[0].task_id))
     monitor.snapshot(Want(awaited=5, event="approved"))
+
+
+@pytest.fixture(autouse=True)
+def prepared_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A session then keeps the plans that it makes while the tables are small."""
+    monkeypatch.setattr(prepared, "_USES_BEFORE", 0)
+    monkeypatch.setattr(prepared, "_MOST_PREPARED", math.inf)
+    monkeypatch.setattr(prepared, "_LIFETIME", math.inf)
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """A connection to the server, as shared operations expect it (see `store/core/connection.py`).
 
 Statements are collected, and sent together when somebody looks at a result, or with the commit. So an operation that changes 500 rows
-one by one needs one exchange with the server, not 500. They go through libpq's pipeline as unnamed statements with bound values,
-which works through any pooler. One sync ends each exchange, so outside `BEGIN` its statements are one transaction.
+one by one needs one exchange with the server, not 500. They go through libpq's pipeline with bound values: as unnamed
+statements, which work through any pooler, unless the connection has `prepared`. One sync ends each exchange, so outside `BEGIN` its statements are one transaction.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from dura.store.core.statement import for_postgres
 from dura.store.postgres.binding import Bound, bind
 from dura.store.postgres.dialect import translate
 from dura.store.postgres.draining import cancel_and_drain
-from dura.store.postgres.faults import Unreachable, commit_unknown, server_error, unreachable
+from dura.store.postgres.faults import Conflict, Unreachable, commit_unknown, server_error, unreachable
+from dura.store.postgres.prepared import STALE, Prepared
 
 ANSWER_SECONDS: Final = 30.0
 """How long a server may take to answer, apart from waiting for locks."""
@@ -47,6 +48,10 @@ _LIFT_TIMEOUTS: Final = """
 """A client that hangs must still lose its locks. Servers before version 17 have no `transaction_timeout`."""
 
 _FAILED, _SYNCED, _LOST = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC, pq.ConnStatus.BAD
+_DONE: Final = pq.ExecStatus.COMMAND_OK
+
+_Preparing = dict[int, Bound]
+"""The statements that an exchange prepares, by the positions of the results that this adds."""
 
 
 class _AsInteger(Loader):
@@ -118,6 +123,8 @@ class ServerConnection:
         """Whether it is known to lead to the server itself, not to a pooler."""
         self.has_seen_all = False
         """Whether it is known to lead to the server that has taken all earlier commits of this process."""
+        self.prepared: Prepared | None = None
+        """Set it to prepare frequent statements, if the connection keeps its session."""
         self._libpq = driver.pgconn
         self._transformer = Transformer(_ADAPTERS)
         self._unsent: list[tuple[Bound, Rows]] = []
@@ -202,24 +209,31 @@ class ServerConnection:
 
     def _exchange(self, request: list[Bound] | bytes, *, commits: bool) -> list[PGresult]:
         """Execute statements, or a script. After an error, the server skips the rest."""
+        preparing: _Preparing = {}
         try:
-            results = self._results(request)
+            results = self._results(request, preparing)
         except BaseException as error:
             self._abandon()
             if isinstance(error, psycopg.OperationalError):
                 raise self._broken("", str(error), commits=commits) from None
             raise
+        for position, statement in preparing.items():
+            if self.prepared and (position >= len(results) or results[position].status != _DONE):
+                self.prepared.forget(statement)
         for result in results:
             if result.status == _FAILED:
                 code, message = _field(result, "SQLSTATE"), _field(result, "MESSAGE_PRIMARY")
                 if _ends_session(result):
                     self._abandon()
                     raise self._broken(code, message, commits=commits)
+                if code in STALE and self.prepared is not None:
+                    self.prepared = None
+                    raise Conflict(f"{self.path}: {message}. Nothing was written. Try again.", path=self.path)
                 refusal = server_error(self.path, code, message)
                 if isinstance(refusal, Unreachable):
                     self.close()
                 raise refusal
-        return results
+        return [each for position, each in enumerate(results) if position not in preparing]
 
     def _broken(self, code: str, message: str, *, commits: bool) -> StoreError:
         if self._fatal:
@@ -228,12 +242,12 @@ class ServerConnection:
         error = commit_unknown if commits and code != "25P03" else unreachable
         return error(self.path, message or "the server has closed the connection")
 
-    def _results(self, request: list[Bound] | bytes) -> list[PGresult]:
+    def _results(self, request: list[Bound] | bytes, preparing: _Preparing) -> list[PGresult]:
         """Ask libpq itself: psycopg's cursors would wait for ever for a server that hangs, and its pipeline is several times slower."""
         libpq, deadline = self._libpq, monotonic() + self.answer_seconds
         results: list[PGresult] = []
         try:
-            self._write(request)
+            self._write(request, preparing)
             # Reading too, since the server stops reading while nobody takes its results.
             while libpq.flush():
                 self._receive(deadline, select.POLLIN | select.POLLOUT)
@@ -258,14 +272,22 @@ class ServerConnection:
             else:
                 results.append(result)
 
-    def _write(self, request: list[Bound] | bytes) -> None:
+    def _write(self, request: list[Bound] | bytes, preparing: _Preparing) -> None:
         libpq = self._libpq
         if isinstance(request, bytes):
             libpq.send_query(request)
         else:
             libpq.enter_pipeline_mode()
-            for statement in request:
-                libpq.send_query_params(*statement)
+            for position, statement in enumerate(request):
+                name, is_new = (None, False) if self.prepared is None else self.prepared.name_of(statement)
+                if name is None:
+                    libpq.send_query_params(*statement)
+                    continue
+                text, parameters, types = statement
+                if is_new:
+                    preparing[position + len(preparing)] = statement
+                    libpq.send_prepare(name, text, types)
+                libpq.send_query_prepared(name, parameters)
             libpq.pipeline_sync()
 
     def _receive(self, deadline: float, events: int) -> None:

@@ -17,6 +17,7 @@ from dura.log import logger_of
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import AllInUse, Conflict, StatementCancelledError, Unreachable, all_in_use
 from dura.store.postgres.permits import Permits, Shares
+from dura.store.postgres.prepared import Prepared
 from dura.store.postgres.server import Server
 
 R = TypeVar("R")
@@ -136,8 +137,11 @@ class ConnectionPool:
             if not on_main_thread() and not permits.take(held, deadline):
                 raise all_in_use(path, permits, disconnected=self.broken_at >= began)
             kept = connection = self._take(idle) or self._take(self._idle)
-            connection = connection or self.server.connect(stopped)
+            connection = connection or self._connect(stopped)
             connection.stopped = stopped
+            if connection.prepared is not None and connection.prepared.has_expired():
+                connection.prepared = Prepared()
+                connection.execute_script("DEALLOCATE ALL")
             yield connection
             # A full server still serves the connections that it has.
             if kept is None and self._outage.pop("error", False):
@@ -166,6 +170,12 @@ class ConnectionPool:
         """Let others use the connection for leases."""
         if (connection := self._take(self._idle_for_leases)) is not None:
             self._put_back(connection, self._idle)
+
+    def _connect(self, stopped: Callable[[], bool]) -> ServerConnection:
+        connection = self.server.connect(stopped)
+        # Behind a pooler, the next transaction may have another session.
+        connection.prepared = Prepared() if connection.keeps_session else None
+        return connection
 
     def _close(self, idle: list[ServerConnection], keep: int) -> None:
         while len(idle) > keep and (connection := self._take(idle)) is not None:

@@ -111,7 +111,7 @@ class Server:
             StoreError: The server cannot be used (`Unreachable`), or is too old.
         """
         try:
-            # No prepared statements: behind PgBouncer, the next transaction may have another session.
+            # psycopg must prepare nothing: behind PgBouncer, the next transaction may have another session.
             driver = psycopg.connect(autocommit=True, prepare_threshold=None, **self._options)
         except psycopg.Error as error:
             raise unreachable(self.path, str(error)) from None
