@@ -27,6 +27,7 @@ from dura import (
     Transaction,
     current_context,
 )
+from dura.app import ended as ending
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 from support.stores import Address
@@ -635,9 +636,27 @@ def test_deadline_ends_a_task_that_hangs(live: Dura, clock: Any, kind: str) -> N
             clock.advance(1)
             wait_until(lambda: "failed job" in seen.calls)
             assert handle.status() == "failed"
+            wait_until(lambda: seen.errors)
+            # Once the step returns, the task undoes its steps and ends a second time.
+            assert [error.kind for error in seen.errors] == ["DeadlineExceeded"]
         finally:
             released.set()
-    assert [error.kind for error in seen.errors] == ["DeadlineExceeded"]
+
+
+def test_an_end_that_two_threads_of_a_run_notice_is_reported_once(app, seen, monkeypatch):
+    read, runs = ending.full_info, []
+    job = app.task(name="job")(lambda: runs.append(current_context()._run))
+
+    def read_while_the_other_reports(connection, task_id):
+        monkeypatch.setattr(ending, "full_info", read)
+        other = threading.Thread(target=lambda: (ending.report_end(runs[0]), app.engine.close()))
+        other.start()
+        other.join()
+        return read(connection, task_id)
+
+    monkeypatch.setattr(ending, "full_info", read_while_the_other_reports)
+    job.spawn().result()
+    assert seen.calls.count("completed job") == 1
 
 
 def test_spawn_on_a_thread_of_the_function_has_the_current_context(app: Dura) -> None:

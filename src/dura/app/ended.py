@@ -43,6 +43,8 @@ def report_end(run: TaskRun) -> None:
             "%s: the hooks for the end of task %s are not called: %s", task.name, task.task_id, unreadable
         )
         return
+    if run.is_reported:
+        return  # By the thread that has ended the run at its timeout, or by the one that hung.
     run.is_reported, error = True, None
     if info.state == State.FAILED:
         error = run.error or failure_of(task.name, task.task_id, info.state, info.failure_reason)
