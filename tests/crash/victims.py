@@ -64,10 +64,10 @@ class Trap:
                 with socket.socket() as unconnected:
                     os.dup2(unconnected.fileno(), connection.driver.fileno())
 
-        def sending(connection: ServerConnection, request: Any) -> Any:
+        def sending(connection: ServerConnection, *about: Any) -> Any:
             interrupt(connection)
             unanswered.add(connection)
-            return results(connection, request)
+            return results(connection, *about)
 
         def receiving(connection: ServerConnection, *about: Any) -> None:
             if connection in unanswered:
