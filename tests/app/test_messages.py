@@ -283,7 +283,7 @@ class Refund:
 
 
 @pytest.mark.parametrize("message", [Order(1), Refund(1), "text"])
-@pytest.mark.parametrize("kind", [Order | Refund | str, Refund | Order | str | None])
+@pytest.mark.parametrize("kind", [Order | Refund | str, Refund | Order | str | None], ids=str)
 def test_a_message_keeps_its_class_among_others_with_the_same_fields(app, message, kind):
     @app.task
     def job(ctx: Context) -> bool:
