@@ -16,6 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from dura.address import without_password
 from dura.errors import StoreError
+from dura.locks import Lock
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import unreachable
 from dura.store.postgres.permits import DEFAULT_CONNECTIONS, LEAST_CONNECTIONS
@@ -115,6 +116,9 @@ class Server:
             driver = psycopg.connect(autocommit=True, prepare_threshold=None, **self._options)
         except psycopg.Error as error:
             raise unreachable(self.path, str(error)) from None
+        driver.lock = (
+            Lock()
+        )  # Ctrl-C could leave psycopg's own locked, and the pool would use the connection again.
         connection = ServerConnection(driver, self.path)
         _connections.add(connection)
         weakref.finalize(connection, driver.close).atexit = False
