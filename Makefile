@@ -74,7 +74,7 @@ test-versions: ## Run all tests on the newest Python, and on the oldest with the
 	    exit 1; \
 	}; done
 	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test test-long test-postgres test-hosted
-	PYTEST_ADDOPTS="--ignore-glob='*/test_pydantic_ai*' --ignore-glob='*/examples/test_chat.py' -k 'not agent' $$PYTEST_ADDOPTS" \
+	PYTEST_ADDOPTS="--ignore-glob='*/test_pydantic_ai*' --ignore-glob='*/examples/test_chat.py' -k 'not agent and not test_names_and_parameters' $$PYTEST_ADDOPTS" \
 	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test test-long test-postgres test-hosted
 
 lowest: $(STAMP)
