@@ -80,7 +80,7 @@ def _conversations(prefix: str, title: str, ours: System, *peers: System) -> tup
             sized={
                 "tiny": {"conversations": 2},
                 "quick": {"conversations": 5},
-                "full": {"conversations": 100},
+                "full": {"conversations": 100, "seconds": 20},
             },
         ),
         row(
