@@ -116,9 +116,8 @@ class Server:
             driver = psycopg.connect(autocommit=True, prepare_threshold=None, **self._options)
         except psycopg.Error as error:
             raise unreachable(self.path, str(error)) from None
-        driver.lock = (
-            Lock()
-        )  # Ctrl-C could leave psycopg's own locked, and the pool would use the connection again.
+        # Ctrl-C could leave psycopg's own lock held, and the pool would use the connection again.
+        driver.lock = Lock()
         connection = ServerConnection(driver, self.path)
         _connections.add(connection)
         weakref.finalize(connection, driver.close).atexit = False
