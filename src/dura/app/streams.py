@@ -16,19 +16,10 @@ from dura.app.endings import is_done
 from dura.app.publishing import MOST_WAITING
 from dura.app.run import TaskRun
 from dura.checks import check_integer, check_label, timeout_of
-from dura.codec import decode, encode
+from dura.codec import encode
 from dura.durations import Duration
-from dura.errors import (
-    UNREADABLE,
-    DamagedValue,
-    EventTimeout,
-    InvalidValue,
-    NotStorable,
-    TransactionError,
-    Unfit,
-    raised_by_dura,
-)
-from dura.store.core.damage import unreadable
+from dura.errors import DamagedValue, EventTimeout, InvalidValue, NotStorable, TransactionError, Unfit
+from dura.store.core.damage import decoded_value
 from dura.store.operations.streams import BETWEEN_STEPS, NewItem, read_page
 from dura.values import as_payload, codec_of
 
@@ -184,10 +175,7 @@ class Reader:
 
     def _load(self, number: int, value: str | None) -> Any:
         what = f"item {number} of task {self._task_id}"
-        try:
-            stored = decode(value)
-        except raised_by_dura(*UNREADABLE) as error:
-            raise unreadable(error, self._app.engine.db_path, what) from error
+        stored = decoded_value(value, self._app.engine.db_path, what)
         try:
             return self._codec.load_payload(stored)
         except Unfit as error:

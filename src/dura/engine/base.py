@@ -18,14 +18,13 @@ from dura.checks import (
     check_text,
 )
 from dura.clock import Clock
-from dura.codec import decode
 from dura.current import CurrentClaim, current
-from dura.errors import UNREADABLE, DamagedValue, InvalidValue, StoreError, raised_by_dura, shown
+from dura.errors import DamagedValue, InvalidValue, StoreError, shown
 from dura.log import logger_of
 from dura.records import BulkAction
 from dura.store.core.audit import Actor
 from dura.store.core.backend import Backend
-from dura.store.core.damage import unreadable
+from dura.store.core.damage import decoded_value
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.schema import prepare
 from dura.store.upkeep.damaged_runs import fail_damaged_runs, find_damaged_runs
@@ -159,10 +158,7 @@ class OpenedStore:
 
     def _decoded(self, stored: str | None, what: str) -> Any:
         """Decode a stored value. `what` names it in the error if it is damaged."""
-        try:
-            return decode(stored)
-        except raised_by_dura(*UNREADABLE) as error:
-            raise unreadable(error, self.db_path, what) from error
+        return decoded_value(stored, self.db_path, what)
 
     def _token(self, run_id: str, claim_token: int | None) -> int | None:
         """The caller's token for a run: the one that is given, or the current claim's. None: a call without a token."""

@@ -159,6 +159,14 @@ def _damaged(connection: Connection, stream: Stream) -> Iterator[str]:
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
+def decoded_value(stored: str | None, path: str, what: str) -> Any:
+    """Decode a stored value. `what` names it in the error if it is damaged."""
+    try:
+        return decode(stored)
+    except raised_by_dura(*UNREADABLE) as error:
+        raise unreadable(error, path, what) from error
+
+
 def unreadable(error: Exception, path: str, what: str = "something in it") -> DamagedValue:
     """Return the error for a stored value that cannot be read; `what` is for example `the result of step 'charge'`."""
     return damaged_store(path, f"{what} cannot be read ({type(error).__name__}: {error})")
