@@ -6,7 +6,9 @@ stored for the same value, and comparisons with stored values can recognise thos
 
 from __future__ import annotations
 
+import json
 import re
+from contextlib import suppress
 from typing import Any, Final
 
 Note = dict[str, Any]
@@ -47,6 +49,14 @@ def split_tags(text: str) -> tuple[str, dict[str, str]]:
 def may_have_notes(text: str) -> bool:
     """Whether `without_notes` may change the value of this JSON text."""
     return _KEY in text or "[_dura-" in text
+
+
+def text_without_notes(text: str) -> str:
+    """`without_notes` for JSON text that is to be shown. Text that cannot be read stays as it is."""
+    if may_have_notes(text):
+        with suppress(ValueError, RecursionError):
+            return json.dumps(without_notes(json.loads(text)), ensure_ascii=False)
+    return text
 
 
 def without_notes(stored: Any) -> Any:

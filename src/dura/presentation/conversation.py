@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
 from dura.display import folded, number, plural, printable, prose_lines, short_id
-from dura.notes import may_have_notes, without_notes
+from dura.notes import text_without_notes
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.steps import outcome
 from dura.presentation.text import at, is_cut, json_line, topic_of
@@ -261,8 +260,7 @@ def _text(text: str, style: str = "") -> list[Cell]:
 
 
 def _value(value: str | None) -> list[Cell]:
-    if value is not None and may_have_notes(value) and not is_cut(value):
-        with suppress(ValueError, RecursionError):
-            value = json.dumps(without_notes(json.loads(value)), ensure_ascii=False)
+    if value is not None and not is_cut(value):
+        value = text_without_notes(value)
     line = json_line(value, _LONGEST_VALUE)
     return [cell(INDENT + line + "…" * (len(value or "") > _LONGEST_VALUE <= len(line)), "blue")]

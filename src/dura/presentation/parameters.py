@@ -14,7 +14,7 @@ from os.path import commonprefix
 from typing import Final, NamedTuple, Protocol
 
 from dura.display import printable
-from dura.notes import may_have_notes, without_notes
+from dura.notes import text_without_notes
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.table import CellContext
 from dura.records import Snapshot
@@ -159,9 +159,7 @@ def _label(path: _Path, *, whole: bool) -> str:
 
 @lru_cache(2048)
 def _values(params: str) -> Mapping[_Path, _Value]:
-    if may_have_notes(params):
-        with suppress(ValueError, RecursionError):
-            params = json.dumps(without_notes(json.loads(params)), ensure_ascii=False)
+    params = text_without_notes(params)
     return {} if params == "null" else dict(islice(_flattened(params.strip(), ()), _MOST_READ))
 
 
