@@ -14,7 +14,6 @@ for requirement in chain(project["dependencies"], *extras):
     if ">=" not in requirement:
         sys.exit(f"pyproject.toml: {requirement} needs a lower bound, with >=")
     sys.stdout.write(f"{requirement.replace('>=', '==')}\n")
-    if requirement.startswith(
-        "opentelemetry-api"
-    ):  # The SDK of the tests works only with its own version of it.
+    # The SDK of the tests works only with its own version of the API.
+    if requirement.startswith("opentelemetry-api"):
         sys.stdout.write(f"{requirement.replace('api>=', 'sdk==')}\n")

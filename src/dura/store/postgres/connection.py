@@ -1,8 +1,9 @@
 """A connection to the server, as shared operations expect it (see `store/core/connection.py`).
 
 Statements are collected, and sent together when somebody looks at a result, or with the commit. So an operation that changes 500 rows
-one by one needs one exchange with the server, not 500. They go through libpq's pipeline with bound values: as unnamed
-statements, which work through any pooler, unless the connection has `prepared`. One sync ends each exchange, so outside `BEGIN` its statements are one transaction.
+one by one needs one exchange with the server, not 500. They go through libpq's pipeline with bound values. Unless the
+connection has `prepared`, they are unnamed, which works through any pooler. One sync ends each exchange, so outside `BEGIN` its
+statements are one transaction.
 """
 
 from __future__ import annotations
