@@ -14,12 +14,12 @@ from inspect import iscoroutinefunction
 from typing import Final, TypeVar
 
 from dura.address import is_server, read_address, without_password
-from dura.bounds import as_list
 from dura.clock import Clock, add_seconds, system_clock, to_text
-from dura.durations import Duration, in_seconds
 from dura.errors import InvalidValue, StoreNotFound, raised_by_dura, shown
-from dura.moments import parse_pause
 from dura.reserved import RATE_STEP, RESERVED, RESERVED_STEPS
+from dura.stored_json.bounds import as_list
+from dura.text.durations import Duration, in_seconds
+from dura.text.moments import parse_pause
 
 T = TypeVar("T")
 

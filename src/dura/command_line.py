@@ -10,7 +10,7 @@ from itertools import pairwise, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from dura.address import read_address, without_password
-from dura.shell import quoted
+from dura.text.shell import quoted
 
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from dura.clock import system_clock
 
 if TYPE_CHECKING:
-    from dura.durations import Duration
+    from dura.text.durations import Duration
 
 E = TypeVar("E", bound=BaseException)
 
@@ -221,7 +221,7 @@ class RetryAfter(Exception):
     """When the next attempt may begin, if that was given."""
 
     def __init__(self, seconds: Duration | datetime, reason: str = "") -> None:
-        from dura.moments import parse_pause  # Few programs need it.
+        from dura.text.moments import parse_pause  # Few programs need it.
 
         try:
             pause = parse_pause(seconds)

@@ -18,9 +18,9 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from dura.display import printable, printable_lines
 from dura.errors import InvalidValue
 from dura.redaction import HIDE_VARIABLE, SHOW_VARIABLE, Redaction
+from dura.text.display import printable, printable_lines
 
 
 class Log(logging.LoggerAdapter[logging.Logger]):

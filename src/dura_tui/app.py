@@ -25,7 +25,7 @@ from dura.clock import Clock, system_clock
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN, Redaction
-from dura.shown_time import show_local
+from dura.text.shown_time import show_local
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import Outcome
 from dura_tui.dialogs.dialog import Dialog

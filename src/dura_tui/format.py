@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from rich.cells import cell_len, set_cell_size
 
-from dura.display import number, plural, printable, printable_lines, short_id, size
 from dura.presentation.text import (
     ago,
     at,
@@ -17,7 +16,8 @@ from dura.presentation.text import (
     rate,
     whole_duration,
 )
-from dura.shown_time import date_and_time
+from dura.text.display import number, plural, printable, printable_lines, short_id, size
+from dura.text.shown_time import date_and_time
 
 __all__ = [
     "ago",

@@ -123,7 +123,7 @@ def test_an_answer_that_the_task_has_acted_on_is_not_asked_for_again(app, sandbo
 
 
 def test_endless_items_are_refused(app, sandbox, monkeypatch):
-    monkeypatch.setattr("dura.bounds.MOST_ITEMS", 100)
+    monkeypatch.setattr("dura.stored_json.bounds.MOST_ITEMS", 100)
     item = app.task(name="item")(lambda number: number)
 
     @app.task

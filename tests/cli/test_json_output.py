@@ -14,9 +14,9 @@ import pytest
 import dura.cli
 import dura_tui.cli
 from dura import DurableEngine, WorkflowSuspended
-from dura.bounds import DEEPEST
-from dura.display import printable
 from dura.redaction import MARK
+from dura.stored_json.bounds import DEEPEST
+from dura.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text, odd_value
 from support.stores import Address

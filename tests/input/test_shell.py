@@ -21,10 +21,10 @@ from dura.actions.spawning import SpawnOptions
 from dura.cli import main
 from dura.cli.commands import COMMANDS
 from dura.cli.input import read_value
-from dura.display import printable
 from dura.records import Question
-from dura.shell import command
 from dura.store.core.marks import Mark
+from dura.text.display import printable
+from dura.text.shell import command
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.actions.shell_commands import commands

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from dura.notes import with_note
 from dura.presentation.cells import plain
 from dura.presentation.parameters import Differences
+from dura.stored_json.notes import with_note
 
 
 class Row(NamedTuple):

@@ -11,8 +11,6 @@ from random import Random
 import pytest
 from rich.cells import cell_len
 
-from dura.display import printable, printable_lines, size
-from dura.durations import duration, parse_duration
 from dura.presentation import cells
 from dura.presentation import text as fmt
 from dura.presentation.lists import runs
@@ -20,6 +18,8 @@ from dura.presentation.lists.tasks import next_cell
 from dura.presentation.table import CellContext
 from dura.records import Lease, Sleeper, Snapshot, StoreFile, TaskRow
 from dura.states import SleepCause, State
+from dura.text.display import printable, printable_lines, size
+from dura.text.durations import duration, parse_duration
 from dura_tui.format import clip, clip_middle
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)

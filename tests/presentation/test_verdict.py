@@ -16,13 +16,13 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.cli import main as dura
-from dura.display import short_id
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.changes import AUDIT, Change, changes
 from dura.presentation.problem import Problem
 from dura.presentation.verdict import alarms, problems, verdict, with_verdict
 from dura.records import Snapshot, Want
+from dura.text.display import short_id
 from dura_tui.cli import main as dura_tui
 from dura_tui.settings.view_specs import VIEW_FILTERS
 from support.claims import claim

@@ -11,8 +11,8 @@ import pytest
 
 import dura
 from dura import ClaimedTask, DurableEngine, process_task
-from dura.display import printable
 from dura.log import _make_safe, logger_of
+from dura.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text
 

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.codec import decode
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
 from dura.store.sqlite.faults import translate, translating_errors
+from dura.stored_json.codec import decode
 from fuzz.test_other_calls import storing
 from support.stores import dump
 

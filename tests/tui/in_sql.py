@@ -10,11 +10,11 @@ from itertools import pairwise
 from typing import Any, Final
 
 from dura.clock import to_text
-from dura.display import plural, size
-from dura.durations import duration
 from dura.presentation.cells import GLYPHS
 from dura.presentation.text import NOTHING, ago, at_least, compact, countdown, rate
 from dura.states import TERMINAL, State
+from dura.text.display import plural, size
+from dura.text.durations import duration
 from support.stores import Address, plain
 
 ORDER: Final = (

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dura import DurableEngine
-from dura.display import short_id
 from dura.records import Want
+from dura.text.display import short_id
 from dura_tui.app import DuraApp
 from dura_tui.views import panes
 from support.clocks import ManualClock

@@ -13,9 +13,9 @@ from pydantic import BaseModel
 
 from dura import InvalidValue, NotStorable
 from dura.app.matching import by_fields, canonical
-from dura.bounds import DEEPEST, MOST_DIGITS, as_list
-from dura.codec import decode, encode
-from dura.jsontext import is_json
+from dura.stored_json.bounds import DEEPEST, MOST_DIGITS, as_list
+from dura.stored_json.codec import decode, encode
+from dura.stored_json.jsontext import is_json
 from dura.values import as_json, codec_of
 
 
@@ -82,9 +82,9 @@ def test_value_at_a_limit_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     for value in ([], [0] * 9, {"a": [0.5, "\n", None, True, 10**30, {}]}, "é" * 50):
         length = len(encode(value, "it"))
         with monkeypatch.context() as patched:
-            patched.setattr("dura.bounds.LONGEST", length)
+            patched.setattr("dura.stored_json.bounds.LONGEST", length)
             encode(value, "it")
-            patched.setattr("dura.bounds.LONGEST", length - 1)
+            patched.setattr("dura.stored_json.bounds.LONGEST", length - 1)
             with pytest.raises(NotStorable, match="too large"):
                 encode(value, "it")
 
@@ -116,7 +116,7 @@ def test_stored_value_past_the_limits_is_read() -> None:
 
 
 def test_iterator_without_an_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dura.bounds.MOST_ITEMS", 3)
+    monkeypatch.setattr("dura.stored_json.bounds.MOST_ITEMS", 3)
     assert as_list(iter("abc"), "items") == ["a", "b", "c"]
     assert len(as_list([0] * 4, "items")) == 4
     for items in (count(), range(10**18)):
@@ -130,7 +130,7 @@ def test_iterator_without_an_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
 def test_iterator_is_refused_before_its_items_fill_the_memory(
     wrap: Callable[[Any], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.bounds.usable_memory", lambda: 60_000_000)
+    monkeypatch.setattr("dura.stored_json.bounds.usable_memory", lambda: 60_000_000)
     assert len(as_list((wrap(f"{n:1000000}") for n in range(15)), "items")) == 15
     with pytest.raises(InvalidValue, match="the first 20 take more than 19 MiB"):
         as_list((wrap(f"{n:1000000}") for n in range(100)), "items")

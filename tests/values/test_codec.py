@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dura import InvalidValue, NotStorable
-from dura.codec import decode, encode
+from dura.stored_json.codec import decode, encode
 
 
 @pytest.mark.parametrize(

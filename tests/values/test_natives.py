@@ -15,7 +15,7 @@ import pytest
 from pydantic import BaseModel, PlainSerializer, PlainValidator
 
 from dura import InvalidValue, NotStorable, Unfit, register_type
-from dura.codec import decode, encode
+from dura.stored_json.codec import decode, encode
 from dura.values import as_json, codec_of, returns
 from dura.values.builder import forget_annotations
 from dura.values.registry import registered

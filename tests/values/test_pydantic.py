@@ -31,7 +31,7 @@ from pydantic import (
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
 from dura import NotStorable, Unfit
-from dura.notes import without_notes
+from dura.stored_json.notes import without_notes
 from dura.values import as_json, as_payload, codec_of
 
 T = TypeVar("T")

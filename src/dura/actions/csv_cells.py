@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from dura.actions.csv_rows import Header
 from dura.actions.parameters import is_typed, said_of
-from dura.display import plural
 from dura.errors import InvalidValue
-from dura.form_parts import Form, alternatives, field_form
 from dura.forms import answer_reader
+from dura.forms.parts import Form, alternatives, field_form
 from dura.redaction import Redaction
-from dura.typed_json import InvalidJson, read_json
+from dura.stored_json.typed_json import InvalidJson, read_json
+from dura.text.display import plural
 
 _EITHER_NUMBER: Final = re.compile(r"[-+\u2212]?[1-9]\d{0,2}([.,])\d{3}")
 _FRACTION: Final = re.compile(r"[-+\u2212]?[\d.,'\u2019\s]*([.,])\d+(?:[eE][-+]?\d+)?")

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from dura.actions.request import By, Outcome, Request, Status, person
-from dura.display import plural
+from dura.text.display import plural
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine

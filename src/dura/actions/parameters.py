@@ -8,14 +8,14 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from dura.codec import encode
 from dura.errors import InvalidValue
-from dura.form_parts import HINTS
 from dura.forms import Form, check_answer, closed, describe, fit_answer, read_answer
-from dura.jsontext import is_json
-from dura.long_fractions import with_all_digits
+from dura.forms.long_fractions import with_all_digits
+from dura.forms.parts import HINTS
 from dura.redaction import MARK, Redaction, holds_mark
-from dura.typed_json import InvalidJson, read_json
+from dura.stored_json.codec import encode
+from dura.stored_json.jsontext import is_json
+from dura.stored_json.typed_json import InvalidJson, read_json
 
 
 @lru_cache(8)

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 from dura.actions.request import By, Outcome, Request, Status, person
 from dura.actions.tasks import TaskRequest
 from dura.checks import check_integer, check_name, check_optional_name
-from dura.display import number, plural
 from dura.errors import InvalidValue
 from dura.records import RegisteredTask, TaskRef
 from dura.redaction import MARK, holds_mark
+from dura.text.display import number, plural
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine

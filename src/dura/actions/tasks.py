@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from dura.actions.request import By, Outcome, Request, Status
-from dura.display import plural
 from dura.errors import ActionRefused, TaskNotFound
 from dura.presentation.attempts import run_number
 from dura.presentation.steps import after_requeue
@@ -17,6 +16,7 @@ from dura.presentation.text import at_with_zone, countdown
 from dura.records import BulkAction
 from dura.states import TERMINAL, State
 from dura.store.lifecycle import lookup
+from dura.text.display import plural
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine

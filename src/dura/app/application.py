@@ -29,7 +29,6 @@ from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, as_task, main_module_of
 from dura.app.transactions import Transaction, Writer, begin
 from dura.checks import check_integer, check_name, check_optional_name
-from dura.durations import Duration
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue
 from dura.locks import Lock
@@ -38,6 +37,7 @@ from dura.retry import RetryStrategy
 from dura.store.core.backend import lent_connection
 from dura.store.lifecycle import notices
 from dura.store.operations.task_info import full_info
+from dura.text.durations import Duration
 from dura.values import as_payload
 
 if TYPE_CHECKING:

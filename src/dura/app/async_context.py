@@ -21,11 +21,11 @@ from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall
 from dura.app.task import Task, as_task
 from dura.app.transactions import Transaction, as_step
-from dura.bounds import as_list
 from dura.checks import check_unreserved_name, timeout_of
-from dura.durations import Duration
 from dura.reserved import SLEEP_EVENT
 from dura.store.lifecycle.outcomes import Stored
+from dura.stored_json.bounds import as_list
+from dura.text.durations import Duration
 from dura.values import codec_of
 
 if TYPE_CHECKING:

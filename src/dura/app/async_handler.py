@@ -17,12 +17,12 @@ from dura.app.run_store import RunStore
 from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
 from dura.app.undoing import Undoing, begin_again
-from dura.codec import encode
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import StepFailed
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
+from dura.stored_json.codec import encode
 from dura.workers.async_runs import Call
 
 

@@ -18,11 +18,9 @@ from dura.app.retrying import forgive
 from dura.app.run import Stop, TaskRun
 from dura.app.spawns import Spawns
 from dura.app.steps import StepCall
-from dura.codec import encode, is_scalar
 from dura.errors import EngineError, NotStorable, StepTimeout
 from dura.locks import Lock
 from dura.log import logger_of
-from dura.natives import native
 from dura.reserved import POLL_EVENT
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.outcomes import Stored
@@ -30,6 +28,8 @@ from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations import attempts, operators
 from dura.store.operations.events import Wait
 from dura.store.operations.history import Entry
+from dura.stored_json.codec import encode, is_scalar
+from dura.stored_json.natives import native
 
 if TYPE_CHECKING:
     import asyncio

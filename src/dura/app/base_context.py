@@ -23,12 +23,12 @@ from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of
 from dura.app.undo_variables import application_variables
 from dura.app.unfit_values import read_value
 from dura.checks import check_label, check_name, check_wait_name, seconds_of, timeout_of
-from dura.codec import decode, encode
-from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
 from dura.reserved import message_event
 from dura.store.lifecycle.outcomes import FAILURES, TIMED_OUT, Stored, failure_in
 from dura.store.operations.events import Wait
+from dura.stored_json.codec import decode, encode
+from dura.text.durations import Duration
 from dura.values import Codec, codec_of, returns
 from dura.workers.journal import report
 

@@ -14,12 +14,12 @@ from dura.app.matching import match_items
 from dura.app.run import TaskRun
 from dura.app.skipping import SKIPPED
 from dura.app.unfit_values import read_value
-from dura.codec import decode, encode
 from dura.errors import InvalidValue, TaskFailed, Unfit
 from dura.store.lifecycle.outcomes import Stored, failed_in
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations import children
 from dura.store.operations.children import BATCH, Group
+from dura.stored_json.codec import decode, encode
 from dura.values.lazy import LazyList
 
 if TYPE_CHECKING:

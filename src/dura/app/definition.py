@@ -17,9 +17,9 @@ from dura.app.limit import Debounce, Limit, Rate
 from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.app.steps import ATTEMPTS
 from dura.checks import check_integer, check_name
-from dura.durations import Duration
 from dura.errors import InvalidValue, shown
 from dura.retry import RetryStrategy
+from dura.text.durations import Duration
 from dura.values import Codec, Parameters, parameters, returns
 from dura.values.annotations import names_of_function, read, signature_of, text_of
 

@@ -10,7 +10,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
 from dura.app.definition import Definition
-from dura.form_parts import HINTS
+from dura.forms.parts import HINTS
 from dura.redaction import Redaction
 from dura.values import Codec, codec_of, parameters
 from dura.values.annotations import names_of_function, read, signature_of

@@ -17,7 +17,6 @@ from dura.app.spawns import Spawn
 from dura.app.streams import Item, Reader
 from dura.app.unfit_values import read_value
 from dura.checks import timeout_of
-from dura.durations import Duration
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of
 from dura.records import FullTaskInfo
@@ -27,6 +26,7 @@ from dura.store.lifecycle.lookup import task_end
 from dura.store.lifecycle.outcomes import Stored, task_in
 from dura.store.operations.messages import NewMessage, send
 from dura.store.operations.task_info import full_info
+from dura.text.durations import Duration
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm

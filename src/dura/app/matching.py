@@ -9,9 +9,9 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from dura.bounds import with_deep_stack
-from dura.codec import decode
-from dura.notes import may_have_notes, without_notes
+from dura.stored_json.bounds import with_deep_stack
+from dura.stored_json.codec import decode
+from dura.stored_json.notes import may_have_notes, without_notes
 
 Pairs = dict[int, int]
 """The position of the earlier task, by the position of the call."""

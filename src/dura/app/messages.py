@@ -10,12 +10,12 @@ from typing import Any, Final, NoReturn
 from dura.app.attempt import attempt_in
 from dura.app.questions import read_payload
 from dura.app.run import Stop, TaskRun
-from dura.display import printable
 from dura.errors import ActionRefused, TaskNotFound, Unfit
 from dura.log import logger_of
-from dura.notes import split_note, with_note
 from dura.store.operations.events import Wait
 from dura.store.operations.messages import NewMessage
+from dura.stored_json.notes import split_note, with_note
+from dura.text.display import printable
 from dura.values import Codec, as_payload, codec_of
 
 logger = logger_of("dura.app")

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from dura.checks import check_name, check_text
-from dura.codec import decode, encode
 from dura.errors import UNREADABLE, InvalidValue, raised_by_dura
 from dura.reserved import NOTICE_OF, RESERVED
+from dura.stored_json.codec import decode, encode
 
 _MOST_KEYS: Final = 32
 _LONGEST_KEY: Final = 200

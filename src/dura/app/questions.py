@@ -8,13 +8,13 @@ from typing import Any, Final
 
 from dura.app.run import TaskRun
 from dura.checks import check_name, check_optional_name
-from dura.codec import encode
 from dura.errors import Unfit
 from dura.forms import fit_answer, form_of
 from dura.ids import new_id
 from dura.reserved import ANSWER
 from dura.store.operations.asked import asked_again, checksum
 from dura.store.operations.events import Wait
+from dura.stored_json.codec import encode
 from dura.values import Codec, as_json, codec_of
 
 NO_DEFAULT: Final[Any] = object()

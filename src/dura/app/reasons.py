@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from dura.codec import encode
 from dura.errors import GiveUp, StepFailed
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
+from dura.stored_json.codec import encode
 from dura.workers.executor import class_of, describe, users_part
 
 

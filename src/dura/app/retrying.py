@@ -9,7 +9,6 @@ from dura.app.reasons import failure, in_one_line, trace
 from dura.app.retry_policy import gives_up
 from dura.app.run import Stop, TaskRun
 from dura.app.steps import StepCall
-from dura.display import printable
 from dura.errors import (
     EngineError,
     GiveUp,
@@ -25,6 +24,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.outcomes import Stored, of_failure
 from dura.store.operations.attempts import Attempts
 from dura.store.operations.failed_calls import Failure
+from dura.text.display import printable
 from dura.workers.executor import describe
 
 logger = logger_of("dura.app")

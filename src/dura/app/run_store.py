@@ -16,7 +16,6 @@ from dura.app.publishing import Outbox
 from dura.app.reasons import error_of_call
 from dura.app.steps import retry_delay
 from dura.clock import FOREVER, add_seconds
-from dura.codec import encode
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import LeaseLost, NotStorable, StoreError
@@ -37,6 +36,7 @@ from dura.store.operations.claim_steps import ClaimSteps, note_stored
 from dura.store.operations.history import Entry, History, Owed
 from dura.store.operations.insisting import LastingError, Tries, is_outage
 from dura.store.operations.restart import restart
+from dura.stored_json.codec import encode
 
 R = TypeVar("R")
 

@@ -19,9 +19,9 @@ from dura.errors import UNREADABLE, DamagedValue, EngineError, InvalidValue, Sto
 from dura.log import logger_of
 from dura.store.operations import schedules
 from dura.timing import Cron, next_times
+from dura.timing.zones import zone_of
 from dura.workers.journal import RunLog
 from dura.workers.takeover import PATIENCE
-from dura.zones import zone_of
 
 logger = logger_of("dura.app")
 _start_logger = logger_of("dura.scheduler")

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
 from dura.app.task import Task, as_task
 from dura.checks import check_name, check_text, seconds_of
-from dura.codec import decode
-from dura.durations import Duration
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
+from dura.stored_json.codec import decode
+from dura.text.durations import Duration
 
 if TYPE_CHECKING:
     from dura.app.scheduler import Scheduler

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dura.address import without_password
 from dura.checks import seconds_of
-from dura.durations import Duration
 from dura.errors import InvalidValue, shown
 from dura.log import logger_of
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
+from dura.text.durations import Duration
 
 if TYPE_CHECKING:
     from dura.health import Heartbeat

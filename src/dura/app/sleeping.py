@@ -8,7 +8,7 @@ from typing import Any
 from dura.app.run import TaskRun
 from dura.checks import time_or_seconds
 from dura.clock import seconds_between
-from dura.durations import Duration
+from dura.text.durations import Duration
 
 
 def end_of_sleep(run: TaskRun, duration: Duration | datetime) -> dict[str, Any]:

@@ -13,10 +13,10 @@ from dura.app.key_format import check_parameters, formatted
 from dura.app.limit import Rate
 from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.checks import check_integer, check_name, seconds_of
-from dura.durations import Duration
 from dura.errors import InvalidValue, shown
 from dura.retry import RetryStrategy
 from dura.store.operations.rates import Demand
+from dura.text.durations import Duration
 from dura.values import Codec, codec_of
 from dura.values.annotations import signature_of
 

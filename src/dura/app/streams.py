@@ -16,11 +16,11 @@ from dura.app.endings import is_done
 from dura.app.publishing import MOST_WAITING
 from dura.app.run import TaskRun
 from dura.checks import check_integer, check_label, timeout_of
-from dura.codec import encode
-from dura.durations import Duration
 from dura.errors import DamagedValue, EventTimeout, InvalidValue, NotStorable, TransactionError, Unfit
 from dura.store.core.damage import decoded_value
 from dura.store.operations.streams import BETWEEN_STEPS, NewItem, read_page
+from dura.stored_json.codec import encode
+from dura.text.durations import Duration
 from dura.values import as_payload, codec_of
 
 T_co = TypeVar("T_co", covariant=True)

@@ -18,12 +18,12 @@ from dura.app.metadata import check_meta, stored_meta
 from dura.app.run import TaskRun, current_run
 from dura.app.spawns import Spawn, Spawns
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds
-from dura.durations import Duration
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
 from dura.ids import new_ids
 from dura.retry import MOST_CRASHES
 from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.text.durations import Duration
 
 F = ParamSpec("F")
 P = ParamSpec("P")

@@ -22,9 +22,7 @@ from dura.app.run import TaskRun, current_run
 from dura.app.steps import StepCall
 from dura.app.task import Task, as_task
 from dura.checks import check_name, check_optional_name, check_text, check_unreserved_name
-from dura.codec import encode
 from dura.current import once
-from dura.durations import Duration
 from dura.engine.base import actor_of
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
 from dura.records import FullTaskInfo, OpenQuestion
@@ -39,6 +37,8 @@ from dura.store.operations.history import Entry
 from dura.store.operations.insisting import may_last
 from dura.store.operations.messages import send
 from dura.store.operations.task_info import full_info
+from dura.stored_json.codec import encode
+from dura.text.durations import Duration
 from dura.values import as_payload
 
 if TYPE_CHECKING:

@@ -15,11 +15,11 @@ from dura.app.skipping import Skipping
 from dura.app.spawns import Spawns
 from dura.app.steps import ATTEMPTS, Undo
 from dura.clock import add_seconds
-from dura.codec import encode
 from dura.errors import DeadlineExceeded, StepFailed, Unfit
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.holders import pool_number
+from dura.stored_json.codec import encode
 
 logger = logger_of("dura.app")
 

@@ -14,15 +14,15 @@ from typing import Any, Final, Literal
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
 from dura.actions.tasks import TaskRequest
-from dura.booleans import is_boolean, parse_boolean
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import abandon_result, ask, complain, is_terminal, note, say, say_json
-from dura.display import number, of_limit, plural, printable, short_id
 from dura.monitor import Monitor
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import State
+from dura.text.booleans import is_boolean, parse_boolean
+from dura.text.display import number, of_limit, plural, printable, short_id
 
 Claims = Literal["never", "if named", "always"]
 """When an action compares a task's claim: never, if `RUN@TOKEN` names one, or always, by default with the one that was found."""

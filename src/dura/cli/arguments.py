@@ -7,7 +7,7 @@ from typing import Any
 
 from dura.actor import present_actor
 from dura.cli import values
-from dura.durations import parse_duration
+from dura.text.durations import parse_duration
 
 
 def add(

@@ -14,11 +14,11 @@ from itertools import takewhile
 from dura.cli.exits import CommandFailed, Exit, Health
 from dura.cli.output import abandon_result, say, say_json
 from dura.command_line import without_passwords
-from dura.display import plural, printable
 from dura.errors import EngineError
 from dura.presentation.cells import Cell, plain
 from dura.presentation.problem import Problem, Severity, worst
 from dura.presentation.verdict import alarms
+from dura.text.display import plural, printable
 
 
 def health_of(found: Sequence[Problem]) -> Health:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dura.cli.exits import CommandFailed, Exit
 from dura.redaction import MARK, holds_mark
-from dura.typed_json import InvalidJson, decode_json_file
+from dura.stored_json.typed_json import InvalidJson, decode_json_file
 
 LARGEST: Final = 64 * 2**20
 """The most bytes of one value."""

@@ -17,13 +17,13 @@ from dura.actions.spawning import SpawnOptions, task_arguments
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.input import read_text
 from dura.cli.output import note, progress
-from dura.codec import encode
-from dura.display import number, plural, printable
 from dura.errors import InvalidValue
-from dura.jsontext import is_json, items_of_list
 from dura.records import RegisteredTask
-from dura.typed_json import InvalidJson, decode_json_file, read_json
-from dura.windows_1252 import decode_windows_1252
+from dura.stored_json.codec import encode
+from dura.stored_json.jsontext import is_json, items_of_list
+from dura.stored_json.typed_json import InvalidJson, decode_json_file, read_json
+from dura.text.display import number, plural, printable
+from dura.text.windows_1252 import decode_windows_1252
 
 T = TypeVar("T")
 

@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TextIO
 
-from dura.display import printable
-from dura.durations import duration
 from dura.presentation.documents import escaped, written
 from dura.presentation.text import json_lines
+from dura.text.display import printable
+from dura.text.durations import duration
 
 JSON_WIDTH: Final = 74
 """Objects and lists up to this width stay on one line."""

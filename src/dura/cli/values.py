@@ -9,13 +9,13 @@ from typing import Final
 
 from dura.cli.output import note
 from dura.clock import system_clock
-from dura.durations import parse_duration
 from dura.errors import InvalidFilter
 from dura.filters import marked, parse
-from dura.moments import parse_moment
-from dura.numbers import AmbiguousError, parse_integer
 from dura.presentation.lists.tasks import AGE_ORDERS
 from dura.records import TASK_SORTS, Condition
+from dura.text.durations import parse_duration
+from dura.text.moments import parse_moment
+from dura.text.numbers import AmbiguousError, parse_integer
 
 _LARGEST_COUNT: Final = 999_999_999
 

@@ -17,9 +17,7 @@ from dura.checks import (
     check_unreserved_name,
 )
 from dura.clock import from_text
-from dura.codec import encode
 from dura.current import once
-from dura.display import plural
 from dura.engine.base import OpenedStore, actor_of
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
@@ -29,6 +27,8 @@ from dura.store.core import audit
 from dura.store.core.transaction import Transaction
 from dura.store.operations import cancelling, events, families, operators, spawning
 from dura.store.operations.cancelling import Seen
+from dura.stored_json.codec import encode
+from dura.text.display import plural
 
 _FAMILY_BATCH: Final = 100
 """Tasks of a family that one transaction requeues."""

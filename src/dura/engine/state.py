@@ -7,13 +7,13 @@ from datetime import datetime
 from typing import Any
 
 from dura.checks import check_function, check_name, check_optional_time, check_text, check_unreserved_name
-from dura.codec import decode, encode
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue
 from dura.records import BulkAction
 from dura.store.core import state
 from dura.store.core.transaction import Transaction
 from dura.store.operations import operators
+from dura.stored_json.codec import decode, encode
 
 
 class StateCalls(OpenedStore):

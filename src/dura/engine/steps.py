@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from dura.bounds import with_deep_stack
 from dura.checks import (
     check_function,
     check_integer,
@@ -16,11 +15,9 @@ from dura.checks import (
     check_unreserved_name,
     check_wait_name,
 )
-from dura.codec import encode, is_scalar
 from dura.current import current
 from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, WorkflowSuspended
-from dura.notes import may_have_notes, without_notes
 from dura.reserved import SLEEP_EVENT
 from dura.store.lifecycle import outcomes
 from dura.store.lifecycle.outcomes import Stored
@@ -29,6 +26,9 @@ from dura.store.operations.checkpoints import Holder
 from dura.store.operations.claim import ClaimNotes, claim_notes
 from dura.store.operations.claim_steps import ClaimSteps, note_stored
 from dura.store.operations.insisting import Tries, may_last
+from dura.stored_json.bounds import with_deep_stack
+from dura.stored_json.codec import encode, is_scalar
+from dura.stored_json.notes import may_have_notes, without_notes
 
 T = TypeVar("T")
 

@@ -9,7 +9,6 @@ from functools import partial
 from threading import Thread
 from typing import Any
 
-from dura.bounds import as_list
 from dura.checks import (
     check_integer,
     check_name,
@@ -19,7 +18,6 @@ from dura.checks import (
     check_seconds,
     check_text,
 )
-from dura.codec import decode, encode
 from dura.current import once
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import (
@@ -53,6 +51,8 @@ from dura.store.operations.claim import (
     seconds_until_due,
     take_turns,
 )
+from dura.stored_json.bounds import as_list
+from dura.stored_json.codec import decode, encode
 
 
 class TaskCalls(OpenedStore):

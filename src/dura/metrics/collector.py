@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 from dura.checks import check_seconds, seconds_of
 from dura.clock import Clock
-from dura.durations import Duration
 from dura.errors import StoreBusy, StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.metrics.gauges import GAUGES, UNREADABLE, WANT, Measured, measure
 from dura.monitor import Monitor
+from dura.text.durations import Duration
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

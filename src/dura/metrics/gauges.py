@@ -13,12 +13,12 @@ from functools import cached_property
 from itertools import product
 from typing import Final
 
-from dura.display import printable
 from dura.presentation.lists.workers import pool_of, presence_of
 from dura.presentation.problem import Kind, Problem, Severity
 from dura.presentation.verdict import problems, with_verdict
 from dura.records import QueueRow, Snapshot, Want
 from dura.states import State
+from dura.text.display import printable
 
 WANT: Final = replace(
     with_verdict(Want()), queues=True, workers=True, open_failures=True, throughput=True, questions=1_000

@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from datetime import datetime
 from itertools import groupby
 
-from dura.display import plural, printable
-from dura.durations import duration
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.fact import Fact, section
@@ -15,6 +13,8 @@ from dura.presentation.steps import named_step
 from dura.presentation.text import at, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
 from dura.states import State
+from dura.text.display import plural, printable
+from dura.text.durations import duration
 
 
 def has_rounds(detail: TaskDetail) -> bool:

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from dura import jsontext
-from dura.display import folded, plural, printable
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.fact import Fact
 from dura.presentation.text import at, took
 from dura.records import CheckpointRow, FailedCall, TaskDetail
 from dura.states import State
+from dura.stored_json import jsontext
+from dura.text.display import folded, plural, printable
 
 
 def by_step(detail: TaskDetail) -> dict[str, list[FailedCall]]:

@@ -11,11 +11,11 @@ from datetime import datetime
 from itertools import groupby
 from typing import Final
 
-from dura.display import of_limit, printable
 from dura.presentation.text import NOTHING, ago, at_most, bar, compact, countdown, shown_cause
 from dura.records import Lease, TaskRow
 from dura.reserved import WaitKind
 from dura.states import SleepCause, State
+from dura.text.display import of_limit, printable
 
 Cell = tuple[tuple[str, str], ...]
 """Pieces of (text, style); the text is printable."""

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable, short_id
 from dura.filters import to_line
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.takeovers import takeovers
 from dura.presentation.text import worker_process
 from dura.records import AuditQuery, AuditRow, Condition, Snapshot, WorkerRow
+from dura.text.display import printable, short_id
 
 AUDIT: Final = AuditQuery(limit=30)
 """The number of audit entries that have to be read, besides what a verdict needs."""

@@ -8,8 +8,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.display import folded, plural, printable, short_id, size
-from dura.durations import duration
 from dura.presentation import calls, cells, pacing, why
 from dura.presentation.attempts import attempt_facts, has_rounds, position
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
@@ -63,6 +61,8 @@ from dura.records import (
 from dura.reserved import RATE_STEP
 from dura.retry import MOST_CRASHES
 from dura.states import OutcomeKind, State
+from dura.text.display import folded, plural, printable, short_id, size
+from dura.text.durations import duration
 
 # --- the summary -----------------------------------------------------------------------------------------------------
 

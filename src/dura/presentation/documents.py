@@ -13,7 +13,6 @@ from datetime import datetime
 from typing import Any, Final
 
 from dura.clock import to_text
-from dura.jsontext import Stored, embedded, to_json
 from dura.presentation.cells import plain
 from dura.presentation.problem import Problem
 from dura.presentation.verdict import problems
@@ -38,6 +37,7 @@ from dura.records import (
 )
 from dura.reserved import StateNamespace
 from dura.states import State
+from dura.stored_json.jsontext import Stored, embedded, to_json
 
 _STORED: Final[dict[type, frozenset[str]]] = {
     Approval: frozenset({"params"}),

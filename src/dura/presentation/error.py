@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from dura import jsontext
-from dura.display import plural, printable, printable_lines
 from dura.presentation import calls
 from dura.presentation.attempts import has_rounds, limit_in_round
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
@@ -16,6 +14,8 @@ from dura.presentation.steps import failure_of_step, named_step
 from dura.presentation.text import ago
 from dura.records import AttemptRow, FailedCall, TaskDetail
 from dura.states import SleepCause, State
+from dura.stored_json import jsontext
+from dura.text.display import plural, printable, printable_lines
 
 _BEGIN: Final = "Traceback (most recent call last):"
 _FRAME: Final = re.compile(r'\s*File "?(?P<path>[^"\n]+?)"?, line (?P<line>\d+)(?:, in (?P<function>.+))?\s*')

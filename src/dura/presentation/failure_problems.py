@@ -7,11 +7,11 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable
 from dura.presentation.cells import Cell
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
 from dura.presentation.text import ago
 from dura.records import OpenFailures, Snapshot
+from dura.text.display import printable
 
 _RECENT_SECONDS: Final = 900.0
 """How long after the last failure a burst has a line of its own."""

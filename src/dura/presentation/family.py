@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from dura.display import number, printable, short_id
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.parameters import Differences
 from dura.presentation.text import at_least, bar, children, what_remains
 from dura.records import Descendant, Family, TaskDetail, TaskRow
 from dura.states import TERMINAL, State
+from dura.text.display import number, printable, short_id
 
 
 def whose(detail: TaskDetail) -> Cell:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from math import ceil
 from typing import Final
 
-from dura.display import number, printable
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.steps import tasks_waiting
 from dura.presentation.summary import settled
@@ -13,6 +12,7 @@ from dura.records import FailingTasks, Snapshot
 from dura.records.pools import living
 from dura.records.rows import strangers
 from dura.states import State
+from dura.text.display import number, printable
 
 _LATELY_SECONDS: Final = 600.0
 

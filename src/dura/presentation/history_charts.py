@@ -11,7 +11,7 @@ from typing import Final
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.history import Plot, plots
 from dura.records import History
-from dura.shown_time import in_zone
+from dura.text.shown_time import in_zone
 
 MARGIN: Final = 11
 """Cells before the first point, for the scales."""

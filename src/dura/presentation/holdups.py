@@ -6,8 +6,6 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
-from dura.display import number, plural, printable
-from dura.durations import duration
 from dura.presentation import pacing, why
 from dura.presentation.cells import Cell
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
@@ -15,6 +13,8 @@ from dura.presentation.text import ago, countdown, worker_process
 from dura.records import Cause, Holdup, PoolRow, Snapshot, StackFrame
 from dura.records.pools import living
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
+from dura.text.display import number, plural, printable
+from dura.text.durations import duration
 
 _LONG_LINE_SECONDS: Final = 300.0
 """How long a task may wait for a key before the line is mentioned."""

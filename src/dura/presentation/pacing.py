@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from dura.display import number, plural, printable
-from dura.durations import exact_duration
 from dura.presentation.cells import EMPTY, FAINT, Cell
 from dura.presentation.text import countdown
 from dura.records.pacing import Debouncing, RateWait
 from dura.states import SleepCause
+from dura.text.display import number, plural, printable
+from dura.text.durations import exact_duration
 
 
 def rate_limit(rate: RateWait) -> Cell:

@@ -13,12 +13,12 @@ from itertools import islice
 from os.path import commonprefix
 from typing import Final, NamedTuple, Protocol
 
-from dura.display import printable
-from dura.notes import text_without_notes
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.table import CellContext
 from dura.records import Snapshot
 from dura.redaction import MARK
+from dura.stored_json.notes import text_without_notes
+from dura.text.display import printable
 
 _Path = tuple[str | int, ...]
 """The keys that lead to a value; a number for a place in a list."""

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 
-from dura.display import number
 from dura.filters import to_line
 from dura.presentation.cells import Cell
 from dura.records import Condition
+from dura.text.display import number
 
 
 class Severity(StrEnum):

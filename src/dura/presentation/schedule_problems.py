@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable
 from dura.presentation.problem import Kind, Problem, Severity, bound, seconds_since, text_filter
 from dura.presentation.text import ago
 from dura.records import Snapshot
 from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.records.rows import strangers
+from dura.text.display import printable
 
 _DEPLOY_SECONDS: Final = 300.0
 """How long after the start of a pool those with other code are expected to be replaced."""

@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final
 
-from dura import jsontext, reserved
-from dura.display import plural, printable, short_id
+from dura import reserved
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.text import ago, children, failure, json_line, value_line, worker_process
 from dura.records import (
@@ -22,6 +21,8 @@ from dura.records import (
 )
 from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind
+from dura.stored_json import jsontext
+from dura.text.display import plural, printable, short_id
 
 _MARKS: Final[dict[str | None, tuple[str, str]]] = {
     OutcomeKind.FAILURE: ("✗", "red"),

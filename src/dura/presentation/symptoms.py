@@ -7,8 +7,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
-from dura.display import number, plural, printable
-from dura.durations import duration
 from dura.presentation import why
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.headline import only_failing
@@ -16,6 +14,8 @@ from dura.presentation.problem import Kind, Problem, Severity, bound, field_filt
 from dura.presentation.text import ago
 from dura.records import Cause, Holdup, Reason, Snapshot, Symptom
 from dura.states import LIVE
+from dura.text.display import number, plural, printable
+from dura.text.durations import duration
 
 MANY_RETRIES: Final = 10
 """How many tasks of a name may wait to be tried again before there is a notice."""

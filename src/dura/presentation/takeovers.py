@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 
-from dura.display import number, printable
 from dura.presentation.cells import Cell
 from dura.presentation.text import worker_process
 from dura.records import LostRun, Snapshot
+from dura.text.display import number, printable
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,6 @@ import re
 from datetime import datetime
 from typing import Any, Final
 
-from dura import jsontext
-from dura.display import folded, number, plural, printable, printable_lines, short_id, size
-from dura.durations import duration
 from dura.records import Loss, PausedQueue, Question, Remaining
 from dura.reserved import (
     POLL_EVENT,
@@ -21,7 +18,10 @@ from dura.reserved import (
     WaitKind,
     wait_target,
 )
-from dura.shown_time import in_zone, zone
+from dura.stored_json import jsontext
+from dura.text.display import folded, number, plural, printable, printable_lines, short_id, size
+from dura.text.durations import duration
+from dura.text.shown_time import in_zone, zone
 
 NOTHING: Final = "\N{EN DASH}"
 """Shown where there is no value."""

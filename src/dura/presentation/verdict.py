@@ -11,8 +11,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable, size
-from dura.durations import duration
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.failure_problems import failure_problems
 from dura.presentation.headline import all_is_well as all_is_well
@@ -27,6 +25,8 @@ from dura.presentation.text import ago, worker_process
 from dura.presentation.write_problems import write_problems
 from dura.records import Cause, Snapshot, Want
 from dura.records.pools import BLOCKED_SECONDS, living
+from dura.text.display import printable, size
+from dura.text.durations import duration
 
 QUESTIONS: Final = 50
 """How many open questions are read."""

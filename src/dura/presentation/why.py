@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from dura.display import number, plural, printable, short_id
-from dura.durations import duration
 from dura.presentation import pacing
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.text import ago, countdown, worker_process
 from dura.records import Cause, Reason, StackFrame
 from dura.records.conversation import MOST_UNREAD
-from dura.shell import quoted
+from dura.text.display import number, plural, printable, short_id
+from dura.text.durations import duration
+from dura.text.shell import quoted
 
 _MOST_LINKS: Final = 8
 """Of a longer chain, the middle is left out."""

@@ -22,7 +22,6 @@ from typing import Any, Final, TypeVar
 from dura.errors import ActionRefused, DamagedValue, NotStorable
 from dura.ids import new_id
 from dura.reserved import StateNamespace
-from dura.shell import quoted_path
 from dura.store.core import audit, counts, state
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection, without_timeouts
@@ -31,6 +30,7 @@ from dura.store.core.marks import Mark, locked_mark, mark_of, set_mark
 from dura.store.core.transaction import Transaction
 from dura.store.sqlite.versions import newest_schema
 from dura.store.upkeep.invariants import COUNTERS
+from dura.text.shell import quoted_path
 
 R = TypeVar("R")
 

@@ -11,7 +11,7 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from dura.natives import native, native_type
+from dura.stored_json.natives import native, native_type
 from dura.values.registry import registered
 
 _BUILT_IN: Final = frozenset({tuple, set, frozenset, bytes, date, datetime, time, timedelta, Decimal, UUID})

@@ -31,10 +31,10 @@ from typing import (
     get_origin,
 )
 
-from dura.bounds import OutOfBoundsError, check_bounds, with_deep_stack
 from dura.errors import InvalidValue, NotStorable, raised_by_dura
-from dura.natives import native, native_type
-from dura.notes import without_notes
+from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_stack
+from dura.stored_json.natives import native, native_type
+from dura.stored_json.notes import without_notes
 from dura.values.annotations import Unreadable, fields_of_class
 from dura.values.classes import Field, fields_codec, typed_dict_codec
 from dura.values.codecs import Codec

@@ -10,7 +10,7 @@ from contextvars import ContextVar, copy_context
 from typing import Any, Final, NamedTuple
 
 from dura.errors import InvalidValue, shown
-from dura.notes import without_notes
+from dura.stored_json.notes import without_notes
 from dura.values.annotations import signature_of
 from dura.values.codecs import Codec, Convert, Schema, WrongTypeError
 from dura.values.containers import DICT

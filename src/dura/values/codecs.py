@@ -7,9 +7,9 @@ from collections.abc import Callable
 from inspect import iscoroutine
 from typing import Any, Final
 
-from dura.bounds import OutOfBoundsError, check_bounds, with_deep_stack
 from dura.errors import NotStorable, Unfit, shown
-from dura.notes import without_notes
+from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_stack
+from dura.stored_json.notes import without_notes
 from dura.values.advice import for_subclass, type_name
 from dura.values.parts import parts_of, parts_of_models
 

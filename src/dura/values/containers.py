@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from dura.errors import InvalidValue, raised_by_dura
-from dura.notes import without_notes
+from dura.stored_json.notes import without_notes
 from dura.values.codecs import NOTHING, Codec, Convert, Schema, WrongTypeError
 from dura.values.plain import TEXT, unchanged
 

@@ -6,9 +6,9 @@ import json
 from types import NoneType
 from typing import Any, Final
 
-from dura.bounds import check_bounds
 from dura.errors import shown
-from dura.natives import native, native_type
+from dura.stored_json.bounds import check_bounds
+from dura.stored_json.natives import native, native_type
 from dura.values.codecs import Codec, WrongTypeError
 from dura.values.plain import JSON, plain_codec
 from dura.values.registry import Conversion

@@ -24,8 +24,8 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from dura.natives import native
-from dura.notes import Note
+from dura.stored_json.natives import native
+from dura.stored_json.notes import Note
 from dura.values.times import read_datetime, read_time, write_datetime, write_time
 
 _NUMBERS: Final = (bool, int, float, Decimal)

@@ -7,8 +7,8 @@ import sys
 from typing import Any, Final
 
 from dura.errors import shown
-from dura.natives import native
-from dura.notes import split_note, with_note
+from dura.stored_json.natives import native
+from dura.stored_json.notes import split_note, with_note
 from dura.values.codecs import Codec, Schema, WrongTypeError
 from dura.values.containers import DICT
 from dura.values.differences import Comparison, LostError, corrected

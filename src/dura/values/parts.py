@@ -10,12 +10,12 @@ from functools import lru_cache
 from pathlib import PurePath
 from typing import Any
 
-from dura.bounds import OutOfBoundsError
+from dura.stored_json.bounds import OutOfBoundsError
 from dura.values.registry import registered
 
 
 def parts_of(value: Any) -> Collection[Any] | int | None:
-    """See `dura.bounds.Parts`."""
+    """See `dura.stored_json.bounds.Parts`."""
     kind: Any = type(value)
     if kind in registered:
         return None

@@ -6,7 +6,7 @@ from math import isfinite
 from types import NoneType
 from typing import Any, Final
 
-from dura.natives import native, natives
+from dura.stored_json.natives import native, natives
 from dura.values.advice import for_undeclared
 from dura.values.codecs import Codec, WrongTypeError
 

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from uuid import UUID
 
 from dura.errors import raised_by_dura, shown
-from dura.natives import native
+from dura.stored_json.natives import native
 from dura.values.codecs import Codec, Schema, WrongTypeError
 from dura.values.plain import AS_IS
 from dura.values.times import read_datetime, read_time, write_datetime, write_time

@@ -23,7 +23,6 @@ from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Final, cast
 
-from dura.codec import encode
 from dura.current import CurrentClaim, Pool, holding
 from dura.engine import DurableEngine
 from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy, StoreError, WorkflowSuspended
@@ -36,6 +35,7 @@ from dura.store.lifecycle.transitions import NO_LONGER_HELD
 from dura.store.operations.claim import claim_notes
 from dura.store.operations.insisting import is_outage
 from dura.store.operations.task_info import is_last_attempt
+from dura.stored_json.codec import encode
 from dura.workers import django_connections
 from dura.workers.journal import write_journals
 

@@ -11,7 +11,6 @@ import os
 from collections import deque
 from typing import Final, cast
 
-from dura.codec import encode
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
@@ -19,6 +18,7 @@ from dura.locks import RLock
 from dura.log import logger_of
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
+from dura.stored_json.codec import encode
 from dura.workers.takeover import PATIENCE
 
 logger = logger_of("dura.workers")

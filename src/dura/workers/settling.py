@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dura.codec import encode
 from dura.engine import DurableEngine
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
 from dura.store.operations.insisting import LastingError, Tries
+from dura.stored_json.codec import encode
 
 logger = logger_of("dura.workers")
 

@@ -21,7 +21,7 @@ from dura.clock import Clock, system_clock
 from dura.errors import EngineError
 from dura.records import Snapshot
 from dura.redaction import MARK, holds_mark
-from dura.shell import quoted
+from dura.text.shell import quoted
 from dura_tui import format as fmt
 from dura_tui.actions import shell_commands as commands
 from dura_tui.actions.action import Action

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dura.records import PayloadTemplate
 from dura.redaction import MARK, holds_mark
-from dura.typed_json import InvalidJson, read_json
+from dura.stored_json.typed_json import InvalidJson, read_json
 from dura_tui import format as fmt
 
 GAP: Final = "<value>"

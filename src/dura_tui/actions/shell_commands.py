@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import Final
 
 from dura.command_line import without_value
-from dura.shell import can_be_passed, quoted
+from dura.text.shell import can_be_passed, quoted
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 

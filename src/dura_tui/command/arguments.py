@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 from dura.command_line import Parser, address, advised, without_passwords, without_value
-from dura.durations import parse_duration
+from dura.text.durations import parse_duration
 from dura_tui.format import printable
 from dura_tui.settings import config
 from dura_tui.settings.alerts import parse_alert

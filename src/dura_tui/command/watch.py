@@ -20,7 +20,6 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-from dura.display import plural, printable
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation import cells, pacing
@@ -34,8 +33,9 @@ from dura.presentation.printing import to_text
 from dura.presentation.steps import failure_of_step, outcome, retry_wait
 from dura.presentation.text import at, awaited, failure, is_rate, took, topic_of, who_lost, whole_duration
 from dura.records import Progress, TaskDetail, Want
-from dura.shown_time import is_local, show_local, time_of_day
 from dura.states import TERMINAL, State
+from dura.text.display import plural, printable
+from dura.text.shown_time import is_local, show_local, time_of_day
 from dura_tui.format import clip
 
 OUTCOMES: Final = {State.COMPLETED: 0, State.FAILED: 3, State.CANCELLED: 4}

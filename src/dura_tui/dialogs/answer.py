@@ -19,14 +19,14 @@ from textual.widget import Widget
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.display import prose_lines
 from dura.errors import InvalidValue
 from dura.forms import check_answer, describe, fit_answer, read_answer, shown_answer, shown_choices
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.lists.questions import heading
 from dura.presentation.printing import lines, to_text
 from dura.presentation.text import details, json_lines
-from dura.shown_time import as_typed
+from dura.text.display import prose_lines
+from dura.text.shown_time import as_typed
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.dialogs.action import ActionDialog

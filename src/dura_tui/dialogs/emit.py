@@ -15,10 +15,10 @@ from textual.suggester import SuggestFromList
 from textual.widget import Widget
 from textual.widgets import Input
 
-from dura.letters import contains
 from dura.presentation.cells import Cell, cell
 from dura.presentation.printing import lines
 from dura.records import AwaitedEvent, EventRow, PayloadTemplate, Snapshot, Waiter, Want
+from dura.text.letters import contains
 from dura_tui import format as fmt
 from dura_tui.actions.payload import GAP, beginnings, first_gap, keys_of, values_of
 from dura_tui.actions.requests import ActionRequest, Target

@@ -11,11 +11,11 @@ from textual import on
 from textual.widget import Widget
 from textual.widgets import Input, OptionList
 
-from dura.durations import parse_duration
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines
 from dura.records import Removable, Snapshot, Want
 from dura.states import State
+from dura.text.durations import parse_duration
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
 from dura_tui.actions.requests import ActionRequest, Selection, Target

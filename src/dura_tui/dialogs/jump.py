@@ -13,12 +13,12 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.display import short_id
 from dura.presentation.cells import plain
 from dura.presentation.lists.tasks import state_cell, task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
 from dura.records import Snapshot, TaskRow, Want
+from dura.text.display import short_id
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph
 from dura_tui.widgets.entry import Entry

@@ -10,11 +10,11 @@ from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.widgets import Input
 
-from dura.jsontext import is_json
 from dura.presentation import cells
 from dura.presentation.cells import Cell, cell
 from dura.presentation.documents import escaped
 from dura.redaction import MARK
+from dura.stored_json.jsontext import is_json
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph
 from dura_tui.reading.messages import CopyAsked

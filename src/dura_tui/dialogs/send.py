@@ -14,7 +14,7 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.conversation import awaited_topics, likely_topics
 from dura.presentation.printing import to_text
 from dura.records import Snapshot, TaskDetail, Want
-from dura.typed_json import InvalidJson, read_json
+from dura.stored_json.typed_json import InvalidJson, read_json
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.dialogs.action import ActionDialog

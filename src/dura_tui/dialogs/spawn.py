@@ -20,12 +20,12 @@ from dura.actions.parameters import read_parameters, with_hints
 from dura.actions.spawning import SpawnOptions, nearest_names, task_arguments
 from dura.errors import InvalidValue
 from dura.forms import describe
-from dura.jsontext import laid_out
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.printing import to_text
 from dura.records import RegisteredTask, Snapshot, TaskDetail, Want
 from dura.redaction import MARK
-from dura.typed_json import InvalidJson
+from dura.stored_json.jsontext import laid_out
+from dura.stored_json.typed_json import InvalidJson
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
 from dura_tui.dialogs.action import ActionDialog

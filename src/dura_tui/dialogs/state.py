@@ -16,12 +16,12 @@ from typing import Any, Final
 
 from textual.widget import Widget
 
-from dura.bounds import with_deep_stack
-from dura.jsontext import laid_out
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines
 from dura.presentation.text import value_line
 from dura.records import Snapshot, StateRow, Want
+from dura.stored_json.bounds import with_deep_stack
+from dura.stored_json.jsontext import laid_out
 from dura_tui import format as fmt
 from dura_tui.actions.merging import absent, differences, merged
 from dura_tui.actions.requests import ActionRequest, Outcome

@@ -14,12 +14,12 @@ from textual.binding import Binding, BindingType
 from textual.screen import Screen
 from textual.widgets import Static
 
-from dura import shown_time
 from dura.address import short_name
 from dura.checks import absolute
 from dura.errors import InvalidFilter
 from dura.presentation import summary
 from dura.records import Snapshot, Want
+from dura.text import shown_time
 from dura_tui import dialogs, views
 from dura_tui import format as fmt
 from dura_tui.actions.registry import ACTIONS

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from dura.filters import parse
-from dura.shell import command, quoted_path
+from dura.text.shell import command, quoted_path
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dura.filters import from_earlier_release
-from dura.typed_json import decode_json_file, read_json
+from dura.stored_json.typed_json import decode_json_file, read_json
 from dura_tui.settings import config
 from dura_tui.settings.bookmark import Bookmark
 from dura_tui.settings.files import read_at_most, replace_file

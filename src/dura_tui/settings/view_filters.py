@@ -9,9 +9,9 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from dura.filters import FIELDS, Kind, quoted
-from dura.letters import contains
 from dura.records import Condition, CountRow, Snapshot
 from dura.states import State
+from dura.text.letters import contains
 from dura_tui.actions.registry import ACTIONS
 
 Words = Mapping[str, Sequence[str]]

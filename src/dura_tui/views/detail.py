@@ -13,7 +13,6 @@ from textual.events import DescendantFocus
 from textual.widget import Widget
 from textual.widgets import Static
 
-from dura.display import printable, prose_lines
 from dura.presentation.attempts import has_rounds, run_name
 from dura.presentation.cells import EMPTY, Cell, cell, plain
 from dura.presentation.conversation import awaited_topics, conversation_lines
@@ -33,6 +32,7 @@ from dura.presentation.table import Column
 from dura.presentation.why import stack_lines
 from dura.records import Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
 from dura.states import State
+from dura.text.display import printable, prose_lines
 from dura_tui.actions.requests import Target
 from dura_tui.views import timeline
 from dura_tui.views.task_panes import Contents, TaskPanes

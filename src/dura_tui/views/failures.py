@@ -8,12 +8,12 @@ from typing import Any, Final
 
 from textual.app import ComposeResult
 
-from dura.display import plural, printable
 from dura.presentation.cells import FAINT
 from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.text import ago, at_least
 from dura.records import Condition, FailureGroup, FailureGroups, TaskQuery, Want
 from dura.states import State
+from dura.text.display import plural, printable
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.views.selections import failed_in_group, together

@@ -13,11 +13,11 @@ from textual import on
 from textual.app import ComposeResult
 from textual.widgets import Input
 
-from dura.display import printable
 from dura.filters import FIELDS, parse, texts, to_line, why_nothing
 from dura.presentation.cells import FAINT
 from dura.presentation.table import CellContext, Column, Table
 from dura.records import AuditPage, AuditQuery, Condition, Snapshot, TaskPage, TaskQuery, Want
+from dura.text.display import printable
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip_middle
 from dura_tui.running_app import dura_app

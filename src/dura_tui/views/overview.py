@@ -11,7 +11,6 @@ from textual.app import ComposeResult
 from textual.containers import Horizontal, Vertical
 from textual.widget import Widget
 
-from dura.display import number, plural, printable
 from dura.presentation import summary
 from dura.presentation.cells import FAINT, GLYPHS, STYLES, Cell, cell
 from dura.presentation.changes import Change, changes
@@ -25,6 +24,7 @@ from dura.presentation.verdict import alarms, all_is_well, problems
 from dura.records import Snapshot, Want, WorkerRow
 from dura.records.requests import Period
 from dura.states import State
+from dura.text.display import number, plural, printable
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Target
 from dura_tui.reading.preload import OVERVIEW

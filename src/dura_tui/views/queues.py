@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from dura.display import printable
-from dura.letters import contains
 from dura.presentation.lists.queues import QUEUES
 from dura.records import QueueRow, TaskQuery
+from dura.text.display import printable
+from dura.text.letters import contains
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View
 

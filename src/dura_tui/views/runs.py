@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from rich.text import Text
 
-from dura.display import plural, printable
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.questions import heading
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
 from dura.presentation.text import at_least
 from dura.records import Approval, Lease, Sleeper
-from dura.shown_time import date_and_time
 from dura.states import State
+from dura.text.display import plural, printable
+from dura.text.shown_time import date_and_time
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import Hint, View
 

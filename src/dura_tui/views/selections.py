@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from dura.display import plural, printable
 from dura.filters import to_line
 from dura.presentation.attempts import run_number
 from dura.records import Condition, FailureGroup, FailureKey, Snapshot, TaskQuery, TaskRow, Want
 from dura.states import State
+from dura.text.display import plural, printable
 from dura_tui.actions.requests import Found, Selection, Target
 from dura_tui.format import clip_middle
 from dura_tui.settings.view_specs import VIEW_FILTERS

@@ -12,7 +12,6 @@ from textual.app import ComposeResult
 from textual.containers import Horizontal
 from textual.widgets import Input
 
-from dura.display import plural, printable
 from dura.filters import parse, texts, to_line
 from dura.presentation.cells import FAINT, cell
 from dura.presentation.lists.state import KEYS, NAMESPACES
@@ -20,7 +19,8 @@ from dura.presentation.table import CellContext
 from dura.presentation.text import counted, json_line
 from dura.records import Condition, StateRow, Want
 from dura.reserved import RESERVED
-from dura.shown_time import date_and_time
+from dura.text.display import plural, printable
+from dura.text.shown_time import date_and_time
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
 from dura_tui.running_app import dura_app

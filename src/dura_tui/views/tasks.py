@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from dura.display import printable
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
 from dura.presentation.parameters import Differences
@@ -13,6 +12,7 @@ from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
+from dura.text.display import printable
 from dura_tui.actions.requests import Selection
 from dura_tui.settings.view_filters import total
 from dura_tui.views.filtered import PagedView, new_caption

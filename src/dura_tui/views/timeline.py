@@ -15,8 +15,6 @@ from datetime import datetime
 from itertools import groupby, pairwise
 from typing import Final
 
-from dura.display import plural, printable
-from dura.durations import duration
 from dura.ids import made_at
 from dura.presentation import calls, cells
 from dura.presentation.attempts import has_rounds, run_name
@@ -26,8 +24,10 @@ from dura.presentation.periods import has_waited, periods
 from dura.presentation.steps import mark, retry_history
 from dura.presentation.text import ago, countdown, is_timer, took, topic_of, who_lost
 from dura.records import AttemptRow, CheckpointRow, FailedCall, StepInProgress, StepRetry, TaskDetail, Waiter
-from dura.shown_time import time_of_day
 from dura.states import TERMINAL, SleepCause, State
+from dura.text.display import plural, printable
+from dura.text.durations import duration
+from dura.text.shown_time import time_of_day
 
 _DELAYED: Final = ("┄", "magenta")
 _QUEUED: Final = ("·", "yellow")

@@ -13,10 +13,10 @@ from textual import on
 from textual.containers import Vertical
 from textual.message import Message
 
-from dura.display import number
 from dura.presentation.cells import Cell
 from dura.presentation.table import CellContext, Column, Table
 from dura.records import Question, Snapshot, TaskQuery, Want
+from dura.text.display import number
 from dura_tui.actions.registry import OFFERED
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.running_app import dura_app

@@ -5,8 +5,6 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from dura.display import plural, printable
-from dura.letters import contains
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.workers import (
     PRESENCES,
@@ -21,6 +19,8 @@ from dura.presentation.steps import in_progress
 from dura.presentation.table import CellContext
 from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, Snapshot, WorkerRow
+from dura.text.display import plural, printable
+from dura.text.letters import contains
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.widgets.live_table import Row
 

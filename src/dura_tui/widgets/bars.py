@@ -16,7 +16,7 @@ from rich.style import Style
 from rich.text import Text
 from textual.widget import Widget
 
-from dura.shown_time import time_of_day
+from dura.text.shown_time import time_of_day
 from dura_tui import format as fmt
 
 _GAP: Final = 2

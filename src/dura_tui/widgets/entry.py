@@ -13,7 +13,7 @@ from rich.text import Text
 from textual.events import Paste
 from textual.widgets import Input
 
-from dura.display import printable_characters
+from dura.text.display import printable_characters
 
 _STAND_IN: Final = "\N{REPLACEMENT CHARACTER}"
 

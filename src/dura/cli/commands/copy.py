@@ -12,8 +12,8 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.opening import open_engine, require_permission
 from dura.cli.output import note, progress, say, say_json
 from dura.command_line import address
-from dura.display import plural, printable
 from dura.errors import StoreError, StoreMoved, StoreNotFound
+from dura.text.display import plural, printable
 
 
 def _copy_arguments(parser: ArgumentParser) -> None:

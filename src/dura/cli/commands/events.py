@@ -16,12 +16,12 @@ from dura.cli.input import read_value
 from dura.cli.opening import open_monitor, require_permission
 from dura.cli.output import complain, say, say_json
 from dura.cli.showing import print_list, read_snapshot
-from dura.display import number, plural, printable
 from dura.presentation.documents import document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.text import ago
 from dura.records import Want
 from dura.reserved import ANSWER, MESSAGE_EVENT, RESERVED
+from dura.text.display import number, plural, printable
 
 _MOST_NAMED: Final = 20
 """Woken tasks that are listed."""

@@ -15,15 +15,15 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, progress, say, say_json
 from dura.clock import add_seconds, from_text, system_clock, to_text
-from dura.display import number, plural, printable, size
-from dura.durations import duration, parse_duration
 from dura.errors import NotADuraStore, StoreBusy, StoreError
 from dura.monitor import Monitor
 from dura.presentation.documents import document
 from dura.records import Want
-from dura.shell import quoted_path
 from dura.states import TERMINAL
 from dura.store.upkeep.invariants import COUNTERS
+from dura.text.display import number, plural, printable, size
+from dura.text.durations import duration, parse_duration
+from dura.text.shell import quoted_path
 
 
 def _cleanup_arguments(parser: ArgumentParser) -> None:

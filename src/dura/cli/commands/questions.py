@@ -15,7 +15,6 @@ from dura.cli.find import Found, find_task
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import JSON_WIDTH, note, say, say_json
 from dura.cli.showing import show_list
-from dura.display import printable, prose_lines, short_id
 from dura.forms import read_answer
 from dura.presentation.cells import plain
 from dura.presentation.documents import document
@@ -23,7 +22,8 @@ from dura.presentation.lists.questions import QUESTIONS, heading, wanted
 from dura.presentation.text import details, json_lines
 from dura.records import Question, Want
 from dura.redaction import MARK, holds_mark
-from dura.shell import quoted, quoted_path
+from dura.text.display import printable, prose_lines, short_id
+from dura.text.shell import quoted, quoted_path
 
 
 def _questions_arguments(parser: ArgumentParser) -> None:

@@ -13,11 +13,11 @@ from dura.cli.command import Group, command
 from dura.cli.exits import Exit
 from dura.cli.opening import open_monitor
 from dura.cli.output import complain, note, say, say_json
-from dura.display import number, plural, printable
 from dura.presentation.documents import document
 from dura.presentation.text import who_paused
 from dura.records import Want
 from dura.states import State
+from dura.text.display import number, plural, printable
 
 
 def _pause_arguments(parser: ArgumentParser) -> None:

@@ -13,10 +13,10 @@ from dura.cli.command import Group, command
 from dura.cli.exits import Exit
 from dura.cli.output import complain, note, say, say_json
 from dura.cli.showing import print_list, read_snapshot
-from dura.display import printable
 from dura.presentation.documents import document, list_document
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import Want
+from dura.text.display import printable
 
 _ACTIONS: Final[dict[str, tuple[type[Request], str]]] = {
     "pause": (Pause, "paused"),

@@ -17,8 +17,6 @@ from dura.cli.find import find_task
 from dura.cli.input import read_text, read_value
 from dura.cli.opening import open_monitor, require_permission
 from dura.cli.output import is_terminal, note, say, say_json, show_progress
-from dura.display import printable, short_id
-from dura.durations import duration
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
@@ -26,8 +24,10 @@ from dura.presentation.conversation import Transcript, awaited_lines, awaited_to
 from dura.presentation.documents import document
 from dura.records import MessageState, SentMessage, Snapshot, TaskDetail, Want
 from dura.redaction import MARK, holds_mark
-from dura.shell import quoted, quoted_path
 from dura.states import TERMINAL, State
+from dura.text.display import printable, short_id
+from dura.text.durations import duration
+from dura.text.shell import quoted, quoted_path
 
 _PATIENCE: Final = 300.0
 """Seconds that `--watch` waits by default."""

@@ -16,11 +16,11 @@ from dura.cli.find import find_task
 from dura.cli.input import read_value
 from dura.cli.opening import open_monitor, require_permission
 from dura.cli.output import note, progress, say, say_json
-from dura.display import plural, printable
 from dura.monitor import Monitor
-from dura.numbers import parse_integer
 from dura.presentation.documents import document
 from dura.records import RegisteredTask, Want
+from dura.text.display import plural, printable
+from dura.text.numbers import parse_integer
 
 _NAMED: Final = 10
 """Known names in a message."""

@@ -16,13 +16,13 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.opening import open_monitor
 from dura.cli.output import progress, say_json
-from dura.display import printable
 from dura.monitor import Monitor
 from dura.presentation.cells import FAINT
 from dura.presentation.documents import document
 from dura.presentation.text import ago
 from dura.records import Snapshot, StepInProgress, Want
 from dura.states import State
+from dura.text.display import printable
 
 _POLL_SECONDS: Final = 0.1
 

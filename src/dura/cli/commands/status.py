@@ -23,7 +23,7 @@ from dura.presentation.summary import summary
 from dura.presentation.table import Table
 from dura.presentation.verdict import all_is_well, problems, with_verdict
 from dura.records import Snapshot, Want
-from dura.shell import quoted_path
+from dura.text.shell import quoted_path
 
 _ROWS: Final = 5
 

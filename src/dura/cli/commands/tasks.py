@@ -14,7 +14,6 @@ from dura.cli.find import find_task
 from dura.cli.opening import open_monitor
 from dura.cli.output import JSON_WIDTH, note, say_json, value_lines
 from dura.cli.showing import note_missing, print_list, show_list
-from dura.display import number, plural, printable
 from dura.filters import why_nothing
 from dura.monitor import Monitor
 from dura.presentation import calls, detail
@@ -30,8 +29,9 @@ from dura.presentation.lists.tasks import TASKS
 from dura.presentation.steps import named_step
 from dura.presentation.text import at_with_zone, failure_lines
 from dura.records import TASK_SORTS, FailedCall, Snapshot, TaskDetail, TaskPage, TaskQuery, Want
-from dura.shell import quoted
 from dura.states import State
+from dura.text.display import number, plural, printable
+from dura.text.shell import quoted
 
 _PAGE: Final = 1_000
 """Tasks that are read at once."""

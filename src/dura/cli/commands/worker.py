@@ -16,7 +16,7 @@ from dura.cli import arguments, values
 from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.output import complain, note
-from dura.display import plural
+from dura.text.display import plural
 
 if TYPE_CHECKING:
     from dura.app.application import Dura

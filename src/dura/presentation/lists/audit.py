@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.display import folded, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, latest_first, text
 from dura.presentation.text import at
 from dura.records import AuditQuery, AuditRow, Want
+from dura.text.display import folded, printable
 
 _ACTION_STYLES: Final = {
     "emit": "cyan", "requeue": "yellow", "cancel": "red", "wake": "magenta", "extend": "blue",

@@ -6,12 +6,12 @@ import json
 from datetime import datetime
 from typing import Final
 
-from dura.display import folded, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.lists.runs import details_cell, expiry_cell
 from dura.presentation.table import CellContext, Column, Table, task_id, text
 from dura.presentation.text import ago, countdown
 from dura.records import Approval, Question, Want
+from dura.text.display import folded, printable
 
 
 def wanted(question: Question) -> str:

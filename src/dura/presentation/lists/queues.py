@@ -7,14 +7,14 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
-from dura.display import printable
-from dura.durations import duration
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute, text
 from dura.presentation.text import compact, whole_duration
 from dura.records import QueueRow, Snapshot, Want
 from dura.states import TERMINAL, State
+from dura.text.display import printable
+from dura.text.durations import duration
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.display import folded, of_limit, plural, printable
 from dura.presentation import cells, pacing
 from dura.presentation.attempts import run_number
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
@@ -33,6 +32,7 @@ from dura.presentation.text import (
     worker_process,
 )
 from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
+from dura.text.display import folded, of_limit, plural, printable
 
 
 def _expires_in(lease: Lease, context: CellContext) -> Cell:

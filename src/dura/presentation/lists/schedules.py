@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Final
 
-from dura.display import printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, free_text, text
 from dura.presentation.text import ago, at
 from dura.records import ScheduleRow, Want
-from dura.shown_time import in_zone, zone
+from dura.text.display import printable
+from dura.text.shown_time import in_zone, zone
 
 
 def facts(row: ScheduleRow) -> list[str]:

@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.display import plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.journal import in_list
@@ -18,6 +17,7 @@ from dura.presentation.text import NOTHING, compact, is_limit, is_poll, is_rate,
 from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura.reserved import is_schedule_key
 from dura.states import TERMINAL, SleepCause, State
+from dura.text.display import plural, printable
 
 AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
 """The store's names for the two orders that people also call by the column AGE."""

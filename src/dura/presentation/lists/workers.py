@@ -5,13 +5,13 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from dura.display import plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.steps import in_progress
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.presentation.text import ago, worker_process
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
+from dura.text.display import plural, printable
 
 PRESENCES: Final = cells.PRESENCE | {"stopped": ("○ stopped", FAINT)}
 """A worker that is gone has stopped, if its pool has said so and has left no run behind."""

@@ -16,13 +16,13 @@ import json
 from functools import cache
 from typing import Final
 
-from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.reserved import StateNamespace
 from dura.store.core.connection import Connection, without_timeouts
 from dura.store.core.damage import text_of
 from dura.store.core.statement import Statement
 from dura.store.core.transaction import Transaction
+from dura.stored_json.codec import decode
 
 COUNTERS: Final = Statement(
     sqlite=f"SELECT hex(key), CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.COUNTS}'",  # noqa: S608 - constants

@@ -12,12 +12,12 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from dura.clock import from_text
-from dura.codec import decode
 from dura.errors import UNREADABLE, DamagedValue, raised_by_dura
 from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
 from dura.store.core.connection import Connection
 from dura.store.core.statement import Statement
+from dura.stored_json.codec import decode
 
 Stream = Callable[[str], Iterable[Any]]
 """Yields the rows of a query without holding them all in memory."""

@@ -7,10 +7,10 @@ from typing import Literal, NamedTuple
 
 from dura.errors import StoreMoved
 from dura.reserved import StateNamespace
-from dura.shell import quoted_path
 from dura.store.core import state
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.text.shell import quoted_path
 
 
 class Mark(NamedTuple):

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from typing import Any, Final
 
-from dura.codec import decode
 from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
 from dura.reserved import StateNamespace
@@ -20,6 +19,7 @@ from dura.store.core.damage import fetch
 from dura.store.core.marks import Mark
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.outcomes import Stored, of_group_end, of_task
+from dura.stored_json.codec import decode
 
 _MOST_IDS: Final = 500
 """In one statement."""

@@ -10,7 +10,6 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, Literal
 
-from dura.codec import decode
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.ids import new_id
 from dura.reserved import NOTICE_OF, StateNamespace
@@ -19,6 +18,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.new_task import NewTask
 from dura.store.lifecycle.spawn import spawn
+from dura.stored_json.codec import decode
 
 NoticeKind = Literal["failure", "question"]
 

@@ -9,12 +9,12 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from dura.codec import decode, encode
 from dura.errors import StepFailed, Unfit
 from dura.reserved import FAILURE_KEY, GROUP_KEY
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.stored_json.codec import decode, encode
 
 SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
 FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)

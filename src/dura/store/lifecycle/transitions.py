@@ -26,7 +26,6 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
-from dura.codec import decode
 from dura.errors import (
     InvalidRunState,
     LeaseLost,
@@ -53,6 +52,7 @@ from dura.store.lifecycle.waking import (
     tell_linked,
     wake_those_that_await,
 )
+from dura.stored_json.codec import decode
 
 _UNREADABLE_STRATEGY_DELAY: Final = 30.0
 """Seconds before the next attempt of a task whose stored strategy cannot be read."""

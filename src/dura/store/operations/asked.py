@@ -6,7 +6,7 @@ import json
 from typing import Any
 from zlib import crc32
 
-from dura.codec import decode, encode
+from dura.stored_json.codec import decode, encode
 
 
 def is_same_question(asked: str, wanted: str) -> bool:

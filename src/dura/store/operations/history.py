@@ -10,7 +10,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from dura.codec import decode
 from dura.errors import LeaseLost, TaskNotFound
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
@@ -23,6 +22,7 @@ from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.attempts import Attempts
 from dura.store.operations.checkpoints import Holder, check_holder
 from dura.store.operations.streams import published_between_steps
+from dura.stored_json.codec import decode
 
 
 class Owed(NamedTuple):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from dura.checks import check_label
-from dura.codec import encode
 from dura.errors import ActionRefused, NotStorable, TaskNotFound
 from dura.records.conversation import MOST_UNREAD
 from dura.reserved import message_event
@@ -15,6 +14,7 @@ from dura.store.lifecycle.outcomes import Stored, forget
 from dura.store.lifecycle.transitions import require_held
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.events import Wait
+from dura.stored_json.codec import encode
 
 LONGEST_MESSAGE: Final = 1_000_000
 """Characters of JSON."""

@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from dura.codec import decode, encode
 from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
 from dura.forms import fit_answer
-from dura.notes import without_notes
 from dura.records import OpenQuestion
 from dura.reserved import ANSWER
 from dura.states import OutcomeKind, State
@@ -18,6 +16,8 @@ from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.operations.asked import checksum
 from dura.store.operations.events import emit
+from dura.stored_json.codec import decode, encode
+from dura.stored_json.notes import without_notes
 
 _QUESTIONS: Final = """
     SELECT w.task_id, t.task_name, w.step_name, w.question, w.asked_at, w.timeout_at, w.event_name, w.unreached, w.run_id

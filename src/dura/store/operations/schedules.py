@@ -20,7 +20,6 @@ from functools import cache, lru_cache
 from typing import Any, Final
 
 from dura.clock import from_text, to_text
-from dura.codec import decode, encode
 from dura.errors import UNREADABLE, ActionRefused, InvalidValue, KeyConflict, raised_by_dura
 from dura.ids import new_id, new_ids
 from dura.records import TaskRef
@@ -31,6 +30,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.stored_json.codec import decode, encode
 from dura.timing import Cron, Every, Missed, times_to_run
 
 _RECENT: Final = 10

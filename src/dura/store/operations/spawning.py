@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dura.display import plural
 from dura.errors import TaskNotFound
 from dura.records import BulkAction, TaskRef
 from dura.store.core.audit import Actor, record, record_whole_bulk
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.text.display import plural
 
 
 class Original(NamedTuple):

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 from dura import errors
 from dura.clock import from_text, moment_or_never
-from dura.codec import decode, encode
 from dura.errors import TaskNotFound
 from dura.records import AttemptInfo, FullTaskInfo
 from dura.states import State
 from dura.store.core.connection import Connection
+from dura.stored_json.codec import decode, encode
 
 MOST_RUNS: Final = 100
 

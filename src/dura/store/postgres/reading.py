@@ -16,7 +16,6 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from dura.clock import Clock, system_clock
-from dura.display import printable
 from dura.errors import StoreBusy, StoreError
 from dura.locks import RLock
 from dura.records import StoreServer, WriteFault
@@ -29,6 +28,7 @@ from dura.store.postgres.faults import Conflict, StatementCancelledError, report
 from dura.store.postgres.server import Server
 from dura.store.postgres.write_faults import ServerFaults
 from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
+from dura.text.display import printable
 
 R = TypeVar("R")
 

@@ -10,7 +10,6 @@ from typing import Final
 from dura.errors import NotADuraStore, StoreNeedsUpgrade, StoreNotFound
 from dura.log import logger_of
 from dura.reserved import StateNamespace
-from dura.shell import quoted_path
 from dura.store.core import schema_version
 from dura.store.core.connection import Connection
 from dura.store.core.damage import TABLES
@@ -19,6 +18,7 @@ from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import Conflict
 from dura.store.postgres.server import Server
 from dura.store.postgres.transaction import lock_store
+from dura.text.shell import quoted_path
 
 logger = logger_of("dura")
 

@@ -13,7 +13,6 @@ from string import hexdigits
 from typing import Any, Final
 
 from dura.clock import add_seconds, to_text
-from dura.codec import encode
 from dura.errors import InvalidValue
 from dura.ids import ID_LENGTH, SHORT_ID_LENGTH, pasted_id
 from dura.records import Condition, KnownWords
@@ -25,6 +24,7 @@ from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
 from dura.store.queries.recent import failed_attempts
 from dura.store.queries.text_search import Binder, contains
+from dura.stored_json.codec import encode
 
 _LONGEST_VALUE: Final = 1_000
 """Maximum length of a value, in characters."""

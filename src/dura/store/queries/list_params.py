@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from dura.jsontext import parts
 from dura.store.core.connection import Row
 from dura.store.queries.families import LONGEST_PARAMS
 from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction
+from dura.stored_json.jsontext import parts
 
 _LONGEST_READ: Final = 2_000_000
 """Parameters of up to this many characters are read whole, to find the short values behind long ones."""

@@ -7,13 +7,13 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from dura.bounds import with_deep_stack
 from dura.clock import FOREVER
 from dura.records import Question
 from dura.reserved import ANSWER
 from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, shortened
 from dura.store.queries.text_search import containing
+from dura.stored_json.bounds import with_deep_stack
 
 _MOST_READ: Final = 1_000
 """Maximum number of questions that are read."""

@@ -16,10 +16,10 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, TypeGuard, TypeVar, get_type_hints
 
-from dura.bounds import with_deep_stack
 from dura.clock import moment_or_never, to_text
 from dura.records import Lease, Progress, StoreServer
 from dura.store.core.connection import Row, Values
+from dura.stored_json.bounds import with_deep_stack
 
 PART_SECONDS: Final = 0.5
 """Time limit for all queries of one part together."""

@@ -12,13 +12,13 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
-from dura.codec import decode
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.stored_json.codec import decode
 
 RATE_SECONDS: Final = 300.0
 """The period over which rates are measured."""

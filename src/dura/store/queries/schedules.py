@@ -8,7 +8,6 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
-from dura import letters
 from dura.clock import add_seconds, from_text
 from dura.errors import InvalidValue
 from dura.records import AddedSchedules, PoolRow, ScheduledTask, ScheduleRow
@@ -17,6 +16,7 @@ from dura.records.queues import OVERDUE_SECONDS
 from dura.reserved import StateNamespace
 from dura.store.queries.read_transaction import ReadTransaction, distinct, json_of, moment_of
 from dura.store.queries.text_search import Binder, contains
+from dura.text import letters
 from dura.timing import Cron, Every, next_times
 
 _LONGEST_SECONDS: Final = 1e9

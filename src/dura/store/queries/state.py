@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from dura.errors import InvalidValue
 from dura.ids import SHORT_ID_LENGTH, pasted_id
-from dura.letters import contains
 from dura.records import ON_TASKS, AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.store.core.connection import Row
@@ -21,6 +20,7 @@ from dura.store.queries.read_transaction import (
     shortened,
 )
 from dura.store.queries.text_search import containing
+from dura.text.letters import contains
 
 _MOST_NAMESPACES: Final = 1_000
 _MOST_COUNTED: Final = 10_000

@@ -10,8 +10,6 @@ from typing import Final
 
 from dura.clock import to_text
 from dura.ids import pasted_id
-from dura.jsontext import failure
-from dura.letters import contains
 from dura.records import (
     Removable,
     StepCount,
@@ -41,6 +39,8 @@ from dura.store.queries.runs import awaited_event
 from dura.store.queries.steps import RESUMES_AT, next_retries
 from dura.store.queries.text_search import containing
 from dura.store.upkeep.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
+from dura.stored_json.jsontext import failure
+from dura.text.letters import contains
 
 _LONGEST_ID: Final = 1_000
 _LONGEST_ERROR: Final = 200

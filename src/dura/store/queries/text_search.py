@@ -1,4 +1,4 @@
-"""SQL that finds text in any letter case (see `dura.letters`).
+"""SQL that finds text in any letter case (see `dura.text.letters`).
 
 A file runs the regular expression in Python, which is ten times as slow as LIKE. So LIKE and `instr` first rule out the rows that
 cannot match, and LIKE alone finds plain ASCII.
@@ -10,9 +10,9 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from dura.codec import encode
-from dura.letters import Letter, expression, readings
 from dura.store.queries.read_transaction import like
+from dura.stored_json.codec import encode
+from dura.text.letters import Letter, expression, readings
 
 _ESCAPE: Final = "\\u"
 

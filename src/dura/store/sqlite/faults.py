@@ -24,8 +24,8 @@ from dura.errors import (
     StoreNotFound,
     from_callers_code,
 )
-from dura.shell import quoted_path
 from dura.store.core.damage import damaged_store, unreadable
+from dura.text.shell import quoted_path
 
 _KINDS: Final[dict[int, type[StoreError]]] = {
     sqlite3.SQLITE_BUSY: StoreBusy,

@@ -23,7 +23,6 @@ from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from dura.errors import StoreBusy, StoreError, raised_by_dura
-from dura.letters import search
 from dura.locks import RLock
 from dura.records import WriteFault
 from dura.store.queries.read_transaction import ReadStatus
@@ -31,6 +30,7 @@ from dura.store.sqlite import forks
 from dura.store.sqlite.faults import translating_errors
 from dura.store.sqlite.store_files import StoreFiles, store_files
 from dura.store.sqlite.write_faults import FileFaults
+from dura.text.letters import search
 
 R = TypeVar("R")
 

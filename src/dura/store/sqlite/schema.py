@@ -16,7 +16,6 @@ from dura.errors import (
     raised_by_dura,
 )
 from dura.reserved import StateNamespace
-from dura.shell import quoted_path
 from dura.store.core import schema_version
 from dura.store.core.counts import has_triggers, rebuild
 from dura.store.core.transaction import Transaction
@@ -26,6 +25,7 @@ from dura.store.sqlite.connections import execute_when_free, use_wal
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.faults import folder_of, not_made, translating_errors
 from dura.store.sqlite.store_files import require_file, status
+from dura.text.shell import quoted_path
 
 APPLICATION_ID: Final = 0x64757261
 """`dura` in ASCII, in the header of every file that holds nothing but a store."""

@@ -16,9 +16,9 @@ from typing import Final
 
 from dura.errors import NotADuraStore
 from dura.reserved import FAILURE_KEY, GROUP_KEY, StateNamespace
-from dura.shell import quoted_path
 from dura.store.core import schema_version
 from dura.store.core.marks import mark_of
+from dura.text.shell import quoted_path
 
 FIRST_WITH_ALL_COUNTERS: Final = 6
 """Older ones did not keep all numbers that are in `counts`."""

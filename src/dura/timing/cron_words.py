@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import groupby, product
 from typing import TYPE_CHECKING, Final
 
-from dura.cron_syntax import MONTHS, WEEKDAYS
+from dura.timing.cron_syntax import MONTHS, WEEKDAYS
 
 if TYPE_CHECKING:
     from cronsim import CronSim

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from dura.bounds import with_deep_stack
-from dura.form_parts import Form, alternatives, field_form, item_form, resolved
+from dura.forms.parts import Form, alternatives, field_form, item_form, resolved
+from dura.stored_json.bounds import with_deep_stack
 
 _LONG: Final = re.compile(r"[\d.]{16}")
 """A float keeps every number of up to 15 digits."""

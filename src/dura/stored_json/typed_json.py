@@ -13,8 +13,8 @@ import sys
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
-from dura.bounds import DEEPEST, OutOfBoundsError, check_bounds, with_deep_stack
-from dura.text_files import decode_text
+from dura.stored_json.bounds import DEEPEST, OutOfBoundsError, check_bounds, with_deep_stack
+from dura.text.text_files import decode_text
 
 _STRING: Final = r'"[^"\\]*(?:\\.[^"\\]*)*"'
 _WORD: Final = re.compile(r"[\w.+-]*")

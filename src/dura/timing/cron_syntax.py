@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from dura.errors import InvalidValue, shown
-from dura.zones import zone_name
+from dura.timing.zones import zone_name
 
 WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday")
 MONTHS: Final = (

@@ -11,9 +11,16 @@ from inspect import iscoroutine
 from json.encoder import encode_basestring
 from typing import Any, Final
 
-from dura.bounds import DEEPEST, SHORT, OutOfBoundsError, check_bounds, check_length, with_deep_stack
 from dura.errors import NotStorable, raised_by_dura
-from dura.natives import natives
+from dura.stored_json.bounds import (
+    DEEPEST,
+    SHORT,
+    OutOfBoundsError,
+    check_bounds,
+    check_length,
+    with_deep_stack,
+)
+from dura.stored_json.natives import natives
 
 _encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False)
 _ascii_encoder = json.JSONEncoder(allow_nan=False)

@@ -10,12 +10,12 @@ from difflib import get_close_matches
 from enum import Enum
 from typing import Final
 
-from dura.booleans import is_boolean, parse_boolean
-from dura.durations import parse_duration
-from dura.moments import parse_moment
-from dura.numbers import AmbiguousError, parse_integer
-from dura.shown_time import as_typed
 from dura.states import State
+from dura.text.booleans import is_boolean, parse_boolean
+from dura.text.durations import parse_duration
+from dura.text.moments import parse_moment
+from dura.text.numbers import AmbiguousError, parse_integer
+from dura.text.shown_time import as_typed
 
 
 class Kind(Enum):

@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Final, Literal, get_args
 
 from dura.checks import check_name, seconds_of
-from dura.cron_syntax import split_zone, standard
-from dura.cron_words import in_words
-from dura.durations import Duration
 from dura.errors import InvalidValue, shown
-from dura.zones import zone_in_words, zone_name, zone_of
+from dura.text.durations import Duration
+from dura.timing.cron_syntax import split_zone, standard
+from dura.timing.cron_words import in_words
+from dura.timing.zones import zone_in_words, zone_name, zone_of
 
 if TYPE_CHECKING:
     from cronsim import CronSim

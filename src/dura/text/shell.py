@@ -10,7 +10,7 @@ import re
 import shlex
 from typing import Final
 
-from dura.display import printable
+from dura.text.display import printable
 
 _OPTION: Final = re.compile(r"--[a-z][a-z-]*=", re.ASCII)
 

@@ -28,14 +28,14 @@ from itertools import product
 from math import isfinite
 from typing import Any, Final
 
-from dura.booleans import parse_boolean
-from dura.durations import exact_duration, in_seconds
 from dura.errors import InvalidValue, raised_by_dura, shown
-from dura.form_parts import alternatives, choices_of, field_form, item_form, resolved, types_of
-from dura.formats import MIDNIGHT, STORED, TYPED
-from dura.long_fractions import with_all_digits
-from dura.numbers import ReadingError, parse_integer, parse_number
-from dura.typed_json import InvalidJson, read_json
+from dura.forms.formats import MIDNIGHT, STORED, TYPED
+from dura.forms.long_fractions import with_all_digits
+from dura.forms.parts import alternatives, choices_of, field_form, item_form, resolved, types_of
+from dura.stored_json.typed_json import InvalidJson, read_json
+from dura.text.booleans import parse_boolean
+from dura.text.durations import exact_duration, in_seconds
+from dura.text.numbers import ReadingError, parse_integer, parse_number
 
 Form = Mapping[str, Any]
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 from decimal import Decimal
 from typing import Any, Final
 
-from dura.numbers import AmbiguousError, parse_number
+from dura.text.numbers import AmbiguousError, parse_number
 
 Duration = float | timedelta | str
 """Seconds, a timedelta, or text such as `15m`."""

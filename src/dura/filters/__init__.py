@@ -18,9 +18,8 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Final, NamedTuple, NoReturn, TypeVar
 
-from dura.durations import exact_duration, parse_duration
 from dura.errors import InvalidFilter
-from dura.filter_fields import (
+from dura.filters.fields import (
     DATE,
     FIELDS,
     NUMBER_READERS,
@@ -36,7 +35,8 @@ from dura.filter_fields import (
 )
 from dura.ids import SHORT_ID_LENGTH
 from dura.records import Condition
-from dura.shown_time import in_zone
+from dura.text.durations import exact_duration, parse_duration
+from dura.text.shown_time import in_zone
 
 __all__ = [
     "FIELDS",

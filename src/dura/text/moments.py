@@ -10,8 +10,8 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final
 
-from dura.durations import in_seconds, parse_duration
-from dura.numbers import AmbiguousError, ReadingError
+from dura.text.durations import in_seconds, parse_duration
+from dura.text.numbers import AmbiguousError, ReadingError
 
 _MONTHS: Final = (
     "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
