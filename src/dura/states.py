@@ -83,3 +83,5 @@ class OutcomeKind(StrEnum):
     """An async function has cancelled the call."""
     TIMER = "timer"
     """A timer of asyncio has fired between the steps of an async function."""
+    WRITE = "write"
+    """What a call between the steps has returned that changes the store, such as `emit` or `cancel`."""

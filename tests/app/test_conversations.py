@@ -19,8 +19,8 @@ from dura import (
     TaskFailed,
     current_context,
 )
-from dura.app import async_work
-from dura.app.run_store import RunStore
+from dura.app.running import async_work
+from dura.app.running.store import RunStore
 from dura.store.operations import events, streams
 from support.kinds import both_kinds, task_of
 from support.stores import rows

@@ -46,7 +46,7 @@ from dura import (
     Transaction,
     current_context,
 )
-from dura.app.run import current_run
+from dura.app.running.run import current_run
 from programs.judge import PARTS, PAUSES, RATE_COUNT, RATE_SECONDS
 from programs.ledger import Entry, Ledger
 

@@ -12,7 +12,7 @@ import pytest
 from pydantic import BaseModel
 
 from dura import InvalidValue, NotStorable
-from dura.app.matching import by_fields, canonical
+from dura.app.replay.matching import by_fields, canonical
 from dura.stored_json.bounds import DEEPEST, MOST_DIGITS, as_list
 from dura.stored_json.codec import decode, encode
 from dura.stored_json.jsontext import is_json

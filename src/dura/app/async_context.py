@@ -10,12 +10,12 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
-from dura.app.async_calls import Calls
 from dura.app.base_context import BaseContext, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
-from dura.app.run import Stop, TaskRun
+from dura.app.running.async_calls import Calls
+from dura.app.running.run import Stop, TaskRun
 from dura.app.skipping import Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall

@@ -8,15 +8,15 @@ from contextlib import suppress
 from typing import Any, ClassVar
 
 from dura.app.async_context import AsyncContext
-from dura.app.async_run import AsyncRun
 from dura.app.ended import report_after_settling
 from dura.app.handler import Handler
 from dura.app.retrying import decisive, function_failed
-from dura.app.run import Stop, TaskRun
-from dura.app.run_store import RunStore
+from dura.app.running.async_run import AsyncRun
+from dura.app.running.run import Stop, TaskRun
+from dura.app.running.store import RunStore
+from dura.app.running.undoing import Undoing, begin_again
 from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
-from dura.app.undoing import Undoing, begin_again
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import StepFailed

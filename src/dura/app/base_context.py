@@ -12,16 +12,16 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from dura.app import streams
-from dura.app.attempt import attempt_in
 from dura.app.hooks import StepInfo
 from dura.app.messages import read_message
 from dura.app.metadata import meta_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
-from dura.app.run import TaskRun, current_run
+from dura.app.replay.placeholders import read_value
+from dura.app.running.attempt import attempt_in
+from dura.app.running.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
 from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of
 from dura.app.undo_variables import application_variables
-from dura.app.unfit_values import read_value
 from dura.checks import check_label, check_name, check_wait_name, seconds_of, timeout_of
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
 from dura.reserved import message_event

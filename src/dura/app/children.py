@@ -7,13 +7,13 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from dura.app.attempt import meta_of
 from dura.app.handle import failure_of
 from dura.app.hooks import AroundSpawn
-from dura.app.matching import match_items
-from dura.app.run import TaskRun
+from dura.app.replay.matching import match_items
+from dura.app.replay.placeholders import read_value
+from dura.app.running.attempt import meta_of
+from dura.app.running.run import TaskRun
 from dura.app.skipping import SKIPPED
-from dura.app.unfit_values import read_value
 from dura.errors import InvalidValue, TaskFailed, Unfit
 from dura.store.lifecycle.outcomes import Stored, failed_in
 from dura.store.lifecycle.spawn import NewTask

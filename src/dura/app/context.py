@@ -7,13 +7,13 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
-from dura.app.attempt import Attempt
 from dura.app.base_context import BaseContext, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.retrying import Retry, pending_retry, step_failed
-from dura.app.run import Stop
+from dura.app.running.attempt import Attempt
+from dura.app.running.run import Stop
 from dura.app.skipping import SKIPPED, Placeholder
 from dura.app.sleeping import end_of_sleep
 from dura.app.steps import Step, StepCall

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from dura.app.handle import failure_of
-from dura.app.run import TaskRun
+from dura.app.running.run import TaskRun
 from dura.errors import EngineError
 from dura.log import logger_of
 from dura.states import State

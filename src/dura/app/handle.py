@@ -7,15 +7,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from dura.app import messages
-from dura.app.attempt import attempt_in
 from dura.app.base_context import context_of_run
 from dura.app.definition import Definition
 from dura.app.endings import is_done
-from dura.app.run import TaskRun, current_run
+from dura.app.replay.placeholders import read_value
+from dura.app.replay.spawns import Spawn
+from dura.app.running.attempt import attempt_in
+from dura.app.running.run import TaskRun, current_run
 from dura.app.skipping import SKIPPED
-from dura.app.spawns import Spawn
 from dura.app.streams import Item, Reader
-from dura.app.unfit_values import read_value
 from dura.checks import timeout_of
 from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.log import logger_of

@@ -8,7 +8,6 @@ from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dura.app.attempt import keyed
 from dura.app.base_context import context_of_run
 from dura.app.context import Context
 from dura.app.definition import Definition
@@ -16,15 +15,16 @@ from dura.app.description import describe_task
 from dura.app.emitting import dump_result
 from dura.app.ended import report_after_settling, report_end
 from dura.app.hooks import Around
-from dura.app.rate_limiting import admit_task
+from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.retrying import function_failed
-from dura.app.run import Stop, TaskRun, current_run
-from dura.app.run_store import RunStore
+from dura.app.running.attempt import keyed
+from dura.app.running.rate_limiting import admit_task
+from dura.app.running.run import Stop, TaskRun, current_run
+from dura.app.running.store import RunStore
+from dura.app.running.undoing import Undoing, begin_again
 from dura.app.steps import Step
 from dura.app.timeouts import end_at_deadline
 from dura.app.undo_variables import variables_of
-from dura.app.undoing import Undoing, begin_again
-from dura.app.unfit_values import arguments_that_fit
 from dura.checks import timeout_of
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine

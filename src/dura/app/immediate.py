@@ -16,7 +16,7 @@ from typing import Any, Final
 from dura.app.application import Dura
 from dura.app.handle import Handle
 from dura.app.hooks import AroundSpawn
-from dura.app.run_store import RunStore
+from dura.app.running.store import RunStore
 from dura.app.transactions import Writer
 from dura.current import current
 

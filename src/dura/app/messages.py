@@ -7,9 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
-from dura.app.attempt import attempt_in
 from dura.app.questions import read_payload
-from dura.app.run import Stop, TaskRun
+from dura.app.running.attempt import attempt_in
+from dura.app.running.run import Stop, TaskRun
 from dura.errors import ActionRefused, TaskNotFound, Unfit
 from dura.log import logger_of
 from dura.store.operations.events import Wait

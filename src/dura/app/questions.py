@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from dura.app.run import TaskRun
+from dura.app.running.run import TaskRun
 from dura.checks import check_name, check_optional_name
 from dura.errors import Unfit
 from dura.forms import fit_answer, form_of

@@ -21,9 +21,9 @@ from threading import get_ident
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from dura.app.attempt import current_attempt
-from dura.app.rate_limiting import is_free
-from dura.app.run import current_run
+from dura.app.running.attempt import current_attempt
+from dura.app.running.rate_limiting import is_free
+from dura.app.running.run import current_run
 from dura.app.steps import StepCall, Undo, watching_calls
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask

@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dura.app.reasons import failure, in_one_line, trace
 from dura.app.retry_policy import gives_up
-from dura.app.run import Stop, TaskRun
+from dura.app.running.reasons import failure, in_one_line, trace
+from dura.app.running.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.errors import (
     EngineError,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
-from dura.app.memory import Memory
+from dura.app.replay.state import Memory
 from dura.app.steps import Undo
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.operations.history import Owed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from dura.app.run import TaskRun
+from dura.app.running.run import TaskRun
 from dura.checks import time_or_seconds
 from dura.clock import seconds_between
 from dura.text.durations import Duration

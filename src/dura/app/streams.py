@@ -10,11 +10,11 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
-from dura.app.attempt import attempt_in
 from dura.app.definition import Application
 from dura.app.endings import is_done
-from dura.app.publishing import MOST_WAITING
-from dura.app.run import TaskRun
+from dura.app.running.attempt import attempt_in
+from dura.app.running.outbox import MOST_WAITING
+from dura.app.running.run import TaskRun
 from dura.checks import check_integer, check_label, timeout_of
 from dura.errors import DamagedValue, EventTimeout, InvalidValue, NotStorable, TransactionError, Unfit
 from dura.store.core.damage import decoded_value

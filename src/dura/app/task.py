@@ -9,14 +9,14 @@ from datetime import datetime, timedelta
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
-from dura.app.attempt import attempt_in, keyed, meta_of
 from dura.app.base_context import current_prefix
 from dura.app.definition import Definition
 from dura.app.handle import Handle
 from dura.app.hooks import AroundSpawn
 from dura.app.metadata import check_meta, stored_meta
-from dura.app.run import TaskRun, current_run
-from dura.app.spawns import Spawn, Spawns
+from dura.app.replay.spawns import Spawn, Spawns
+from dura.app.running.attempt import attempt_in, keyed, meta_of
+from dura.app.running.run import TaskRun, current_run
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown

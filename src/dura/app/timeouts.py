@@ -7,10 +7,10 @@ from contextlib import suppress
 from threading import Thread, Timer, get_ident
 from typing import Any
 
-from dura.app.attempt import Attempt
 from dura.app.ended import report_end
 from dura.app.retrying import Retry, step_failed
-from dura.app.run import Stop, TaskRun
+from dura.app.running.attempt import Attempt
+from dura.app.running.run import Stop, TaskRun
 from dura.errors import EngineError
 from dura.log import logger_of
 from dura.workers import django_connections

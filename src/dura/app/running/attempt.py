@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.emitting import dump_result
 from dura.app.hooks import Around, StepInfo
-from dura.app.rate_limiting import admit_step
+from dura.app.replay.spawns import Spawns
 from dura.app.retrying import forgive
-from dura.app.run import Stop, TaskRun
-from dura.app.spawns import Spawns
+from dura.app.running.rate_limiting import admit_step
+from dura.app.running.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.errors import EngineError, NotStorable, StepTimeout
 from dura.locks import Lock

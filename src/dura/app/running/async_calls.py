@@ -15,13 +15,13 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar
 
-from dura.app.activity import Activity
-from dura.app.async_work import OpenCall, Work
-from dura.app.attempt import attempt_in
-from dura.app.replay import Replay
-from dura.app.run import Stop, TaskRun
+from dura.app.replay.order import Replay
+from dura.app.replay.spawns import Spawn
+from dura.app.running.async_timers import Activity
+from dura.app.running.async_work import OpenCall, Work
+from dura.app.running.attempt import attempt_in
+from dura.app.running.run import Stop, TaskRun
 from dura.app.skipping import SKIPPED
-from dura.app.spawns import Spawn
 from dura.app.steps import StepCall
 from dura.log import logger_of
 from dura.states import OutcomeKind

@@ -20,9 +20,9 @@ from contextvars import copy_context
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from dura.app.async_attempt import without_exit
-from dura.app.async_calls import Calls
-from dura.app.run import Stop, TaskRun
+from dura.app.running.async_attempt import without_exit
+from dura.app.running.async_calls import Calls
+from dura.app.running.run import Stop, TaskRun
 from dura.log import logger_of
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer

@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
-from dura.app.run import TaskRun
+from dura.app.running.run import TaskRun
 from dura.clock import system_clock
 from dura.errors import StoreError
 from dura.reserved import RATE_STEP

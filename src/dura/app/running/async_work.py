@@ -15,10 +15,10 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
-from dura.app.activity import Activity
-from dura.app.async_attempt import AsyncAttempt
 from dura.app.retrying import Retry, pending_retry
-from dura.app.run import Stop, TaskRun
+from dura.app.running.async_attempt import AsyncAttempt
+from dura.app.running.async_timers import Activity
+from dura.app.running.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
 from dura.current import Listening

@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from dura.app.matching import by_fields, canonical, plain
-from dura.app.memory import Memory
-from dura.app.run_store import RunStore
+from dura.app.replay.matching import by_fields, canonical, plain
+from dura.app.replay.state import Memory
+from dura.app.running.store import RunStore
 from dura.errors import InvalidValue, Unfit
 from dura.locks import Lock
 from dura.log import logger_of

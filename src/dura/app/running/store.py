@@ -12,8 +12,8 @@ from itertools import count
 from time import monotonic
 from typing import Final, TypeVar
 
-from dura.app.publishing import Outbox
-from dura.app.reasons import error_of_call
+from dura.app.running.outbox import Outbox
+from dura.app.running.reasons import error_of_call
 from dura.app.steps import retry_delay
 from dura.clock import FOREVER, add_seconds
 from dura.current import CurrentClaim

@@ -18,15 +18,15 @@ from threading import current_thread, get_ident, main_thread
 from typing import Any, Final, Literal, NoReturn, Protocol, TypeVar
 
 from dura.app.definition import Definition
-from dura.app.memory import Memory
-from dura.app.reasons import failure, in_one_line
+from dura.app.replay.placeholders import UnfitValues
+from dura.app.replay.spawns import Spawn, Spawns
+from dura.app.replay.state import Memory
 from dura.app.root_cause import root_cause
-from dura.app.run_store import RunStore
+from dura.app.running.reasons import failure, in_one_line
+from dura.app.running.store import RunStore
 from dura.app.skipping import SKIPPED, Placeholder, Skipping
-from dura.app.spawns import Spawn, Spawns
 from dura.app.step_threads import StepThreads
 from dura.app.steps import Undo, called_twice, watching_calls
-from dura.app.unfit_values import UnfitValues
 from dura.checks import check_wait_name
 from dura.clock import seconds_between
 from dura.errors import (

@@ -8,11 +8,11 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from dura.app.reasons import UndoFailed, in_one_line
+from dura.app.replay.spawns import Spawns
 from dura.app.retrying import decisive, function_failed
-from dura.app.run import TaskRun
+from dura.app.running.reasons import UndoFailed, in_one_line
+from dura.app.running.run import TaskRun
 from dura.app.skipping import Skipping
-from dura.app.spawns import Spawns
 from dura.app.steps import ATTEMPTS, Undo
 from dura.clock import add_seconds
 from dura.errors import DeadlineExceeded, StepFailed, Unfit

@@ -12,9 +12,9 @@ from functools import partial
 from inspect import iscoroutine, iscoroutinefunction
 from typing import Any, TypeVar
 
-from dura.app.attempt import Attempt, current_attempt
 from dura.app.retrying import Retry, cancelled_step_failed, step_failed
-from dura.app.run import Stop, TaskRun
+from dura.app.running.attempt import Attempt, current_attempt
+from dura.app.running.run import Stop, TaskRun
 from dura.app.steps import StepCall
 from dura.store.lifecycle.outcomes import Stored
 from dura.store.operations.events import Wait
