@@ -64,14 +64,6 @@ def blocks(page: Path, language: str | None = None) -> list[Block]:
     return [block for block in found if language in (None, block.language)]
 
 
-def prose(page: Path) -> str:
-    """The page without code blocks, code spans, comments and link targets."""
-    text = re.sub(r"^```.*?^```", "", page.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL)
-    text = re.sub(r"<!--.*?-->", "", text, flags=re.DOTALL)
-    text = re.sub(r"`[^`\n]*`", "", text)
-    return re.sub(r"\]\([^)]*\)", "]", text)
-
-
 def session(text: str) -> list[tuple[str, str]]:
     """The commands of a console block, each with its output."""
     found: list[tuple[str, str]] = []
