@@ -54,6 +54,7 @@ ADDED = {
         *(("tasks", "debounce_key"), ("tasks", "debounce_until"), ("tasks", "debounce_spawns")),
     ),
     11: (("tasks", "has_items"),),
+    13: (("checkpoints", "unused_params"), ("checkpoints", "unused_at")),
 }
 """Columns by the version that has added them."""
 
@@ -130,6 +131,8 @@ def take_back(path: Path, version: int) -> None:
         if version < 12:
             store.execute("DROP TABLE dura_series")
             store.execute("DROP TABLE dura_failed_calls")
+        if version < 13:
+            store.execute("DROP INDEX checkpoints_unused")
         for table, column in [each for later, added in ADDED.items() if later > version for each in added]:
             store.execute(f"ALTER TABLE {table} DROP COLUMN {column}")
         if version < 8:

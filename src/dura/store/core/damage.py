@@ -31,7 +31,7 @@ _JSON: Final = frozenset({
     "tasks.params", "tasks.completed_payload", "tasks.retry_strategy", "tasks.steps", "runs.result", "runs.failure_reason",
     "checkpoints.state", "events.payload", "state.value", "tasks.first_params", "tasks.owed", "tasks.meta",
     "checkpoints.params", "waits.rate", "dura_messages.value", "dura_items.value", "dura_schedules.value",
-    "dura_failed_calls.error", "dura_series.ran", "dura_series.took",
+    "dura_failed_calls.error", "dura_series.ran", "dura_series.took", "checkpoints.unused_params",
 })  # fmt: skip
 
 _KEYS: Final = frozenset({

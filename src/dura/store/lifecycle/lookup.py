@@ -18,6 +18,7 @@ from dura.store.core.counts import counts
 from dura.store.core.damage import fetch
 from dura.store.core.marks import Mark
 from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.failure_reasons import sql_is_final, sql_uses_attempt
 from dura.store.lifecycle.outcomes import Stored, of_group_end, of_task
 from dura.stored_json.codec import decode
 
@@ -197,16 +198,13 @@ def is_restricted(connection: Connection, queue: str) -> bool:
 def failed_attempts(connection: Connection, task_id: str) -> int:
     """How many runs of a task failed outside of its steps, since it last ended or restarted itself.
 
-    Those with a `retry_after` do not count: they were told when to come back.
+    Those that were told when to come back do not count.
     """
     rows = connection.execute(
-        """
-        SELECT r.state,
-               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND json_extract(r.failure_reason, '$.step') IS NULL
-                   AND json_extract(r.failure_reason, '$.retry_after') IS NULL,
-               r.failure_reason IS NOT NULL AND json_valid(r.failure_reason) AND CAST(json_extract(r.failure_reason, '$.final') AS BOOLEAN)
+        f"""
+        SELECT r.state, {sql_uses_attempt("r.failure_reason")}, {sql_is_final("r.failure_reason")}
         FROM runs r WHERE r.task_id = ? ORDER BY r.attempt DESC
-        """,
+        """,  # noqa: S608 - constants
         (task_id,),
     )
     failed = 0

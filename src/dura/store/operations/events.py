@@ -85,6 +85,11 @@ class Wait:
     is_timer: bool = False
     """Whether the step stands for a timer of asyncio. With a timeout of zero or less it has fired, whatever the store's clock says."""
 
+    @property
+    def kind(self) -> WaitKind:
+        """What the step waits for."""
+        return wait_target(self.event).kind
+
 
 class Look(NamedTuple):
     """What has become of the waits of a run."""

@@ -38,6 +38,9 @@ _ADDED_TABLES: Final = {
 }
 """The tables that later versions have added, and these versions."""
 
+_ADDED_COLUMNS: Final = {("checkpoints", "unused_at"): 13}
+"""A column of each version that has added no table."""
+
 _FIRST_TABLES: Final = {*TABLES, "task_count_shards"} - _ADDED_TABLES.keys()
 
 _RETRY_SECONDS: Final = 0.1
@@ -106,7 +109,7 @@ def require_store(
         f"""SELECT value FROM "{schema}".state WHERE namespace = '{StateNamespace.SCHEMA}' AND key = 'version'"""  # noqa: S608 - a checked name
     ).fetchone()
     # Somebody may have emptied the table `state`.
-    version = int(row[0]) if row else max(_ADDED_TABLES.get(table, _FIRST_VERSION) for table in tables)
+    version = int(row[0]) if row else _version_by_shape(connection, schema, tables)
     if version > schema_version.VERSION:
         raise schema_version.too_new(path, version)
     if version < schema_version.VERSION and not upgrade:
@@ -116,6 +119,17 @@ def require_store(
             path=path,
         )
     return version
+
+
+def _version_by_shape(connection: ServerConnection, schema: str, tables: set[str]) -> int:
+    columns = connection.execute(
+        "SELECT table_name::text, column_name::text FROM information_schema.columns WHERE table_schema::text = ?",
+        (schema,),
+    )
+    return max(
+        *(_ADDED_TABLES.get(table, _FIRST_VERSION) for table in tables),
+        *(_ADDED_COLUMNS.get((table, column), _FIRST_VERSION) for table, column in columns),
+    )
 
 
 def notes(server: Server) -> tuple[str, ...]:

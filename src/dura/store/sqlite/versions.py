@@ -87,6 +87,7 @@ _ADDED: Final = {
     9: ("tasks", "meta"),
     10: ("tasks", "has_items"),
     11: ("dura_series", "task_name"),
+    12: ("checkpoints", "unused_at"),
 }
 """By version: a table and a column of it that the next version has added."""
 

@@ -1,0 +1,86 @@
+"""The facts that dura adds to the reason of a failed run, beside the error's type, message and traceback.
+
+Attempts are counted by them, so only this module spells their keys. An application that calls `fail_run` may store any JSON as a reason, and
+the functions that read one accept that.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+STEP: Final = "step"
+FINAL: Final = "final"
+_RETRY_AFTER: Final = "retry_after"
+_UNSEEN: Final = "unseen"
+_CAUSE: Final = "cause"
+
+
+def of_step(step: str) -> dict[str, Any]:
+    """The facts of a run that has failed in a step. It uses up an attempt of the step, and none of the task."""
+    return {STEP: step}
+
+
+def of_pause(seconds: float) -> dict[str, Any]:
+    """The facts of a run that was told when to come back. It uses up no attempt."""
+    return {_RETRY_AFTER: seconds}
+
+
+def of_final(*, unseen: bool = False) -> dict[str, Any]:
+    """The facts of a run with which its task has failed for good. After a requeue, attempts are counted from there.
+
+    Args:
+        unseen: Whether the function may have undo steps that it has not come to.
+    """
+    return {FINAL: True} | ({_UNSEEN: True} if unseen else {})
+
+
+def of_failed_undoing(cause: Any) -> dict[str, Any]:
+    """The facts of a run that could not undo its task's steps. `cause` is the reason for which they were to be undone."""
+    return of_final() | {_CAUSE: cause}
+
+
+def step_in(reason: Any) -> str | None:
+    """The step in which the run has failed, if it has failed in one."""
+    step = _fact(reason, STEP)
+    return step if isinstance(step, str) else None
+
+
+def is_final(reason: Any) -> bool:
+    """Whether the task has failed for good with this run."""
+    return bool(_fact(reason, FINAL))
+
+
+def has_unseen(reason: Any) -> bool:
+    """Whether the function may have undo steps that it has not come to."""
+    return bool(_fact(reason, _UNSEEN))
+
+
+def is_failed_undoing(reason: Any) -> bool:
+    """Whether the run could not undo its task's steps."""
+    return isinstance(reason, dict) and _CAUSE in reason
+
+
+def sql_step(reason: str) -> str:
+    """`step_in` as SQL. `reason` is the SQL of the JSON text."""
+    return f"CASE WHEN json_valid({reason}) AND json_type({reason}, '$.{STEP}') = 'text' THEN json_extract({reason}, '$.{STEP}') END"
+
+
+def sql_is_final(reason: str) -> str:
+    """`is_final` as SQL."""
+    return f"({_sql_is_json(reason)} AND CAST(json_extract({reason}, '$.{FINAL}') AS BOOLEAN))"
+
+
+def sql_uses_attempt(reason: str) -> str:
+    """Whether the run has used up an attempt of the code between the steps, as SQL."""
+    return (
+        f"({_sql_is_json(reason)} AND json_extract({reason}, '$.{STEP}') IS NULL "
+        f"AND json_extract({reason}, '$.{_RETRY_AFTER}') IS NULL)"
+    )
+
+
+def _fact(reason: Any, key: str) -> Any:
+    return reason.get(key) if isinstance(reason, dict) else None
+
+
+def _sql_is_json(reason: str) -> str:
+    return f"{reason} IS NOT NULL AND json_valid({reason})"
