@@ -5,12 +5,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from dataclasses import is_dataclass
 from functools import cached_property
 from os.path import realpath
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dura.address import is_server
+from dura.app.function_kinds import kind_of, result_of
 from dura.app.hooks import HookLists
 from dura.app.key_format import check_parameters, formatted, shape_of
 from dura.app.limit import Debounce, Limit, Rate
@@ -20,13 +20,11 @@ from dura.checks import check_integer, check_name
 from dura.errors import InvalidValue, shown
 from dura.retry import RetryStrategy
 from dura.text.durations import Duration
-from dura.values import Codec, Parameters, parameters, returns
-from dura.values.annotations import names_of_function, read, signature_of, text_of
+from dura.values import Codec, Parameters, parameters
+from dura.values.annotations import signature_of
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
-
-_CONTEXTS: Final = ("Context", "AsyncContext")
 
 
 class WaitsForTasks(Protocol):
@@ -93,8 +91,7 @@ class Definition:
         """How often the code between its steps may fail."""
         self.was = was
         """The task's former name."""
-        self.is_async = inspect.iscoroutinefunction(fn)
-        self.takes_context = _takes_context(fn, is_async=self.is_async)
+        self.takes_context, self.is_async = kind_of(fn)
         self.deadline = deadline
         self.queue, self.priority = queue, priority
         check_policy(retry, give_up_on)
@@ -131,7 +128,7 @@ class Definition:
     @cached_property
     def returns(self) -> Codec:
         """The type of its result."""
-        return returns(self.fn)
+        return result_of(self.fn)
 
     def _check_key(self, option: Limit | Rate | Debounce | None, kind: type, example: str) -> None:
         if option is None:
@@ -177,46 +174,3 @@ def _check_function(fn: Callable[..., Any], name: str | None) -> None:
         )
     if name is None and getattr(fn, "__name__", "<lambda>") == "<lambda>":
         raise InvalidValue("this function has no name; pass one: app.task(name=...)(function)")
-
-
-def _takes_context(fn: Callable[..., Any], *, is_async: bool) -> bool:
-    """Whether the first parameter is a context, by its annotation."""
-    try:
-        first = next(iter(signature_of(fn).parameters.values()), None)
-    except (TypeError, ValueError):
-        return False
-    if first is None:
-        return False
-    if first.annotation is inspect.Parameter.empty:
-        if first.name == "ctx":
-            raise InvalidValue(
-                f"the first parameter of {fn.__qualname__} needs its type: ctx: {_CONTEXTS[is_async]}. Without it, ctx would be an "
-                "argument like others."
-            )
-        return False
-    found = text_of(first.annotation) or str(getattr(first.annotation, "__name__", ""))
-    found = found.strip("'\"").rpartition(".")[2]
-    if found not in _CONTEXTS or _is_foreign(first, fn):
-        return False
-    if (found == "AsyncContext") != is_async:
-        wanted = _CONTEXTS[is_async]
-        raise InvalidValue(
-            f"{fn.__qualname__} is {'an async' if is_async else 'an ordinary'} function, so its first parameter must be a "
-            f"{wanted}, not a {found}"
-        )
-    return True
-
-
-def _is_foreign(first: inspect.Parameter, fn: Callable[..., Any]) -> bool:
-    """Whether the parameter's type is another class that is also named like a context. A protocol may stand for ours."""
-    found = read(first.annotation, names_of_function(fn))
-    if (
-        not isinstance(found, type)
-        or found.__name__ not in _CONTEXTS
-        or getattr(found, "_is_protocol", False)
-    ):
-        return False
-    if any(base.__module__.startswith("dura.") for base in found.__mro__):
-        return False
-    # With the name `ctx`, it is more likely that the wrong class was imported, unless that class holds data.
-    return first.name != "ctx" or issubclass(found, dict) or is_dataclass(found)

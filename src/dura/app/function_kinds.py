@@ -1,0 +1,147 @@
+"""What a task's function is: whether it takes a context, whether it is async, and what its result is."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from dataclasses import is_dataclass
+from functools import partial
+from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
+
+from dura.errors import InvalidValue
+from dura.log import logger_of
+from dura.values import Codec, codec_of, returns
+from dura.values.annotations import names_of_function, read, signature_of, text_of
+
+logger = logger_of("dura.app")
+
+_CONTEXTS: Final = ("Context", "AsyncContext")
+
+_MARKS_OF_MODELS: Final = ("__pydantic_fields__", "model_fields", "__struct_fields__", "__attrs_attrs__")
+
+
+class Kind(NamedTuple):
+    """How a worker calls a function."""
+
+    takes_context: bool
+    is_async: bool
+
+
+def kind_of(fn: Callable[..., Any]) -> Kind:
+    """Find out how to call a task's function.
+
+    An ordinary wrapper of an async function may call `asyncio.run` itself, so it only counts as async if it takes an `AsyncContext`.
+
+    Raises:
+        InvalidValue: Its context has no type, or the wrong one.
+    """
+    is_async = any(map(inspect.iscoroutinefunction, _layers(fn, wrapped=False)))
+    context = _context_of(fn, is_async=is_async)
+    if context is None:
+        return Kind(takes_context=False, is_async=is_async)
+    if context == "AsyncContext":
+        is_async = any(map(inspect.iscoroutinefunction, _layers(fn)))
+    else:
+        is_async = inspect.iscoroutinefunction(fn)
+    if context != _CONTEXTS[is_async]:
+        raise InvalidValue(
+            f"{_name(fn)} is {'an async' if is_async else 'an ordinary'} function, so its first parameter must be a "
+            f"{_CONTEXTS[is_async]}, not a {context}"
+        )
+    return Kind(takes_context=True, is_async=is_async)
+
+
+def result_of(fn: Callable[..., Any]) -> Codec:
+    """The type of a task's result. A generator is run to its end, and its result is None."""
+    if any(map(_is_generator, _layers(fn, wrapped=False))):
+        return codec_of(None)
+    if any(map(_is_generator, _layers(fn))):
+        # Its decorator may pass the generator on, or collect the items.
+        *_, inner = _layers(fn)
+        declared = read(signature_of(fn).return_annotation, names_of_function(inner))
+        try:
+            return codec_of(Any if declared is inspect.Signature.empty else declared | None)
+        except (InvalidValue, TypeError):
+            return codec_of(Any)
+    return returns(fn)
+
+
+def _layers(fn: Any, *, wrapped: bool = True) -> Iterator[Any]:
+    """Yield a callable, and what it calls in turn: through partials, `__call__` and, with `wrapped`, decorators."""
+    seen = set()
+    while id(fn) not in seen:
+        seen.add(id(fn))
+        yield fn
+        if isinstance(fn, partial):
+            fn = fn.func
+        elif inspect.isfunction(call := type(fn).__call__):
+            yield from _layers(call, wrapped=wrapped)
+            fn = getattr(fn, "__wrapped__", fn) if wrapped else fn
+        elif wrapped:
+            fn = getattr(fn, "__wrapped__", fn)
+
+
+def _is_generator(fn: object) -> bool:
+    return inspect.isgeneratorfunction(fn) or inspect.isasyncgenfunction(fn)
+
+
+def _context_of(fn: Callable[..., Any], *, is_async: bool) -> str | None:
+    """The name of the context class that the first parameter stands for, if any."""
+    try:
+        first = next(iter(signature_of(fn).parameters.values()), None)
+    except (TypeError, ValueError):
+        return None
+    if first is None:
+        return None
+    if first.annotation is inspect.Parameter.empty:
+        if first.name == "ctx":
+            raise InvalidValue(
+                f"the first parameter of {_name(fn)} needs its type: ctx: {_CONTEXTS[is_async]}. Without it, ctx would be an "
+                "argument like others."
+            )
+        return None
+    *_, inner = _layers(fn)
+    found = _resolved(first.annotation, names_of_function(inner))
+    bases = found.__mro__ if isinstance(found, type) else ()
+    for base in bases:
+        if base.__name__ in _CONTEXTS and base.__module__.startswith("dura."):
+            return base.__name__
+    # The name decides for a class that is only imported for type checkers, and for a protocol that stands for ours.
+    name = text_of(first.annotation) or str(getattr(first.annotation, "__name__", ""))
+    name = name.strip("'\"").rpartition(".")[2]
+    if name not in _CONTEXTS or (bases and _holds_data(found)):
+        return None
+    if bases and found.__name__ in _CONTEXTS and not getattr(found, "_is_protocol", False):
+        logger.warning(
+            "the parameter %s of %s has the type %s.%s, but gets dura's context because of that name. Import %s from dura, "
+            "or move the parameter to another position if it is an argument.",
+            first.name,
+            _name(fn),
+            found.__module__,
+            found.__qualname__,
+            name,
+        )
+    return name
+
+
+def _resolved(annotation: object, names: dict[str, Any]) -> Any:
+    """The type behind text, `Annotated` and `type` statements."""
+    found = read(annotation, names)
+    if get_origin(found) is Annotated:
+        return _resolved(get_args(found)[0], names)
+    if type(found).__name__ == "TypeAliasType":
+        try:
+            return _resolved(found.__value__, names)
+        except (NameError, RecursionError):
+            return None
+    return found
+
+
+def _holds_data(cls: type) -> bool:
+    """Whether the class is a record of the application, which cannot have been meant as dura's context."""
+    is_model = any(hasattr(cls, mark) for mark in _MARKS_OF_MODELS)
+    return is_model or is_dataclass(cls) or issubclass(cls, dict | tuple)
+
+
+def _name(fn: object) -> str:
+    return str(getattr(fn, "__qualname__", type(fn).__qualname__))
