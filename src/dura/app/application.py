@@ -11,7 +11,7 @@ from importlib import import_module
 from os import fspath
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
-from weakref import finalize
+from weakref import WeakValueDictionary, finalize
 
 from dura.address import without_password
 from dura.app.context import Context
@@ -22,6 +22,7 @@ from dura.app.handle import Handle
 from dura.app.handler import Handler
 from dura.app.hooks import HookLists
 from dura.app.notices import Notice, rule_for
+from dura.app.origin import Origin, origin_of
 from dura.app.retry_policy import GiveUpOn
 from dura.app.scheduling import Scheduling
 from dura.app.serving import Serving
@@ -32,6 +33,7 @@ from dura.checks import check_integer, check_name, check_optional_name
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue
 from dura.locks import Lock
+from dura.log import logger_of
 from dura.records import FullTaskInfo, OpenQuestion
 from dura.retry import RetryStrategy
 from dura.store.core.backend import lent_connection
@@ -44,6 +46,8 @@ if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
     from dura.app.limit import Debounce, Limit, Rate
     from dura.workers.worker import WorkerOptions
+
+logger = logger_of("dura.app")
 
 F = ParamSpec("F")
 H = TypeVar("H")
@@ -76,6 +80,10 @@ class _Decorator(Protocol):
     def __call__(self, fn: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, P, R]: ...
     @overload
     def __call__(self, fn: Callable[P, R], /) -> Task[P, P, R]: ...
+
+
+class _PoolHandlers(dict[str, Handler]):
+    """The handlers of one pool. Unlike a plain dict, it can be referenced weakly."""
 
 
 class Dura(Scheduling, Serving):
@@ -114,6 +122,9 @@ class Dura(Scheduling, Serving):
         self.hooks = HookLists()
         self._notices: dict[str, dict[str, Any]] = {}
         """What to spawn, by the kinds of notices."""
+        self._origins: dict[tuple[str, str], Origin] = {}
+        """Of tasks, limits of queues and rules for notices, by their kind and name."""
+        self._pools: WeakValueDictionary[int, _PoolHandlers] = WeakValueDictionary()
         self._lock = Lock()
         self._engine: DurableEngine | None = None
         self._endings: WaitsForTasks | None = None
@@ -224,7 +235,7 @@ class Dura(Scheduling, Serving):
         """Make a function a task: `@app.task`, `@app.task(queue="mail")`, or `send = app.task(send_mail)`.
 
         The function's first parameter may be a `Context`. Without one, it is a plain background job. An async function takes an
-        `AsyncContext`.
+        `AsyncContext`. A module or notebook cell that is executed again replaces its task, also for workers that run in this process.
 
         Args:
             fn: The function. It can still be called as before.
@@ -244,6 +255,18 @@ class Dura(Scheduling, Serving):
         module = main_module_of(1)
 
         def decorate(function: Callable[..., Any]) -> Task[..., ..., Any]:
+            origin = origin_of(function)
+            names = name or getattr(function, "__name__", None), was
+            earlier = next(
+                (self.tasks[each] for each in names if isinstance(each, str) and each in self.tasks), None
+            )
+            is_repeated = earlier is not None and origin.repeats(self._origin(earlier))
+            # Tasks that share a key get new numbers one after the other, so a repeated one need not agree with the older ones.
+            others = (
+                task.definition
+                for task in self.tasks.values()
+                if not is_repeated or origin.is_same_execution(self._origin(task))
+            )
             definition = Definition(
                 self,
                 function,
@@ -258,21 +281,61 @@ class Dura(Scheduling, Serving):
                 deadline=deadline,
                 queue=queue,
                 priority=priority,
-                others=(task.definition for task in self.tasks.values()),
+                others=others,
             )
-            names = list(filter(None, (definition.name, definition.was)))
-            for each in names:
-                if (other := self.tasks.get(each)) is not None:
-                    raise InvalidValue(
-                        f"there are two tasks with the name {each!r}: {_where(other.definition.fn)} and {_where(function)}. Give one of "
-                        "them another: @app.task(name=...)"
-                    )
             made: Task[..., ..., Any] = Task(definition, options)
-            self.tasks |= dict.fromkeys(names, made)
-            self.task_modules[module] = None
+            if self._add_task(made, origin):
+                self.task_modules[module] = None
             return made
 
         return decorate if fn is None else decorate(fn)
+
+    def _origin(self, task: Task[..., ..., Any]) -> Origin | None:
+        return self._origins.get(("task", task.name))
+
+    def _add_task(self, task: Task[..., ..., Any], origin: Origin) -> bool:
+        """Add a task, or replace its earlier definition. Returns False if the earlier one stays."""
+        names = list(filter(None, (task.name, task.definition.was)))
+        replaced = {name: self.tasks[name] for name in names if name in self.tasks}
+        for name, other in replaced.items():
+            earlier = self._origin(other)
+            if not origin.repeats(earlier):
+                raise InvalidValue(
+                    f"there are two tasks with the name {name!r}: {_where(other.definition.fn)} and {_where(task.definition.fn)}. "
+                    "Give one of them another: @app.task(name=...)"
+                )
+            if origin.is_copy_of_script(earlier):
+                return False
+        self._origins["task", task.name] = origin
+        if replaced:
+            # Also under a former name that only the earlier definition has, since pools may serve it.
+            names += [name for name, other in self.tasks.items() if other in replaced.values()]
+            self._replace_in_pools(set(names), _handler(task.definition))
+        self.tasks |= dict.fromkeys(names, task)
+        return True
+
+    def _replace_in_pools(self, names: set[str], new: Handler) -> None:
+        """Let running pools use a new definition for their next runs, unless they would have to claim it differently."""
+        for handlers in list(self._pools.values()):
+            for name in names & handlers.keys():
+                if type(old := handlers[name]) is type(new) and (new.only_undoes or not old.only_undoes):
+                    handlers[name] = new
+                else:
+                    logger.warning(
+                        "workers that already run keep the earlier definition of task %r. Start them again to use the new one.",
+                        name,
+                    )
+
+    def _declare(self, kind: str, values: dict[str, Any], name: str, value: object) -> bool:
+        """Set the limit of a queue or the rule for a notice. Returns False if it conflicts with an earlier one."""
+        origin, earlier = origin_of(), self._origins.get((kind, name))
+        if earlier is not None and name in values:
+            if not origin.repeats(earlier):
+                return bool(values[name] == value)
+            if origin.is_copy_of_script(earlier):
+                return True
+        values[name], self._origins[kind, name] = value, origin
+        return True
 
     def queue(self, name: str, *, concurrency: int | None) -> None:
         """Limit how many tasks of a queue run at once, in all pools together. Workers write the limit to the store when they start.
@@ -284,7 +347,8 @@ class Dura(Scheduling, Serving):
         check_name(name, "a queue's name")
         if concurrency is not None:
             check_integer(concurrency, "concurrency", least=1)
-        if (before := self.queue_limits.setdefault(name, concurrency)) != concurrency:
+        if not self._declare("queue", self.queue_limits, name, concurrency):
+            before = self.queue_limits[name]
             raise InvalidValue(
                 f"the queue {name!r} has two limits: {before} and {concurrency}. Call app.queue once for each queue."
             )
@@ -311,7 +375,8 @@ class Dura(Scheduling, Serving):
 
     def _notify(self, kind: notices.NoticeKind, task: Task[F, [Notice], R]) -> Task[F, [Notice], R]:
         rule = rule_for(self, kind, as_task(task, f"on_{kind}"))
-        if (before := self._notices.setdefault(kind, rule)) != rule:
+        if not self._declare("notice", self._notices, kind, rule):
+            before = self._notices[kind]
             raise InvalidValue(
                 f"on_{kind} has two tasks: {before['name']} and {rule['name']}. Name one, and let it spawn the other."
             )
@@ -326,10 +391,7 @@ class Dura(Scheduling, Serving):
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers of all tasks, for `run_workers`, which can also have others."""
-        from dura.app.async_handler import AsyncHandler
-
-        defined = {name: task.definition for name, task in self.tasks.items()}
-        return {name: (AsyncHandler if each.is_async else Handler)(each) for name, each in defined.items()}
+        return {name: _handler(task.definition) for name, task in self.tasks.items()}
 
     def importer(self, name: str) -> tuple[Any, ...]:
         """How another process finds the handler of a task; for pickle."""
@@ -341,8 +403,10 @@ class Dura(Scheduling, Serving):
 
         if not self.tasks:
             raise InvalidValue(f"{self!r} has no tasks. Make some with @app.task, and import their modules.")
+        handlers = _PoolHandlers(self.handlers())
+        self._pools[id(handlers)] = handlers
         checked = WorkerOptions(
-            engine=self.engine, handlers=self.handlers(), schedules=self.schedules.keys(), **options
+            engine=self.engine, handlers=handlers, schedules=self.schedules.keys(), **options
         )
         for queue, concurrency in self.queue_limits.items():
             self.engine.limit_queue(queue, concurrency)
@@ -411,6 +475,12 @@ def import_handler(module: str, path: str, task_modules: tuple[str, ...], name: 
     raise InvalidValue(
         f"module {module} has no Dura({without_password(path)!r}) with a task {name!r} at its top level"
     )
+
+
+def _handler(definition: Definition) -> Handler:
+    from dura.app.async_handler import AsyncHandler
+
+    return (AsyncHandler if definition.is_async else Handler)(definition)
 
 
 def _import_name(module: str) -> str:

@@ -9,6 +9,7 @@ from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import Any, Final, Self
 
 from dura.app.metadata import meta_in, stored_meta
+from dura.app.origin import Origin, origin_of
 from dura.errors import InvalidValue, shown
 from dura.log import logger_of
 from dura.records import FullTaskInfo
@@ -85,13 +86,13 @@ class HookLists:
         self.running: tuple[Callable[..., Any], ...] = ()
         self.stepping: tuple[Callable[..., Any], ...] = ()
         self.ended: tuple[Callable[..., Any], ...] = ()
-        self._added: list[object] = []
+        self._added: list[tuple[object, Origin]] = []
 
     def __bool__(self) -> bool:
         return bool(self._added)
 
     def add(self, hooks: object) -> None:
-        """Add the methods of an object, unless it was added before."""
+        """Add the methods of an object, unless it was added before. It replaces the object that the same line has added earlier."""
         found = {name: method for name in _METHODS if callable(method := getattr(hooks, name, None))}
         if isinstance(hooks, type) or not found:
             raise InvalidValue(
@@ -105,13 +106,25 @@ class HookLists:
                 )
         if isgeneratorfunction(found.get("ended")):
             raise InvalidValue("the hook ended surrounds nothing, so it must not yield. Remove its `yield`.")
-        if any(each is hooks for each in self._added):
+        if any(each is hooks for each, _ in self._added):
             return
-        self._added.append(hooks)
-        for name, method in found.items():
-            if getattr(method, "__func__", None) is not getattr(Hooks, name):
-                call = contextmanager(method) if isgeneratorfunction(method) else method
-                setattr(self, name, (*getattr(self, name), call))
+        origin = origin_of(hooks, with_text=True)
+        for index, (_, earlier) in enumerate(self._added):
+            if origin.repeats_line(earlier):
+                if origin.is_copy_of_script(earlier):
+                    return
+                self._added[index] = hooks, origin
+                break
+        else:
+            self._added.append((hooks, origin))
+        for name in _METHODS:
+            methods = [getattr(each, name, None) for each, _ in self._added]
+            calls = [
+                contextmanager(method) if isgeneratorfunction(method) else method
+                for method in methods
+                if callable(method) and getattr(method, "__func__", None) is not getattr(Hooks, name)
+            ]
+            setattr(self, name, tuple(calls))
 
 
 class Around:

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
+from dura.app.origin import Origin, origin_of
 from dura.app.task import Task, as_task
 from dura.checks import check_name, check_text, seconds_of
 from dura.engine import DurableEngine
@@ -81,6 +82,7 @@ class Scheduling(ABC):
 
     def _init_upkeep(self, retention: Duration | None) -> None:
         self.schedules = {}
+        self._schedule_origins: dict[str, Origin] = {}
         self.retention = retention
         self._sandbox_scheduler: Scheduler | None = None
 
@@ -96,7 +98,8 @@ class Scheduling(ABC):
         """Spawn a task again and again: `app.schedule("nightly", Cron("0 2 * * *", tz="Europe/Berlin"), report, "sales")`.
 
         This call does not open the store. Workers register the schedule when they start, and spawn one task for each due time.
-        Workers that already run in this process register it within a second.
+        Workers that already run in this process register it within a second. A module or notebook cell that is executed again
+        replaces its schedule.
 
         Args:
             name: The schedule's name, which is unique in the store.
@@ -105,9 +108,17 @@ class Scheduling(ABC):
             *args: The task's arguments.
             **kwargs: Its keyword arguments.
         """
+        origin = origin_of()
         if check_name(name, "name") in self.schedules:
-            raise InvalidValue(f"there are two schedules with the name {name!r}. Give one of them another.")
+            earlier = self._schedule_origins.get(name)
+            if not origin.repeats(earlier):
+                raise InvalidValue(
+                    f"there are two schedules with the name {name!r}. Give one of them another."
+                )
+            if origin.is_copy_of_script(earlier):
+                return
         self.schedules[name] = self._definition(name, when, task, args, kwargs)
+        self._schedule_origins[name] = origin
 
     def add_schedule(
         self,
@@ -246,6 +257,11 @@ class Scheduling(ABC):
                 scheduler = Scheduler(engine, self.name, {}, self.tasks)
             if scheduler is None:
                 return _WATCH_SECONDS
+            for name, registered in list(scheduler.definitions.items()):
+                if self.schedules.get(name, registered) is not registered:
+                    del scheduler.definitions[
+                        name
+                    ]  # The code has replaced it, so `extend` registers it again.
             scheduler.extend(self.schedules)
             return scheduler.turn()
 
