@@ -134,6 +134,39 @@ def test_a_requeue_from_scratch_receives_the_same_messages_again(sandbox, app, d
     assert job.handle(again.task_id).result() == ["one", "two"]
 
 
+@pytest.mark.parametrize("undoes", [False, True])
+@pytest.mark.parametrize("keep_checkpoints", [False, True])
+def test_keys_outlive_restarts_and_requeues(sandbox, app, done, undoes, keep_checkpoints):
+    failures = [GiveUp("broken"), GiveUp("still broken")]
+
+    def book(payment: str) -> None:
+        if payment == "second" and failures:
+            raise failures.pop()
+        done.append(payment)
+
+    @app.task
+    def account(ctx: Context) -> None:
+        payment = ctx.receive("payment", str)
+        if undoes:
+            ctx.on_failure("release", lambda: None)
+        ctx.step("book", book, payment)
+        ctx.restart()
+
+    payments = {"1": "first", "misfit": 7, "2": "second", "3": "third"}
+    handle = account.spawn()
+    for key, payment in payments.items():
+        handle.send(payment, key=key)
+    for _ in range(2):
+        sandbox.drain()
+        handle = account.handle(
+            app.engine.requeue_task(handle.task_id, keep_checkpoints=keep_checkpoints).task_id
+        )
+        assert not any(handle.send(payment, key=key) for key, payment in payments.items())
+    assert handle.send("fourth", key="4")
+    sandbox.drain()
+    assert done == ["first", "second", "third", "fourth"]
+
+
 def test_a_full_mailbox_and_wrong_arguments_are_refused(app, monkeypatch):
     monkeypatch.setattr(messages, "MOST_UNREAD", 2)
     handle = app.task(name="deaf")(lambda: None).spawn()

@@ -91,12 +91,15 @@ def last_number(connection: Connection, task_id: str) -> int:
 
 
 def hand_over(tx: Transaction, task_id: str, successor: str) -> None:
-    """Give the messages of a task's last round to the task that begins in its place, from scratch."""
+    """Give the messages of a task to the task that begins in its place, from scratch.
+
+    Those that the steps of its last round have received are unread again. The others stay read or set aside, and keep their keys in use.
+    """
     tx.execute(
         """
-        INSERT INTO dura_messages (task_id, number, topic, key, sent_at, sent_by, value)
-        SELECT ?, number, topic, key, sent_at, sent_by, value FROM dura_messages
-        WHERE task_id = ? AND (read_at IS NULL OR step_name IS NOT NULL) ORDER BY number
+        INSERT INTO dura_messages (task_id, number, topic, key, sent_at, sent_by, value, refusal, read_at)
+        SELECT ?, number, topic, key, sent_at, sent_by, value, refusal, CASE WHEN step_name IS NULL THEN read_at END
+        FROM dura_messages WHERE task_id = ? ORDER BY number
         """,
         (successor, task_id),
     )
