@@ -135,6 +135,11 @@ def wait_target(event: str) -> WaitTarget:
     return WaitTarget(kind, subject.partition("/")[2] if has_task else subject)
 
 
+def waiting_task(event: str) -> str:
+    """The id of the task whose children or message an event stands for."""
+    return event.partition(":")[2].partition("/")[0]
+
+
 def message_event(task_id: str, topic: str) -> str:
     """What a task waits for that receives a message of a topic."""
     return f"{MESSAGE_EVENT}{task_id}/{topic}"

@@ -20,7 +20,7 @@ from dura.presentation.documents import document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.text import ago
 from dura.records import Want
-from dura.reserved import ANSWER, MESSAGE_EVENT, RESERVED
+from dura.reserved import RESERVED, WaitKind, wait_target
 from dura.text.display import number, plural, printable
 
 _MOST_NAMED: Final = 20
@@ -78,13 +78,14 @@ def _emit_arguments(parser: ArgumentParser) -> None:
 )
 def emit(args: Namespace) -> Exit:
     """Emit an event."""
-    if args.event.startswith(ANSWER):
+    kind = wait_target(args.event).kind
+    if kind is WaitKind.ANSWER:
         raise CommandFailed(
             f"{args.event!r} is the event of an answer. Use `dura answer`, which checks the answer.\n"
             "`dura questions` lists the tasks that ask.",
             Exit.USAGE,
         )
-    if args.event.startswith(MESSAGE_EVENT):
+    if kind is WaitKind.MESSAGE:
         raise CommandFailed(
             f"{args.event!r} stands for a message, not an event. Use `dura send`.", Exit.USAGE
         )

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
-from dura.reserved import POLL_EVENT, RATE_EVENT
+from dura.reserved import WaitKind, wait_target
 from dura.states import LIVE, OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Insert, RetryIndividually, Transaction
@@ -176,7 +176,7 @@ def _check_use(connection: Connection, task_id: str, step: str) -> None:
     row = connection.execute(
         "SELECT event_name FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)
     ).fetchone()
-    if row is not None and row[0] != POLL_EVENT and not row[0].startswith(RATE_EVENT):
+    if row is not None and wait_target(row[0]).kind not in (WaitKind.POLL, WaitKind.RATE):
         raise StepConflict(
             f"step {step!r} of task {task_id} waits for event {row[0]!r}; it cannot also be computed. "
             "Give each step a name of its own."

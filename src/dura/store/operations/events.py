@@ -25,18 +25,14 @@ from dura.clock import FOREVER, add_seconds
 from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
 from dura.reserved import (
     ALL_EVENTS,
-    ANSWER,
     ANY_EVENT,
     AWAITED,
-    CHILDREN_ENDED,
-    ENDED,
     MESSAGE_EVENT,
     POLL_EVENT,
-    RATE_EVENT,
-    SLEEP_EVENT,
     StateNamespace,
     WaitKind,
     wait_target,
+    waiting_task,
 )
 from dura.states import OutcomeKind, SleepCause
 from dura.store.core.connection import Connection
@@ -204,12 +200,12 @@ def arrived(connection: Connection, task_ids: Sequence[str]) -> set[tuple[str, s
 
 def ends_by_time(event: str) -> bool:
     """Whether only time ends the waits for this event."""
-    return event == SLEEP_EVENT or precedes_call(event)
+    return wait_target(event).kind is WaitKind.SLEEP or precedes_call(event)
 
 
 def precedes_call(event: str) -> bool:
     """Whether a step's function is called after such a wait, whose outcome is therefore not stored."""
-    return event == POLL_EVENT or event.startswith(RATE_EVENT)
+    return wait_target(event).kind in (WaitKind.POLL, WaitKind.RATE)
 
 
 def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
@@ -231,10 +227,10 @@ def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
 
 def lock_awaited(tx: Transaction, wanted: Sequence[Wait]) -> None:
     """Lock what the steps wait for, and then their task. Transactions that wake it lock in the same order."""
-    events = {each.event for each in wanted}
-    tx.lock_tasks([event.removeprefix(ENDED) for event in events if event.startswith(ENDED)])
-    for event in sorted(events):
-        if not event.startswith(ENDED) and not ends_by_time(event):
+    targets = {each.event: wait_target(each.event) for each in wanted}
+    tx.lock_tasks([subject for kind, subject in targets.values() if kind is WaitKind.TASK])
+    for event, target in sorted(targets.items()):
+        if target.kind is not WaitKind.TASK and not ends_by_time(event):
             tx.lock_name(event, shared=True)
     tx.lock_runs([wanted[0].run_id])
 
@@ -256,9 +252,9 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
         (wanted.task_id, wanted.step),
     ).fetchone()
     event_name = wanted.event
-    if event_name == POLL_EVENT:
+    if wanted.kind is WaitKind.POLL:
         return _next_poll(tx, wanted)
-    if event_name.startswith(RATE_EVENT):
+    if wanted.kind is WaitKind.RATE:
         if turn := waiting_turn(tx.connection, tx.now, wanted.task_id, wanted.step, event_name):
             return None, event_name, turn.at
         return _Ending(tx.now, ALL_ROWS, Stored("null"), is_new=False), event_name, None
@@ -283,7 +279,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
         return event._replace(deadline=deadline), event_name, None
     fired = wanted.is_timer and (wanted.timeout_seconds or 0) <= 0
     if deadline is not None and (tx.now >= deadline or event is not None or fired):
-        over = FIRED if wanted.is_timer else Stored("null") if wanted.event == SLEEP_EVENT else TIMED_OUT
+        over = FIRED if wanted.is_timer else Stored("null") if wanted.kind is WaitKind.SLEEP else TIMED_OUT
         return _Ending(deadline, ALL_ROWS, over), event_name, None
     tx.execute(
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, question, asked_at) VALUES (?, ?, ?, ?, ?, ?, ?) "
@@ -347,10 +343,11 @@ def _forget(tx: Transaction, wanted: Wait) -> None:
 
 def _event(tx: Transaction, name: str) -> _Ending | None:
     """How an event ends the waits for it; None if it has not happened."""
-    if name.startswith(ENDED):
-        return _end_of_task(tx, name.removeprefix(ENDED))
-    if name.startswith(CHILDREN_ENDED):
-        parent, _, step = name.removeprefix(CHILDREN_ENDED).partition("/")
+    kind, subject = wait_target(name)
+    if kind is WaitKind.TASK:
+        return _end_of_task(tx, subject)
+    if kind is WaitKind.CHILDREN:
+        parent, step = waiting_task(name), subject
         if has_live_children(tx.connection, parent, step):
             return None
         (ended_at,) = tx.execute(
@@ -358,17 +355,16 @@ def _event(tx: Transaction, name: str) -> _Ending | None:
             (parent, step),
         ).fetchone()
         return _Ending(ended_at or tx.now, 0, failed_children(tx.connection, parent, step))
-    if name.startswith(MESSAGE_EVENT):
-        task_id, _, topic = name.removeprefix(MESSAGE_EVENT).partition("/")
-        if (unread := mailbox.oldest_unread(tx.connection, task_id, topic)) is None:
+    if kind is WaitKind.MESSAGE:
+        if (unread := mailbox.oldest_unread(tx.connection, waiting_task(name), subject)) is None:
             return None
         outcome = Stored(unread.value, kind=OutcomeKind.MESSAGE)
         return _Ending(unread.sent_at, unread.number, outcome, message=unread.number)
     row = tx.execute("SELECT emitted_at, rowid, payload FROM events WHERE event_name = ?", (name,)).fetchone()
     if row is None:
         return None
-    kind = OutcomeKind.ANSWER if name.startswith(ANSWER) else None
-    return _Ending(row[0], row[1], Stored(row[2] or "null", kind=kind))
+    outcome = Stored(row[2] or "null", kind=OutcomeKind.ANSWER if kind is WaitKind.ANSWER else None)
+    return _Ending(row[0], row[1], outcome)
 
 
 def _end_of_task(tx: Transaction, task_id: str) -> _Ending | None:

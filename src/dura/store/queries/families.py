@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dura.records import Remaining
-from dura.reserved import ALL_EVENTS, ANSWER, ANY_EVENT, ENDED, WaitKind, wait_target
+from dura.reserved import ANSWER, ENDED, WaitKind, wait_target
 from dura.store.core.connection import Row
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries.read_transaction import ReadTransaction
@@ -21,7 +21,8 @@ LONGEST_PARAMS: Final = 2_000
 
 def remaining(tx: ReadTransaction, task_id: str, event: str | None) -> Remaining | None:
     """Return what is left of the things that an event of the engine stands for; None for other events."""
-    if event in (ALL_EVENTS, ANY_EVENT):
+    target = wait_target(str(event))
+    if target.kind is WaitKind.SEVERAL:
         kinds = tx.rows(
             f"""
             SELECT CASE WHEN event_name LIKE ? THEN 'answer' WHEN event_name LIKE ? THEN 'task' ELSE 'thing' END, COUNT(*)
@@ -31,7 +32,6 @@ def remaining(tx: ReadTransaction, task_id: str, event: str | None) -> Remaining
         )
         kind = kinds[0][0] if len(kinds) == 1 else "thing"
         return Remaining(kind=kind, count=sum(row[1] for row in kinds)) if kinds else None
-    target = wait_target(str(event))
     if target.kind is not WaitKind.CHILDREN:
         return None
     row = tx.first(

@@ -9,7 +9,7 @@ from typing import Final
 
 from dura.clock import FOREVER
 from dura.records import Question
-from dura.reserved import ANSWER
+from dura.reserved import ANSWER, WaitKind, wait_target
 from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, shortened
 from dura.store.queries.text_search import containing
@@ -41,7 +41,9 @@ def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
 
 def questions_of(tx: ReadTransaction, events: Iterable[str | None]) -> dict[str, Question]:
     """Return what is asked, by the event that its answer emits. Other events are ignored."""
-    asked = [event for event in events if isinstance(event, str) and event.startswith(ANSWER)]
+    asked = [
+        event for event in events if isinstance(event, str) and wait_target(event).kind is WaitKind.ANSWER
+    ]
     if not asked:
         return {}
     rows = tx.rows(

@@ -10,7 +10,7 @@ from typing import Any, Final
 from dura.clock import add_seconds, to_text
 from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
 from dura.records.pacing import RateWait
-from dura.reserved import RATE_EVENT, SLEEP_EVENT
+from dura.reserved import SLEEP_EVENT, WaitKind, wait_target
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
 from dura.store.core.connection import Row
@@ -174,7 +174,7 @@ def _rates(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, RateWait | Non
         [
             (run["task_id"], run["wake_event"])
             for run in runs
-            if str(run["wake_event"]).startswith(RATE_EVENT)
+            if wait_target(str(run["wake_event"])).kind is WaitKind.RATE
         ],
     )
     return {row["run_id"]: rate_in(row) for row in rows}
