@@ -28,6 +28,7 @@ EVERYTHING: Final = Want(
     leases=20, sleepers=20, awaited=20, events=20, event="rates:today", waiting=True, approvals=20, template="approved:1",
     failures=20, failure_groups="step", failed_tasks=FailureKey(by="error", key="ValueError"), workers=True, queues=True, schedules=True,
     throughput=True, tasks=TaskQuery(sort="due"), namespaces=True, namespace="poller", audit=20, audit_query=AuditQuery(),
+    other_arguments=True,
 )  # fmt: skip
 
 

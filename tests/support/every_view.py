@@ -11,6 +11,7 @@ OVERVIEW = Want(
     leases=5,
     sleepers=5,
     retrying=True,
+    other_arguments=True,
     events=5,
     waiting=True,
     approvals=5,

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
-from dura.store.operations import attempts
+from dura.store.operations import attempts, children
 from dura.store.operations.checkpoints import Holder
 from dura.testing import _on_thread, _run_async
 
@@ -44,6 +45,28 @@ def throttled(engine: DurableEngine) -> str:
         ctx.step("fetch", throw, RetryAfter(90, "slow down, token=hunter2"))
 
     return begin(engine, sync_contacts)[0]
+
+
+def with_other_arguments(engine: DurableEngine) -> tuple[str, Callable[[str], None]]:
+    """It has spawned a mail to ann, which a call for bob has got too. Also returns what notes such a call for another receiver."""
+    app = Dura(engine.db_path)
+    arguments = {"subject": "Your order", "token": "hunter2"}
+
+    @app.task(name="mail", queue="unserved")
+    def mail(subject: str, token: str, to: str) -> None: ...
+
+    def confirm(ctx: Context) -> None:
+        mail.spawn(**arguments, to="ann")
+
+    def note(to: str) -> None:
+        params = json.dumps(arguments | {"to": to})
+        engine.database.write(
+            partial(children.note_other_arguments, task_id=task_id, step="mail", params=params)
+        )
+
+    task_id, _ = begin(engine, confirm, app)
+    note("bob")
+    return task_id, note
 
 
 def branching(engine: DurableEngine, advance: Callable[[float], object]) -> str:

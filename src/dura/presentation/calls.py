@@ -12,6 +12,7 @@ from dura.presentation.fact import Fact
 from dura.presentation.text import at, took
 from dura.records import CheckpointRow, FailedCall, TaskDetail
 from dura.states import State
+from dura.store.lifecycle.failure_reasons import FINAL
 from dura.stored_json import jsontext
 from dura.text.display import folded, plural, printable
 
@@ -61,7 +62,7 @@ def success_label(detail: TaskDetail, calls: Sequence[FailedCall]) -> str:
     since = detail.attempts[runs.index(calls[-1].run_id) : -1] if calls[-1].run_id in runs else ()
     was_requeued = any(
         attempt.state == State.CANCELLED
-        or any(part.name == "final" for part in jsontext.parts(attempt.failure_reason or ""))
+        or any(part.name == FINAL for part in jsontext.parts(attempt.failure_reason or ""))
         for attempt in since
     )
     return "last call" if was_requeued else f"call {calls[-1].number + 1}"

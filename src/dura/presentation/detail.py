@@ -14,6 +14,7 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.error import step_under_way
 from dura.presentation.fact import Fact, section, step_key
 from dura.presentation.family import about, branches, whose
+from dura.presentation.other_arguments import other_arguments_facts
 from dura.presentation.periods import periods
 from dura.presentation.steps import (
     abandonment,
@@ -21,6 +22,7 @@ from dura.presentation.steps import (
     mark,
     next_call,
     outcome,
+    outcome_name,
     retry_history,
     retry_wait,
 )
@@ -58,11 +60,15 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
+from dura.records.steps import INSTANTS
 from dura.reserved import RATE_STEP
 from dura.retry import MOST_CRASHES
 from dura.states import OutcomeKind, State
 from dura.text.display import folded, plural, printable, short_id, size
 from dura.text.durations import duration
+
+END_OF_CHAIN: Final = "why"
+"""The key of the line that leads to the task which holds this one up."""
 
 # --- the summary -----------------------------------------------------------------------------------------------------
 
@@ -181,6 +187,8 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
         pieces += [
             (f"   {plural(unread, 'message')} {'never read' if task.ended_at else 'unread'}", "yellow")
         ]
+    if detail.other_arguments:
+        pieces += [("   spawn arguments not used", "yellow")]
     if task.idempotency_key:
         pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
     if task.debounce is not None:
@@ -203,11 +211,7 @@ def _at_it_since(detail: TaskDetail) -> datetime | None:
     """Since when a worker has been at the present step: the start, a takeover, or the end of the step before."""
     last = detail.attempts[-1]
     begins = [last.started_at, last.loss.at if last.loss else None]
-    begins += [
-        checkpoint.finished_at
-        for checkpoint in detail.checkpoints
-        if checkpoint.kind != OutcomeKind.STEP_SPAWN
-    ]
+    begins += [checkpoint.finished_at for checkpoint in detail.checkpoints if checkpoint.kind not in INSTANTS]
     return max((moment for moment in begins if moment is not None), default=None)
 
 
@@ -221,6 +225,7 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
         *_end_of_chain(detail),
         section("STEPS"),
         *steps,
+        *other_arguments_facts(detail, now),
         *_relatives(detail, now),
         *attempt_facts(detail, now),
         section("DATA"),
@@ -293,7 +298,9 @@ def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
     others = [each for each in detail.why if each.task_id != detail.task.task_id]
     if others:
         end = others[0] if detail.why[-1].task_id == detail.task.task_id else others[-1]
-        yield Fact("why", (cell("HELD UP BY", "bold cyan"), why.who(end), *[EMPTY] * 3), leads_to=end.task_id)
+        yield Fact(
+            END_OF_CHAIN, (cell("HELD UP BY", "bold cyan"), why.who(end), *[EMPTY] * 3), leads_to=end.task_id
+        )
 
 
 def _in_progress(step: StepInProgress, now: datetime) -> Fact:
@@ -315,7 +322,7 @@ def _fact(key: str, label: str, style: str = "") -> Fact:
 
 
 def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool, seconds: float | None) -> Fact:
-    name = printable(checkpoint.name)
+    name = outcome_name(checkpoint)
     failed, what, (glyph, style) = failure_of_step(checkpoint), outcome(checkpoint), mark(checkpoint)
     shown = (
         ((f"  {glyph} ", style), (name, "" if checkpoint.is_step else FAINT)),

@@ -48,6 +48,7 @@ class Kind(StrEnum):
     UNDO_FAILED = "undo_failed"
     RETRYING = "retrying"
     QUESTIONS = "questions"
+    OTHER_ARGUMENTS = "other_arguments"
     WRITE_LOCK = "write_lock"
     LARGE_LOG = "large_log"
     UNKNOWN = "unknown"

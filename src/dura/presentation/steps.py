@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final
 
 from dura import reserved
+from dura.ids import ID_LENGTH
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.text import ago, children, failure, json_line, value_line, worker_process
 from dura.records import (
@@ -21,6 +23,7 @@ from dura.records import (
 )
 from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind
+from dura.store.lifecycle.failure_reasons import STEP
 from dura.stored_json import jsontext
 from dura.text.display import plural, printable, short_id
 
@@ -30,7 +33,17 @@ _MARKS: Final[dict[str | None, tuple[str, str]]] = {
     OutcomeKind.CANCELLED: ("⊘", FAINT),
     OutcomeKind.TIMER: ("◷", FAINT),
     OutcomeKind.STEP_SPAWN: ("+", FAINT),
+    OutcomeKind.WRITE: ("→", FAINT),
 }
+
+_TASK_ID: Final = re.compile(rf"\b[0-9a-f]{{{ID_LENGTH}}}\b")
+
+
+def outcome_name(step: CheckpointRow) -> str:
+    """The name of an outcome. That of a write has the short id of the task that it changes."""
+    if step.kind != OutcomeKind.WRITE:
+        return printable(step.name)
+    return printable(_TASK_ID.sub(lambda found: short_id(found[0]), step.name))
 
 
 def mark(step: CheckpointRow) -> tuple[str, str]:
@@ -51,6 +64,10 @@ def outcome(step: CheckpointRow) -> Cell:
             return cell("asyncio timer fired", FAINT)
         case OutcomeKind.STEP_SPAWN, str(task_id):
             return cell(f"spawned task {printable(short_id(task_id))}", FAINT)
+        case OutcomeKind.WRITE, {"returned": returned}:
+            return cell("done" if returned is None else f"returned {value_line(returned)}", FAINT)
+        case OutcomeKind.WRITE, {"refused": refusal}:
+            return cell(f"refused: {failure(json.dumps(refusal, ensure_ascii=False))}", "yellow")
         case OutcomeKind.ANSWER, {"answer": answer, "by": by}:
             return (
                 (value_line(answer), "bold"),
@@ -76,7 +93,7 @@ def failure_of_step(step: CheckpointRow) -> str | None:
 
 def named_step(reason: str) -> str | None:
     """The step that the failure reason of a run names."""
-    named = next((part.text for part in jsontext.parts(reason) if part.name == "step"), None)
+    named = next((part.text for part in jsontext.parts(reason) if part.name == STEP), None)
     return json.loads(named) if named is not None and named.startswith('"') else None
 
 

@@ -13,11 +13,10 @@ from typing import Any, Final
 
 from dura.records import Loss, PausedQueue, Question, Remaining
 from dura.reserved import (
-    POLL_EVENT,
-    SLEEP_EVENT,
     WaitKind,
     wait_target,
 )
+from dura.store.lifecycle.failure_reasons import STEP
 from dura.stored_json import jsontext
 from dura.text.display import folded, number, plural, printable, printable_lines, short_id, size
 from dura.text.durations import duration
@@ -232,12 +231,12 @@ def topic_of(event: str | None) -> str | None:
 
 def is_timer(event: str) -> bool:
     """Whether a step that waits for this event only sleeps."""
-    return event in (SLEEP_EVENT, POLL_EVENT)
+    return wait_target(event).kind in (WaitKind.SLEEP, WaitKind.POLL)
 
 
 def is_poll(event: str | None) -> bool:
     """Whether a step that waits for this event asks again and again."""
-    return event == POLL_EVENT
+    return wait_target(event or "").kind is WaitKind.POLL
 
 
 def undoing(ending: str) -> str:
@@ -272,7 +271,7 @@ def failure(reason: str | None) -> str:
     if reason is None:
         return NOTHING
     headline, _, rest = jsontext.failure(reason)
-    step = next((part.text for part in jsontext.parts(rest) if part.name == "step" and headline), None)
+    step = next((part.text for part in jsontext.parts(rest) if part.name == STEP and headline), None)
     return printable(f"{headline}, in step {json.loads(step)}" if step else headline or reason)
 
 

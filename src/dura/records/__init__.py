@@ -17,6 +17,7 @@ from dura.records.conversation import Conversation, MessageRow, MessageState, Pa
 from dura.records.health import FailingTasks, Symptom
 from dura.records.history import History, HistoryPoint, HistoryQuery
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
+from dura.records.other_arguments import OtherArguments, TasksWithOtherArguments
 from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.progress import Progress, Remaining
@@ -123,6 +124,7 @@ __all__ = [
     "NamespaceRow",
     "OpenFailures",
     "OpenQuestion",
+    "OtherArguments",
     "Passage",
     "PausedQueue",
     "PayloadTemplate",
@@ -158,6 +160,7 @@ __all__ = [
     "TaskRef",
     "TaskRow",
     "TaskTimes",
+    "TasksWithOtherArguments",
     "Throughput",
     "UndoStatus",
     "Waiter",

@@ -18,6 +18,7 @@ from dura.records.calls import FailureInfo
 from dura.records.conversation import Conversation, MessageRow, Passage, shared_length
 from dura.records.health import FailingTasks
 from dura.records.numbers import FailureGroup
+from dura.records.other_arguments import OtherArguments
 from dura.records.pools import RegisteredTask, StackFrame
 from dura.records.progress import Progress
 from dura.records.queues import PausedQueue, ScheduleRow
@@ -181,6 +182,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Lease: {"params": _json},
     MessageRow: {"value": _message, "refusal": _refusal},
     OpenFailures: {"latest_error": _text},
+    OtherArguments: {"used": _json, "unused": _json},
     Passage: {"value": _json},
     PausedQueue: {"reason": _text},
     Reason: {"note": _text},

@@ -151,6 +151,8 @@ class Want:
     """Why live tasks are not finished. It also fills `queues`, `workers` and `pools`."""
     open_failures: bool = False
     """Failed tasks of the last day that nobody has dealt with."""
+    other_arguments: bool = False
+    """The tasks in which a call of `spawn` has got an earlier task with other arguments in the last day."""
     symptoms: bool = False
     """The task names that do worse than usual, and the tasks that only fail. It also fills `pools`."""
     queues: bool = False

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from dura.records.conversation import Conversation
+from dura.records.other_arguments import OtherArguments
 from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import PoolRow, StepInProgress
 from dura.records.progress import Progress, Remaining
@@ -260,6 +261,8 @@ class TaskDetail:
     """None if it has neither messages nor items."""
     failed_calls: tuple[FailedCall, ...] = ()
     """Those of the current round, oldest first: of each step the first and the latest 19, and at most 200."""
+    other_arguments: tuple[OtherArguments, ...] = ()
+    """Its calls of `spawn` that got an earlier task with other arguments; at most 20."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -11,6 +11,7 @@ from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.health import FailingTasks, Symptom
 from dura.records.history import History
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
+from dura.records.other_arguments import TasksWithOtherArguments
 from dura.records.pools import PoolRow, RegisteredTask
 from dura.records.queues import AddedSchedules, PausedQueue, QueueLimit, QueueRow, ScheduleRow
 from dura.records.reasons import Holdup, OpenFailures
@@ -147,6 +148,7 @@ class Snapshot:
     write_faults: tuple[WriteFault, ...] = ()
     """What keeps the store from being written. Read with `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
+    other_arguments: tuple[TasksWithOtherArguments, ...] = ()
     symptoms: tuple[Symptom, ...] = ()
     failing: tuple[FailingTasks, ...] = ()
     """Those with the most tasks first; read with `symptoms`."""

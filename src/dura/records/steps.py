@@ -8,7 +8,7 @@ from typing import Final
 
 from dura.states import OutcomeKind
 
-NOT_STEPS: Final = (OutcomeKind.CANCELLED, OutcomeKind.TIMER, OutcomeKind.STEP_SPAWN)
+NOT_STEPS: Final = (OutcomeKind.CANCELLED, OutcomeKind.TIMER, OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
 """The kinds of outcomes that a replay needs, but that are not finished steps."""
 
 DROPPED_BY_REQUEUE: Final = (
@@ -21,7 +21,10 @@ DROPPED_BY_REQUEUE: Final = (
 )
 """The kinds that a requeue drops unless a success has followed them."""
 
-NEUTRAL: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, OutcomeKind.STEP_SPAWN)
+INSTANTS: Final = (OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
+"""The kinds that take no time, and may be stored while a step goes on. They say nothing about when the next step began."""
+
+NEUTRAL: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
 """The kinds that do not count as such a success."""
 
 
@@ -69,7 +72,7 @@ class CheckpointRow:
 
     @property
     def is_step(self) -> bool:
-        """False for a cancelled call, a timer of asyncio, and a spawn inside a step."""
+        """False for a cancelled call, a timer of asyncio, a spawn inside a step, and a write between steps."""
         return self.kind not in NOT_STEPS
 
 

@@ -16,7 +16,7 @@ from textual.widgets import Static
 from dura.presentation.attempts import has_rounds, run_name
 from dura.presentation.cells import EMPTY, Cell, cell, plain
 from dura.presentation.conversation import awaited_topics, conversation_lines
-from dura.presentation.detail import FACTS, facts, summary, why_lines
+from dura.presentation.detail import END_OF_CHAIN, FACTS, facts, summary, why_lines
 from dura.presentation.error import (
     attempt_lines,
     call_lines,
@@ -401,13 +401,14 @@ class DetailView(View):
 
 
 def _telling_key(detail: TaskDetail, found: list[Fact]) -> str:
-    """The line on which Enter leads to the end of the chain, or reads the stack or the traceback; else the first step."""
-    keys = [fact.key for fact in found if fact.leads_to or fact.stack]
+    """The line on which Enter leads to the end of the chain, reads the stack or the traceback, or opens an earlier spawn; else the first step."""
+    keys = [fact.key for fact in found if fact.key == END_OF_CHAIN or fact.stack]
     if (call := leading_call(detail)) is not None:
         # The call has no line of its own if it was the only one of its step.
         keys += [fact.key for fact in reversed(found) if fact.call is call]
     if (failed := failed_attempt(detail)) is not None:
         keys.append(failed.run_id)
+    keys += [fact.key for fact in found if fact.leads_to]
     return next(iter(keys), found[1].key)
 
 

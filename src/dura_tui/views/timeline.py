@@ -21,9 +21,10 @@ from dura.presentation.attempts import has_rounds, run_name
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.fact import step_key
 from dura.presentation.periods import has_waited, periods
-from dura.presentation.steps import mark, retry_history
+from dura.presentation.steps import mark, outcome_name, retry_history
 from dura.presentation.text import ago, countdown, is_timer, took, topic_of, who_lost
 from dura.records import AttemptRow, CheckpointRow, FailedCall, StepInProgress, StepRetry, TaskDetail, Waiter
+from dura.records.steps import INSTANTS
 from dura.states import TERMINAL, SleepCause, State
 from dura.text.display import plural, printable
 from dura.text.durations import duration
@@ -253,7 +254,7 @@ def _finished(checkpoint: CheckpointRow, start: datetime | None, end: datetime |
         sign, style = _WAITING if has_waited(checkpoint) else (_HELD, colour)
         spans = (Span(start or end, end, sign, style),)
     note = cell(took(seconds, checkpoint.seconds_exact), "" if seconds is not None else FAINT)
-    label = ((f"{glyph} ", colour), (printable(checkpoint.name), ""))
+    label = ((f"{glyph} ", colour), (outcome_name(checkpoint), ""))
     return Track(step_key(checkpoint.name), label, spans, note)
 
 
@@ -305,7 +306,8 @@ def _call(call: FailedCall) -> Track:
 
 
 def _waits(detail: TaskDetail, now: datetime) -> list[Track]:
-    since = max((c.finished_at for c in detail.checkpoints if c.finished_at is not None), default=None)
+    ends = (c.finished_at for c in detail.checkpoints if c.kind not in INSTANTS)
+    since = max(filter(None, ends), default=None)
     attempt = detail.attempts[-1] if detail.attempts else None
     starts = [moment for moment in (since, attempt.started_at if attempt else None) if moment is not None]
     # A task that waits for its own rate limit has not started.

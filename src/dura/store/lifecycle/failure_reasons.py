@@ -6,13 +6,21 @@ the functions that read one accept that.
 
 from __future__ import annotations
 
-from typing import Any, Final
+import json
+from typing import Any, Final, TypeVar
+
+from dura.stored_json import jsontext
 
 STEP: Final = "step"
 FINAL: Final = "final"
 _RETRY_AFTER: Final = "retry_after"
 _UNSEEN: Final = "unseen"
 _CAUSE: Final = "cause"
+
+_EXCEPTION: Final = "exception"
+"""The class, attributes and arguments from which a replay rebuilds an exception."""
+
+Text = TypeVar("Text", str, str | None)
 
 
 def of_step(step: str) -> dict[str, Any]:
@@ -60,6 +68,28 @@ def is_failed_undoing(reason: Any) -> bool:
     return isinstance(reason, dict) and _CAUSE in reason
 
 
+def without_exception(reason: Text, *, inside: str | None = None) -> Text:
+    """The JSON text of a failure as people see it: without what only a replay needs.
+
+    An exception's arguments have no names, so no `Redaction` could tell whether they are secret.
+
+    Args:
+        reason: The reason of a run, or the failure of a step.
+        inside: The key under which the text holds that, if it is an outcome.
+    """
+    if not isinstance(reason, str) or f'"{_EXCEPTION}"' not in reason or not reason.startswith("{"):
+        return reason
+    before = jsontext.parts(reason)
+    after = [
+        part._replace(text=without_exception(part.text)) if part.name == (inside or _CAUSE) else part
+        for part in before
+        if not _is_stored_exception(part)
+    ]
+    if after == before:
+        return reason
+    return "{" + ", ".join(f"{json.dumps(name, ensure_ascii=False)}: {text}" for name, text in after) + "}"
+
+
 def sql_step(reason: str) -> str:
     """`step_in` as SQL. `reason` is the SQL of the JSON text."""
     return f"CASE WHEN json_valid({reason}) AND json_type({reason}, '$.{STEP}') = 'text' THEN json_extract({reason}, '$.{STEP}') END"
@@ -80,6 +110,11 @@ def sql_uses_attempt(reason: str) -> str:
 
 def _fact(reason: Any, key: str) -> Any:
     return reason.get(key) if isinstance(reason, dict) else None
+
+
+def _is_stored_exception(part: jsontext.Part) -> bool:
+    """A reason that an application has given to `fail_run` may have the same key."""
+    return part.name == _EXCEPTION and any(each.name == "classes" for each in jsontext.parts(part.text))
 
 
 def _sql_is_json(reason: str) -> str:

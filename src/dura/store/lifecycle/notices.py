@@ -16,6 +16,7 @@ from dura.reserved import NOTICE_OF, StateNamespace
 from dura.store.core import state
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.failure_reasons import step_in
 from dura.store.lifecycle.new_task import NewTask
 from dura.store.lifecycle.spawn import spawn
 from dura.stored_json.codec import decode
@@ -45,7 +46,7 @@ def report_failure(tx: Transaction, task_id: str, name: str, reason: str) -> Non
     if rule := _rule(tx, name, "failure"):
         why = _object(reason)
         text = decode(reason) if reason.startswith('"') else reason  # `fail_run` takes any JSON value.
-        facts = {"error": why.get("type"), "message": why.get("message", text), "step": why.get("step")}
+        facts = {"error": why.get("type"), "message": why.get("message", text), "step": step_in(why)}
         _spawn(tx, rule, task_id, "failure", {key: str(each) for key, each in facts.items() if each})
 
 

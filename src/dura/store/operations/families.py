@@ -14,6 +14,7 @@ from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
 from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.failure_reasons import sql_step
 from dura.store.lifecycle.lookup import group_members, replacement, task_info
 from dura.store.lifecycle.outcomes import Stored, group_in, has_kind, of_spawn
 
@@ -54,7 +55,7 @@ def last_failures(*, undoes: bool) -> str:
         )
         SELECT rowid FROM ends WHERE failed AND (
             rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT neutral), 0)
-            OR step = (SELECT json_extract(failure_reason, '$.step') FROM runs WHERE run_id = :run))
+            OR step = (SELECT {sql_step("failure_reason")} FROM runs WHERE run_id = :run))
     """  # noqa: S608 - constants
 
 

@@ -17,7 +17,8 @@ from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused, TaskNotFound
 from dura.ids import new_id
 from dura.records import SentMessage, TaskRef
-from dura.reserved import LIMIT_EVENT, RATE_EVENT, StateNamespace, WaitKind, wait_target
+from dura.records.steps import NOT_STEPS
+from dura.reserved import StateNamespace, WaitKind, wait_target
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.counts import count_failure, uncount_failure
@@ -26,7 +27,7 @@ from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.lookup import replacement, task_info
-from dura.store.lifecycle.outcomes import write
+from dura.store.lifecycle.outcomes import has_kind, write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
@@ -219,7 +220,8 @@ def _drop_steps_from(tx: Transaction, task_id: str, step: str) -> None:
     if first is None:
         finished = tx.execute(
             with_fragments(
-                "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid LIMIT 20"
+                f"SELECT checkpoint_name FROM checkpoints WHERE task_id = ? AND NOT {has_kind(NOT_STEPS)} "  # noqa: S608 - constants
+                "ORDER BY @sorted_rowid LIMIT 20"
             ),
             (task_id,),
         ).fetchall()
@@ -236,14 +238,15 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
     task.check(seen, "wake")
     if task.state != State.SLEEPING:
         raise task.refused("wake", f"it is {task.state}, not sleeping")
-    if (task.wake_event or "").startswith(RATE_EVENT):
+    kind = wait_target(task.wake_event or "").kind
+    if kind is WaitKind.RATE:
         rates.end_turns(tx, task_id)
     elif task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
         waits = task.sleep_cause == SleepCause.EVENT
         what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
-        if (task.wake_event or "").startswith(LIMIT_EVENT):
+        if kind is WaitKind.LIMIT:
             what = "waits until a task that shares its limit has ended"
-        elif waits and (kind := wait_target(task.wake_event or "").kind) is not WaitKind.EVENT:
+        elif waits and kind is not WaitKind.EVENT:
             what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` tells for what")
         raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
     run = task.run

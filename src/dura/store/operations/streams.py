@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from dura.errors import TaskNotFound
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Insert, Transaction
+from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.operations.checkpoints import Holder
 
 KEPT_ITEMS: Final = 100_000
@@ -162,7 +163,11 @@ def withdraw(tx: Transaction, task_id: str, step: str, *, from_time: str = "") -
 
 def withdraw_after_last_step(tx: Transaction, task_id: str) -> None:
     """Withdraw what the function has published between steps that a requeue has deleted. It publishes that anew."""
-    (at,) = tx.execute("SELECT max(updated_at) FROM checkpoints WHERE task_id = ?", (task_id,)).fetchone()
+    # A write may have followed a failure that the requeue has deleted.
+    (at,) = tx.execute(
+        f"SELECT max(updated_at) FROM checkpoints WHERE task_id = ? AND {IS_NO_WRITE}",  # noqa: S608 - a constant
+        (task_id,),
+    ).fetchone()
     withdraw(tx, task_id, BETWEEN_STEPS, from_time=at or "")
 
 

@@ -11,6 +11,7 @@ from dura.errors import TaskNotFound
 from dura.records import AttemptInfo, FullTaskInfo
 from dura.states import State
 from dura.store.core.connection import Connection
+from dura.store.lifecycle.failure_reasons import step_in
 from dura.stored_json.codec import decode, encode
 
 MOST_RUNS: Final = 100
@@ -108,7 +109,7 @@ def _error_class(reason: dict[str, str]) -> str:
     for module in (builtins, errors):
         if isinstance(found := getattr(module, name, None), type) and issubclass(found, BaseException):
             return f"{module.__name__}.{name}"
-    return "dura.errors.StepFailed" if "step" in reason else "builtins.Exception"
+    return "dura.errors.StepFailed" if step_in(reason) is not None else "builtins.Exception"
 
 
 def _as_text(reason: Any) -> str:

@@ -49,7 +49,8 @@ _LEAST_SECONDS: Final = 0.05
 """What a query gets when its part's time is over: enough to look up a row."""
 
 _INDEXES: Final = frozenset(
-    ("dura_messages_unread", "events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children", "tasks_live", "tasks_terminal")
+    ("checkpoints_unused", "dura_messages_unread", "events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children",
+     "tasks_live", "tasks_terminal")
 )  # fmt: skip
 """Those that queries ask about, because older files lack them."""
 

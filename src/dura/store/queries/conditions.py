@@ -19,6 +19,7 @@ from dura.records import Condition, KnownWords
 from dura.records.steps import NOT_STEPS
 from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
+from dura.store.lifecycle.failure_reasons import sql_step
 from dura.store.lifecycle.outcomes import FAILURES, has_kind
 from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
@@ -81,13 +82,8 @@ LATEST_FAILURE: Final = """
 ERROR: Final = _MESSAGE.format(reason=LATEST_FAILURE)
 """Type and message of that failure."""
 
-NAMED_STEP: Final = """
-    CASE WHEN json_valid({reason}) AND json_type({reason}, '$.step') = 'text' THEN json_extract({reason}, '$.step') END
-"""
-"""The step that the reason of a failure names; NULL if it names none."""
-
 _FAILED_STEP: Final = f"""
-    (SELECT {NAMED_STEP.format(reason="f.failure_reason")} FROM runs f
+    (SELECT {sql_step("f.failure_reason")} FROM runs f
      WHERE f.run_id = t.last_attempt_run AND +f.state = 'failed')
 """  # noqa: S608 - constants
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from dura.records import AttemptRow, FailedCall
+from dura.store.lifecycle.failure_reasons import is_failed_undoing, is_final, step_in
 from dura.store.operations.failed_calls import MOST_OF_TASK
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
@@ -51,10 +52,12 @@ def _known_to_runs(runs: Sequence[AttemptRow]) -> Iterator[FailedCall]:
     previous = None
     for run in runs:
         reason = json_of(run.failure_reason)
-        if not isinstance(reason, dict) or not isinstance(step := reason.get("step"), str):
+        if (step := step_in(reason)) is None:
             continue
         # The run that undoes a task's steps ends with the reason of the run before it, or names that as its cause.
-        if "cause" not in reason and not (reason.get("final") and reason == previous and counts.total() == 0):
+        if not is_failed_undoing(reason) and not (
+            is_final(reason) and reason == previous and counts.total() == 0
+        ):
             counts[step] += 1
             yield FailedCall(
                 step_name=step,
@@ -64,7 +67,7 @@ def _known_to_runs(runs: Sequence[AttemptRow]) -> Iterator[FailedCall]:
                 ended_at=run.ended_at,
                 **_error_fields(reason),
             )
-        if reason.get("final"):
+        if is_final(reason):
             counts.clear()
         previous = reason
 

@@ -13,7 +13,8 @@ from typing import Any, Final
 from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, SeenTask
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
-from dura.store.queries.conditions import IS_STEP, IS_UNDO_STEP, NAMED_STEP, matches
+from dura.store.lifecycle.failure_reasons import sql_step, without_exception
+from dura.store.queries.conditions import IS_STEP, IS_UNDO_STEP, matches
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.read_transaction import (
     OutOfTimeError,
@@ -54,9 +55,12 @@ def failures(tx: ReadTransaction, limit: int, params: ParamsCache) -> tuple[Fail
         limit=limit,
         sample=_SAMPLE_1_3_0,
     )
+    reasons = [
+        None if row["reason_text"] is None else without_exception(str(row["reason_text"])) for row in rows
+    ]
     return tuple(
-        record(FailureInfo, row, failure_reason=json_of(row["reason_text"]), params=text)
-        for row, text in zip(rows, params.of(tx, rows), strict=True)
+        record(FailureInfo, row, reason_text=reason, failure_reason=json_of(reason), params=text)
+        for row, reason, text in zip(rows, reasons, params.of(tx, rows), strict=True)
     )
 
 
@@ -78,7 +82,7 @@ def failed_tasks(tx: ReadTransaction, key: FailureKey) -> FailedTasks:
 _COLUMNS: Final = f"""
     SELECT r.run_id, r.task_id, {FAILED_AT} AS failed_at, t.task_name, t.steps,
            {ERROR} AS type, {MESSAGE} AS message, {PERIOD} AS period, {IS_LAST} AS is_last,
-           {NAMED_STEP.format(reason="r.failure_reason")} AS step
+           {sql_step("r.failure_reason")} AS step
 """
 
 _FINISHED_STEPS: Final = f"""

@@ -17,6 +17,7 @@ from dura.records.requests import Period
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.core.connection import Row
+from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.stored_json.codec import decode
 
@@ -214,7 +215,7 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
     A run that was parked is due again after its start. It has run for as long as its steps, or without those, since it was last due.
     """
     columns = "t.task_id, t.task_name, t.last_attempt_run, t.terminal_at, t.enqueue_at, t.first_started_at, t.limit_key"
-    of_task = "FROM checkpoints c WHERE c.task_id = t.task_id"
+    of_task = f"FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_NO_WRITE}"
     rows = tx.rows(
         f"""
         SELECT t.task_name, t.terminal_at, t.enqueue_at, t.first_started_at, r.available_at, r.started_at, t.limit_key,

@@ -24,6 +24,7 @@ from dura.store.queries.failures import failed_tasks, failures
 from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
 from dura.store.queries.open_failures import open_failures
+from dura.store.queries.other_arguments import tasks_with_other_arguments
 from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
@@ -115,6 +116,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("recording_lags", recording_lags, parts["pools"])
     if want.open_failures:
         read("open_failures", open_failures)
+    if want.other_arguments:
+        read("other_arguments", tasks_with_other_arguments)
     if (want.schedules or want.added_schedules) and "schedules" in parts.get("in_use", ("schedules",)):
         from dura.store.queries.schedules import added_schedules, schedules
 

@@ -18,11 +18,12 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
-from dura.records.steps import NOT_STEPS
-from dura.reserved import NOTICE_OF
+from dura.records.steps import INSTANTS, NOT_STEPS
+from dura.reserved import FAILURE_KEY, NOTICE_OF
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.failure_reasons import without_exception
 from dura.store.lifecycle.transitions import LONGEST_LOG
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
@@ -30,6 +31,7 @@ from dura.store.queries.conditions import PARKED
 from dura.store.queries.conversation import conversation, has_conversations
 from dura.store.queries.failed_calls import failed_calls
 from dura.store.queries.limits import key_limit
+from dura.store.queries.other_arguments import other_arguments
 from dura.store.queries.pacing import RATE, rate_in
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.presence import presences
@@ -63,6 +65,14 @@ _EXACT_BELOW: Final = 1.0
 
 
 _HAS_CHILDREN: Final = "EXISTS (SELECT 1 FROM tasks c WHERE c.parent_id = tasks.task_id)"
+
+_FAILURE_AT: Final = {
+    OutcomeKind.FAILURE: FAILURE_KEY,
+    OutcomeKind.UNDO_FAILURE: FAILURE_KEY,
+    OutcomeKind.FAILED_RESULT: "value",
+    OutcomeKind.WRITE: "refused",
+}
+"""By kind of outcome: the key under which it holds a failure."""
 
 _TOPIC: Final = f"""
     CASE WHEN kind = '{OutcomeKind.MESSAGE}' THEN (
@@ -119,6 +129,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         reported=reported[0] if reported else None,
         conversation=conversation(tx, tasks[0], {step.name for step in checkpoints}),
         failed_calls=failed_calls(tx, task_id, attempts),
+        other_arguments=other_arguments(tx, task_id),
     )
 
 
@@ -166,7 +177,7 @@ def _attempts(tx: ReadTransaction, task: TaskRow) -> tuple[AttemptRow, ...]:
             row,
             ended_at=_ended_at(row, task),
             wake_event=awaited_event(row),
-            failure_reason=shortened(row["failure_reason"], _DETAIL_VALUE_LIMIT),
+            failure_reason=shortened(without_exception(row["failure_reason"]), _DETAIL_VALUE_LIMIT),
             unreached=declared_steps(row["unreached"]) or (),
             progress=progress_of(row["progress"]),
             log=_whole_lines(row["log"]),
@@ -244,15 +255,20 @@ def _checkpoints(
             record(
                 CheckpointRow,
                 row,
-                value=shortened(row["value"], _DETAIL_VALUE_LIMIT),
+                value=shortened(_shown_value(row), _DETAIL_VALUE_LIMIT),
                 seconds=seconds,
                 seconds_exact=not interrupted or (seconds or 0.0) < _EXACT_BELOW,
             )
         )
-        # The step around a spawn goes on.
-        if row["kind"] != OutcomeKind.STEP_SPAWN:
+        if row["kind"] not in INSTANTS:
             previous = finished_at or previous
     return tuple(found)
+
+
+def _shown_value(outcome: Row) -> str | None:
+    value: str | None = outcome["value"]
+    key = _FAILURE_AT.get(outcome["kind"])
+    return value if key is None else without_exception(value, inside=key)
 
 
 def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:

@@ -19,6 +19,7 @@ from dura.records import (
 )
 from dura.states import TERMINAL, State
 from dura.store.core.connection import Row
+from dura.store.lifecycle.failure_reasons import is_final, step_in
 from dura.store.lifecycle.lookup import OLDEST_LIVE
 from dura.store.queries import families
 from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
@@ -146,7 +147,7 @@ def _task_row(
 def _ended_with_a_step(row: Row) -> bool:
     """Return whether the task failed in a step, whose failure is stored as its outcome."""
     reason = json_of(row["reason"]) if row["state"] == State.FAILED and row["steps"] is None else None
-    return isinstance(reason, dict) and bool(reason.get("final") and reason.get("step"))
+    return is_final(reason) and bool(step_in(reason))
 
 
 def _ending(row: Row) -> str | None:

@@ -19,6 +19,7 @@ from dura.reserved import LIMIT_EVENT, RATE_EVENT, WaitKind, wait_target
 from dura.states import LIVE, SleepCause, State
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import latest_failures, latest_tasks, timed_tasks
 from dura.store.upkeep.series import DAY, Durations, text_at
@@ -169,7 +170,8 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
                (SELECT o.failed_at FROM runs o WHERE o.task_id = f.task_id AND +o.state = 'failed' AND +o.failed_at >= f.moved_at
                 ORDER BY o.attempt LIMIT 1)
         FROM (SELECT t.task_name, t.task_id, r.run_id, r.failed_at,
-                     COALESCE((SELECT max(c.updated_at) FROM checkpoints c WHERE c.task_id = t.task_id), t.enqueue_at) AS moved_at
+                     COALESCE((SELECT max(c.updated_at) FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_NO_WRITE}),
+                              t.enqueue_at) AS moved_at
               FROM ({latest}) r CROSS JOIN tasks t ON t.task_id = r.task_id CROSS JOIN runs n ON n.run_id = t.last_attempt_run
               WHERE t.terminal_at IS NULL AND t.attempts = r.attempt + 1 AND COALESCE(n.sleep_cause, 'backoff') = 'backoff') f
         """,  # noqa: S608 - constants

@@ -16,6 +16,7 @@ from dura.records import Cause, Lease, PoolRow, Reason
 from dura.records.pools import BLOCKED_SECONDS
 from dura.records.reasons import LATE_SECONDS
 from dura.states import State
+from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import ended_tasks
@@ -166,8 +167,8 @@ class RunningTasks:
         tasks = self._completed_tasks().get(name, [])[:_TASKS_PER_NAME]
         steps: defaultdict[str, list[tuple[datetime, str, float | None]]] = defaultdict(list)
         for task_id, step, at, microseconds in self._tx.rows(
-            "SELECT c.task_id, c.checkpoint_name, c.updated_at, c.microseconds FROM json_each(?) pick "
-            "CROSS JOIN checkpoints c ON c.task_id = pick.value LIMIT ?",
+            "SELECT c.task_id, c.checkpoint_name, c.updated_at, c.microseconds FROM json_each(?) pick "  # noqa: S608 - a constant
+            f"CROSS JOIN checkpoints c ON c.task_id = pick.value WHERE {IS_NO_WRITE} LIMIT ?",
             (json.dumps([task_id for task_id, _, _ in tasks]), _TASKS_PER_NAME * _STEPS_PER_TASK),
         ):
             if (finished := moment_of(at)) is not None:

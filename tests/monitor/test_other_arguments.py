@@ -1,0 +1,96 @@
+"""A call of `spawn` that got an earlier task with other arguments shows on the task's page, and as a notice."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+
+from cli.shop import run_command
+from dura import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.detail import facts, summary
+from dura.presentation.verdict import problems, with_verdict
+from dura.records import Want
+from dura.redaction import MARK, Redaction
+from support.stalled import with_other_arguments
+from support.stores import dump
+
+
+def look(engine, task_id=None):
+    with Monitor(engine.db_path, clock=engine.now, redaction=Redaction()) as monitor:
+        return monitor.snapshot(with_verdict(Want(task_id=task_id)))
+
+
+def notices(engine):
+    return [each for each in problems(look(engine), engine.now()) if each.kind == "other_arguments"]
+
+
+def test_the_page_has_the_arguments_that_were_used_and_those_that_were_not(engine):
+    task_id, _ = with_other_arguments(engine)
+    detail = look(engine, task_id).task
+    [call] = detail.other_arguments
+    assert call.child_id == detail.family.tree[0].task.task_id
+    assert json.loads(call.used) == {"subject": "Your order", "token": MARK, "to": "ann"}
+    assert json.loads(call.unused) == {"subject": "Your order", "token": MARK, "to": "bob"}
+    lines = [[plain(cell).strip() for cell in fact.cells[:2]] for fact in facts(detail, engine.now())]
+    start = lines.index(["OTHER ARGUMENTS", ""])
+    assert lines[start + 1 : start + 4] == [
+        ["≠ mail", f"got earlier task {call.child_id[-8:]}"],
+        ["used", "to=ann"],
+        ["not used", "to=bob"],
+    ]
+    assert "spawn arguments not used" in plain(summary(detail, engine.now())[2])
+
+
+def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock):
+    with_other_arguments(engine)
+    clock.advance(3600)
+    latest, _ = with_other_arguments(engine)
+    clock.advance(60)
+    [notice] = notices(engine)
+    assert (notice.severity, notice.task_id, notice.tasks) == ("notice", latest, 2)
+    assert plain(notice.text) == "confirm: mail got an earlier task with other arguments 1m ago (2 tasks)"
+    clock.advance(23 * 3600)
+    assert [each.tasks for each in notices(engine)] == [1]
+    clock.advance(3600)
+    assert notices(engine) == []
+    assert look(engine, latest).task.other_arguments
+
+
+def test_the_notice_says_at_least_if_it_has_not_read_all(engine, monkeypatch):
+    monkeypatch.setattr("dura.store.queries.other_arguments._MOST_OF_STORE", 2)
+    for _ in range(3):
+        with_other_arguments(engine)
+    assert "(at least 2 tasks)" in plain(notices(engine)[0].text)
+
+
+def test_the_same_call_again_changes_nothing_and_another_one_takes_its_place(engine, clock):
+    task_id, note = with_other_arguments(engine)
+    before = dump(engine.db_path)
+    clock.advance(60)
+    note("bob")
+    assert dump(engine.db_path) == before
+    note("eve")
+    [call] = look(engine, task_id).task.other_arguments
+    assert (json.loads(call.unused)["to"], call.at) == ("eve", clock())
+
+
+def test_cleanup_ends_the_notice_with_its_task(engine, clock):
+    task_id, _ = with_other_arguments(engine)
+    engine.cancel_task(look(engine, task_id).task.other_arguments[0].child_id)
+    clock.advance(60)
+    assert engine.cleanup(ttl=timedelta(seconds=1)) == 2
+    assert notices(engine) == []
+
+
+def test_the_commands_show_it_without_secrets_and_the_check_passes(engine, path, clock, capsys):
+    clock.moment = Monitor(path).snapshot().taken_at
+    task_id, _ = with_other_arguments(engine)
+    engine.cancel_task(look(engine, task_id).task.other_arguments[0].child_id)
+    page = run_command(capsys, "task", path, task_id).out
+    assert "hunter2" not in page
+    assert page.index("Arguments of mail") < page.index('"ann"') < page.index('"bob"')
+    [call] = json.loads(run_command(capsys, "task", path, task_id, "--json").out)["other_arguments"]
+    assert (call["used"]["to"], call["unused"]["to"], call["unused"]["token"]) == ("ann", "bob", MARK)
+    assert "got an earlier task with other arguments" in run_command(capsys, "status", path).out
+    assert run_command(capsys, "status", path, "--check").code == 0
