@@ -26,6 +26,7 @@ from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from dura.store.postgres import prepared
+from dura.store.queries import task_list  # noqa: F401 - `small_samples` only finds modules that are loaded.
 from dura.store.queries.tasks import StepTotals
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows
