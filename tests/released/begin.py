@@ -40,9 +40,10 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
     work(app, lambda: "nightly" in world.ledger)
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
+    # These are the paths in the releases, whose code runs here.
     never_closed.enter_context(patch("dura.app.children.BATCH", 2))
     never_closed.enter_context(
-        patch("dura.app.running.store.RunStore.continue_group", lambda *_: world.hang("map"))
+        patch("dura.app.run_store.RunStore.continue_group", lambda *_: world.hang("map"))
     )
     killed = spawn("killed")
     never_closed.enter_context(app.workers(killed, queues=["killed"]))
