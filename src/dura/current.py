@@ -28,6 +28,22 @@ class Pool(Protocol):
     def is_full(self) -> bool:
         """Whether an async run waits for a slot."""
 
+    def event_loop(self) -> asyncio.AbstractEventLoop | None:
+        """The loop of its async runs, if it can have one."""
+
+
+class Run(Protocol):
+    """What a worker may ask of the run of an application's function."""
+
+    def keyed(self, new: NewTask) -> NewTask:
+        """Give a new task a key by which later runs of the function find it."""
+
+    def expire(self) -> None:
+        """End the run, because its deadline has passed. It does not block, and may be called again."""
+
+    def report_end(self) -> None:
+        """Call the final hooks, if the task has ended. It raises nothing."""
+
 
 class ExecutingStep(Protocol):
     """A call of a step's function, as the pool's main thread sees it."""
@@ -64,8 +80,8 @@ class CurrentClaim:
         "listening",
         "logged_at",
         "notes",
-        "once",
         "pool",
+        "run",
         "signalled",
         "steps",
         "task",
@@ -79,8 +95,8 @@ class CurrentClaim:
         self.abandon: Callable[[], None] | None = None
         """Starts another thread for the worker, if the claim has ended and the handler's thread hangs."""
         self.pool: Pool | None = None
-        self.once: Callable[[NewTask], NewTask] | None = None
-        """Gives a new task a key by which later runs of the handler find it, if the handler is a function of an application."""
+        self.run: Run | None = None
+        """If the handler is a function of an application: while that executes, and until its final hooks have been called."""
         self.ended = False
         """Whether a call of the handler has ended the claim, by parking or settling the run."""
         self.signalled = False
@@ -115,21 +131,4 @@ current: Final[ContextVar[CurrentClaim | None]] = ContextVar("dura_current_claim
 def once(tasks: list[NewTask]) -> list[NewTask]:
     """These tasks, with keys that keep a later run of the executing function from spawning them again."""
     claim = current.get()
-    return tasks if claim is None or claim.once is None else list(map(claim.once, tasks))
-
-
-class holding:  # noqa: N801 - a context manager, used like a function; as a class it costs a third
-    """Make the task's claim the current one inside the block."""
-
-    __slots__ = ("_claim", "_reset")
-
-    def __init__(self, engine: object, task: ClaimedTask) -> None:
-        self._claim = CurrentClaim(engine, task)
-
-    def __enter__(self) -> CurrentClaim:
-        self._reset = current.set(self._claim)
-        return self._claim
-
-    def __exit__(self, *_: object) -> None:
-        self._claim.notes.forget_steps()
-        current.reset(self._reset)
+    return tasks if claim is None or claim.run is None else list(map(claim.run.keyed, tasks))

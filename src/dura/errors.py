@@ -136,6 +136,13 @@ class Unfit(EngineError):
     The task is left to workers whose code the value fits.
     """
 
+    subject = ""
+    """The words for the value with which the message begins, if it does."""
+
+    def about(self, subject: str) -> str:
+        """The message, with other words for the value."""
+        return subject + str(self)[len(self.subject) :] if self.subject else str(self)
+
 
 class InvalidFilter(InvalidValue):
     """A filter line cannot be understood, for example because of an unknown field. `start` and `end` say where."""
@@ -240,7 +247,10 @@ class RetryAfter(Exception):
 
 
 class StepFailed(EngineError):
-    """All attempts of a step have failed. That is stored, so the step raises the same error each time the function starts from the top."""
+    """All attempts of a step have failed. That is stored, so the step raises the same error each time the function starts from the top.
+
+    Its `__cause__` is the last exception. In a replay, that has only its class, its text and its small attributes.
+    """
 
     def __init__(self, step: str, kind: str, message: str) -> None:
         super().__init__(f"step {step!r} failed: {kind}: {message}")

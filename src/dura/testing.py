@@ -36,20 +36,18 @@ from dura.app.immediate import Immediate, postponing
 from dura.app.replay_check import ReplayCheck
 from dura.app.replay_check import ReplayDiverged as ReplayDiverged
 from dura.app.task import Task, as_task
-from dura.current import CurrentClaim, Pool, current
+from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout, InvalidValue
-from dura.records import ClaimedTask
 from dura.states import TERMINAL
 from dura.store.core.frameworks import driver_connection, is_a
 from dura.store.core.held_writes import HeldWrites, Markers
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
-from dura.store.operations.claim import claim_notes
 from dura.store.sqlite.markers import FileMarkers
 from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
-from dura.workers.executor import run_handler
+from dura.workers.executor import run_handler, settle
 from dura.workers.journal import RunLog, write_journals
 
 if TYPE_CHECKING:
@@ -264,33 +262,26 @@ class Sandbox:
             return True
         app.register_rules()
         handler = app.handlers()[task.name]
-        definition, notes = handler.definition, claim_notes(task.run_id, task.claim_token)
-        execute = partial(_run_async if definition.is_async else run_handler, engine, handler, task)
-        if self._checks is not None and definition.takes_context and not notes.ending:
-            check = self._checks.setdefault(task.run_id, ReplayCheck())
-            execute = partial(check.watch, task, definition.fn, partial(execute, pool=check))
+        definition, claim = handler.definition, CurrentClaim(engine, task)
+        execute = partial(_run_async if definition.is_async else run_handler, claim, handler)
+        if self._checks is not None and definition.takes_context and not claim.notes.ending:
+            claim.pool = check = self._checks.setdefault(task.run_id, ReplayCheck())
+            execute = partial(check.watch, task, definition.fn, execute)
         # On a thread of its own, since the test may have an event loop itself.
-        settlement = _on_thread([engine], execute) if definition.is_async else execute()
-        if settlement is not None:
-            engine.settle(settlement)
-        if notes.after_settling is not None:
-            copy_context().run(notes.after_settling)
+        settle(claim, _on_thread([engine], execute) if definition.is_async else execute())
         write_journals(engine)
         return True
 
 
-def _run_async(
-    engine: DurableEngine, handler: Any, task: ClaimedTask, pool: Pool | None = None
-) -> Settlement | None:
+def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:
     async def call(function: Callable[..., R], *args: Any) -> R:
         return function(*args)
 
     async def run() -> Any:
         django_connections.renew_for_async()
-        return await handler.run(engine, claim, call)
+        return await handler.run(claim.engine, claim, call)
 
-    current.set(claim := CurrentClaim(engine, task))
-    claim.pool = pool
+    current.set(claim)
     with asyncio.Runner(loop_factory=EventLoop) as runner:
         settlement: Settlement | None = runner.run(run())
     return settlement

@@ -247,7 +247,7 @@ def test_a_task_that_exits_fails_and_leaves_others_alone(real: Dura) -> None:
         return "ended"
 
     with real.workers(1):
-        with pytest.raises(TaskFailed, match=r"SystemExit\(3\)"):
+        with pytest.raises(TaskFailed, match="SystemExit: 3"):
             leaves.spawn().result(timeout=60)
         assert other.spawn().result(timeout=60) == "ended"
 

@@ -55,9 +55,9 @@ def interrupted(monkeypatch):
     """The first run that wants to set a message aside ends before it can."""
     set_aside = RunStore.set_aside
 
-    def fail_once(*_):
+    def fail_once(store, *_):
         monkeypatch.setattr(RunStore, "set_aside", set_aside)
-        raise StoreBusy("locked")
+        raise store.lose(StoreBusy("locked"))
 
     monkeypatch.setattr(RunStore, "set_aside", fail_once)
 

@@ -261,7 +261,7 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
         journal.write_journals(engine)
         assert own_calls(seen(engine, Want(leases=1)).leases[0].in_progress[0]) == ["handler", "look_after"]
 
-    settlement = run_handler(engine, handler, started(engine, lease=3600), executing=options.executing)
+    settlement = run_handler(CurrentClaim(engine, started(engine, lease=3600)), handler, options.executing)
     assert settlement is not None
     assert (settlement.result, written) == ("null", [1])
     watch.look()

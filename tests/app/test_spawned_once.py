@@ -225,7 +225,7 @@ def test_explicit_options_of_a_spawn_by_name_win(app, sandbox, done):
 
 @pytest.mark.parametrize("pages", [["a", "b", ""], ["ab", "cd", ""]])
 def test_a_step_that_spawns_other_tasks_in_its_next_attempt_does_not_lose_them_in_silence(
-    app, sandbox, mail, pages
+    app, sandbox, mail, done, pages
 ):
     left = iter(pages)
 
@@ -239,5 +239,4 @@ def test_a_step_that_spawns_other_tasks_in_its_next_attempt_does_not_lose_them_i
 
     handle = job.spawn()
     sandbox.advance(minutes=1)
-    with pytest.raises(TaskFailed, match="give each task a key"):
-        handle.result()
+    assert (handle.status(), done) == ("completed", list("".join(pages)))

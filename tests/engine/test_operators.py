@@ -18,7 +18,7 @@ from dura import (
     TaskCancelledError,
     TaskNotFound,
 )
-from dura.current import holding
+from engine.holding import holding
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows

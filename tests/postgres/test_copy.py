@@ -35,6 +35,7 @@ from dura import (
 )
 from dura.address import is_server
 from dura.app.scheduler import Scheduler
+from dura.current import CurrentClaim
 from dura.store.copying import Copy
 from dura.store.core.audit import Actor
 from dura.store.core.backend import Backend
@@ -341,7 +342,7 @@ def test_a_handler_that_a_copy_refuses_keeps_its_attempt(dura: Command, pair: Pa
     with closing(DurableEngine(pair[0])) as engine:
         task = started(engine, max_attempts=1)
         copy_until(pair, 3)
-        settlement = run_handler(engine, lambda *_: engine.emit_event(event_name="go"), task)
+        settlement = run_handler(CurrentClaim(engine, task), lambda *_: engine.emit_event(event_name="go"))
         assert settlement is not None
         dura("copy", pair[0], "--abort")
         engine.settle(settlement)

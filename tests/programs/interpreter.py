@@ -46,7 +46,7 @@ from dura import (
     Transaction,
     current_context,
 )
-from dura.app.running.run import current_run
+from dura.app.running.run import run_in_context
 from programs.judge import PARTS, PAUSES, RATE_COUNT, RATE_SECONDS
 from programs.ledger import Entry, Ledger
 
@@ -257,8 +257,8 @@ class Run:
 
     def saw(self, name: str, value: object) -> object:
         # While a run that has stopped waits for its last steps, its sleeps end without being recorded.
-        is_over = (run := current_run.get()) is not None and run.stopped and not isinstance(value, Exception)
-        if run is not None and run.replaying and run.loop is not None:
+        is_over = (run := run_in_context()) is not None and run.stopped and not isinstance(value, Exception)
+        if run is not None and run.collects_undos and run.loop is not None:
             self.diverted |= (task := asyncio.current_task()) is not None and task.cancelling() > 0
         if not (self.ended or self.diverted or is_over):
             self.write("saw", name, _plain(value))
@@ -330,8 +330,8 @@ class Run:
             self.write("sent", self.task_id, self.message(step, topic))
 
     def publishing(self, name: str) -> str:
-        run = current_run.get()
-        if not (self.ended or run is None or run.stopped or run.replaying):
+        run = run_in_context()
+        if not (self.ended or run is None or run.stopped or run.collects_undos):
             self.write("publish", "", self.item(name))
         return self.item(name)
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
+from dura.current import CurrentClaim
 from dura.store.operations import attempts, children
 from dura.store.operations.checkpoints import Holder
 from dura.testing import _on_thread, _run_async
@@ -26,7 +27,7 @@ def work(engine: DurableEngine, app: Dura) -> None:
         handler = app.handlers()[task.name]
         if not handler.definition.is_async:
             process_task(engine, handlers=app.handlers(), task=task)
-        elif settlement := _on_thread([engine], partial(_run_async, engine, handler, task)):
+        elif settlement := _on_thread([engine], partial(_run_async, CurrentClaim(engine, task), handler)):
             engine.settle(settlement)
 
 

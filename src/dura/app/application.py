@@ -29,6 +29,7 @@ from dura.app.serving import Serving
 from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, as_task, main_module_of
 from dura.app.transactions import Transaction, Writer, begin
+from dura.app.writes import writing_run
 from dura.checks import check_integer, check_name, check_optional_name
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue
@@ -185,7 +186,7 @@ class Dura(Scheduling, Serving):
         return None
 
     def _writer(self) -> Writer:
-        return self.joined() or Writer(self, self.engine.database.write)
+        return self.joined() or Writer._alone(self)  # noqa: SLF001
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 
@@ -433,8 +434,8 @@ class Dura(Scheduling, Serving):
         Returns:
             Whether this was the first call.
         """
-        if writer := self.joined():
-            return writer.emit(event, payload)
+        if self.joined() or writing_run(self):
+            return self._writer().emit(event, payload)
         return noted(self.engine.emit_event(event_name=event, payload=as_payload(payload)).first)
 
     emit.__dura_returns__ = bool | None  # type: ignore[attr-defined]  # Stores have None for steps that called it.

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
-from dura.app.base_context import BaseContext, new_params
+from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
+from dura.app.replay.placeholders import Placeholder
+from dura.app.replay.state import SKIP, Stop
 from dura.app.running.async_calls import Calls
-from dura.app.running.run import Stop, TaskRun
-from dura.app.skipping import Placeholder
-from dura.app.sleeping import end_of_sleep
-from dura.app.steps import Step, StepCall
+from dura.app.running.run import TaskRun
+from dura.app.steps import Step, StepCall, Undo
 from dura.app.task import Task, as_task
 from dura.app.transactions import Transaction, as_step
 from dura.checks import check_unreserved_name, timeout_of
+from dura.records.outcomes import Stored
 from dura.reserved import SLEEP_EVENT
-from dura.store.lifecycle.outcomes import Stored
 from dura.stored_json.bounds import as_list
 from dura.text.durations import Duration
 from dura.values import codec_of
@@ -72,16 +72,22 @@ class AsyncContext(BaseContext):
         self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> Awaitable[None]:
         """Call a function, async or not, if the task fails or is cancelled. This call need not be awaited."""
-        full = self._name(name)
+        undo = self._undo(name, fn, args, kwargs)
         try:
-            self._calls.refuse_in_step(full, "step")
-            self._calls.passed(full)
-            self._register(full, fn, args, kwargs)
+            self._calls.refuse_in_step(undo.step, "step")
+            self._calls.passed(undo.step)
+            self._run.register(undo)
         except Stop:
             self._calls.give_up()
-            if self._run.has_all_undos():
+            if self._run.replay.has_all_undos():
                 raise
         return _Done()
+
+    def on_exit(
+        self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AbstractAsyncContextManager[None]:
+        """Call a function, async or not, as a step when the task has left an `async with` block for good. See `Context.on_exit`."""
+        return _Block(self._run, self._calls, self._undo(name, fn, args, kwargs), self._step)
 
     def publish(self, value: Any, *, stream: str = "default") -> None:
         """Add an item to one of the task's streams. It does not wait, and is not awaited. See `Context.publish`."""
@@ -292,7 +298,9 @@ class AsyncContext(BaseContext):
         with suppress(Stop):
             calls.refuse_in_step("restart", "call")
             run.allow("restart", "call")
-            if not run.replaying:
+            if not run.collects_undos:
+                for block in () if run.exits is None else run.exits.rest():
+                    await block.call()
                 calls.restart = partial(run.restart, *new_params(run, args, kwargs))
         try:
             await calls.never()
@@ -317,7 +325,7 @@ class AsyncContext(BaseContext):
             run.begin(step, arguments=(items := as_list(items, "items")))
         except Stop:
             await calls.never()
-        if step not in run.memory.history.outcomes and not run.may_run(step):
+        if run.replay.call(step) is SKIP:
             await calls.skipped(step)
             return run.placeholder(step)  # type: ignore[no-any-return]
         group = await calls.first(
@@ -353,3 +361,36 @@ class AsyncContext(BaseContext):
         """Spawn another task, once. The same as `await task.aspawn(...)` in a task, but within this scope."""
         with self._spawning():
             return await as_task(task, "spawn").aspawn(*args, **kwargs)
+
+
+class _Block:
+    """What `on_exit` returns. `replay/exits.py` has the rules."""
+
+    def __init__(
+        self, run: TaskRun, calls: Calls, undo: Undo, step: Callable[[StepCall], Awaitable[Any]]
+    ) -> None:
+        self._run, self._calls, self._undo, self._step = run, calls, undo, step
+
+    async def __aenter__(self) -> None:
+        run, calls = self._run, self._calls
+        try:
+            calls.refuse_in_step(self._undo.step, "step")
+            await calls.finish_blocks()
+            if run.collects_undos:
+                calls.passed(self._undo.step)
+            self._exits, self._block = run.enter_block(self._undo, self._call)
+        except Stop:
+            await calls.never()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not self._calls.activity.closed:
+            for block in self._exits.leave(self._block, error, asyncio.current_task(), self._calls.is_own):
+                await block.call()
+
+    async def _call(self) -> None:
+        try:
+            await self._step(self._undo.as_exit())
+        except asyncio.CancelledError:
+            with suppress(Stop):  # It has not finished, so it is still owed if the task fails.
+                self._run.replay.register(self._undo, is_exit=True)
+            raise

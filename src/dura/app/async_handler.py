@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from inspect import isasyncgen, isawaitable
 from typing import Any, ClassVar
 
 from dura.app.async_context import AsyncContext
-from dura.app.ended import report_after_settling
 from dura.app.handler import Handler
-from dura.app.retrying import decisive, function_failed
+from dura.app.replay.failures import decisive
+from dura.app.replay.state import Stop
 from dura.app.running.async_run import AsyncRun
-from dura.app.running.run import Stop, TaskRun
-from dura.app.running.store import RunStore
+from dura.app.running.attempt import exhaust
+from dura.app.running.retrying import function_failed
+from dura.app.running.run import TaskRun, in_function
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
@@ -44,22 +47,19 @@ class AsyncHandler(Handler):
 
     async def run(self, engine: DurableEngine, claim: CurrentClaim, call: Call) -> Settlement | None:
         """Execute a run. Returns its outcome; None if its claim has ended."""
-        store, notes = RunStore(engine, claim), claim.notes
-        run = TaskRun(self.definition, store) if notes.fresh else await call(TaskRun, self.definition, store)
+        make = partial(TaskRun, self.definition, engine, claim)
+        run = make() if claim.notes.fresh else await call(make)
         loop = AsyncRun(run, call)
         context, hooks = AsyncContext(run, loop.calls), self.definition.app.hooks
         run.context = context if hooks else None
         try:
-            republishes = not self.definition.takes_context and run.memory.history.published is not None
+            republishes = not self.definition.takes_context and run.replay.history.published is not None
             writes = self._lacks_rules(claim) or self.definition.rate is not None or republishes
             arguments = await call(self._prepare, run) if writes else self._prepare(run)
             function = self._bind(context, run, *arguments)
-            if not run.replaying:
-                if notes.deadline_at:
-                    notes.expire = loop.expire
-                settlement = await self._work_on(loop, function)
-                report_after_settling(run)
-                return settlement
+            if not run.collects_undos:
+                run.may_expire = True
+                return await self._work_on(loop, function)
             with self._hooks(run):
                 while begin_again(run, raised := await _replay(loop, function)):
                     loop = AsyncRun(run, call)
@@ -68,50 +68,64 @@ class AsyncHandler(Handler):
         except Stop:
             pass
         except asyncio.CancelledError:
-            if run.memory.undos:
+            if run.replay.has_undos():
                 await call(run.note_owed)
             raise
         finally:
-            notes.expire = claim.once = None
-        return None if claim.ended and not hooks.ended else await call(self._outcome, run)
+            self._release(run)
+        return None if claim.ended else await call(self._outcome, run)
 
     async def _work_on(self, loop: AsyncRun, function: Callable[[], Awaitable[Any]]) -> Settlement:
         run, task = loop.run, loop.run.claim.task
         try:
             with self._hooks(run):
-                result = await loop.execute(function)
+                result = await loop.execute(partial(_call, run, function))
                 result = (
                     self._complete(run, result)
                     if run.claim.notes.fresh and not run.store.has_outbox()
                     else await loop.call(self._complete, run, result)
                 )
             return Settlement.of(task, result=encode(result, f"the result of run {task.run_id}"))
-        except Exception as error:  # noqa: BLE001 - whatever the function raises fails its attempt
+        except (Exception, SystemExit, KeyboardInterrupt, BaseExceptionGroup) as error:  # noqa: BLE001 - it fails the attempt
             await loop.call(function_failed, run, error, self.definition.attempts)
             if _comes_from_timeout(decisive(error)) and not run.will_undo():
                 # The function has done nothing about these timeouts, so its next attempt may have more luck.
                 for timer in loop.calls.step_timeouts:
-                    await loop.call(run.holding, run.store.forget, timer)
+                    await loop.call(run.store.forget, timer)
         raise Stop
+
+
+async def _call(run: TaskRun, function: Callable[[], Any]) -> Any:
+    """Await the function, and then the steps of `on_exit` that are left."""
+    if run.definition.takes_context:
+        in_function.set(run)
+    result = function()
+    if isasyncgen(result):
+        result = exhaust(result)
+    if isawaitable(result):  # A decorator may answer in place of the function.
+        result = await result
+    for block in () if run.exits is None else run.exits.rest():
+        await block.call()
+    return result
 
 
 def _comes_from_timeout(error: BaseException) -> bool:
     return any(isinstance(each, TimeoutError) for each in (error, error.__cause__, error.__context__))
 
 
-async def _replay(loop: AsyncRun, function: Callable[[], Awaitable[Any]]) -> Exception | None:
+async def _replay(loop: AsyncRun, function: Callable[[], Awaitable[Any]]) -> BaseException | None:
     """Let the function register its undo steps. Returns what it has raised."""
     try:
         # It ends as it did before, or at the first calls that have no outcome.
         with suppress(Stop):
-            if not loop.run.has_all_undos():
-                await loop.execute(function)
-    except Exception as error:  # noqa: BLE001
+            if not loop.run.replay.has_all_undos():
+                await loop.execute(partial(_call, loop.run, function))
+    except (Exception, SystemExit, KeyboardInterrupt, BaseExceptionGroup) as error:  # noqa: BLE001
         return error
     return None
 
 
-async def _undo(run: TaskRun, call: Call, raised: Exception | None) -> None:
+async def _undo(run: TaskRun, call: Call, raised: BaseException | None) -> None:
     undoing = Undoing(run, raised)
     steps, loop = await call(undoing.steps), AsyncRun(run, call)
 

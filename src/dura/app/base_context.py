@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from contextvars import ContextVar
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any
 
 from dura.app import streams
 from dura.app.hooks import StepInfo
@@ -17,26 +16,22 @@ from dura.app.messages import read_message
 from dura.app.metadata import meta_in
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.replay.placeholders import read_value
+from dura.app.replay.state import SKIPPED
 from dura.app.running.attempt import attempt_in
-from dura.app.running.run import TaskRun, current_run
-from dura.app.skipping import SKIPPED
+from dura.app.running.reasons import step_failure
+from dura.app.running.run import TaskRun, context_of_run
 from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of
 from dura.app.undo_variables import application_variables
-from dura.checks import check_label, check_name, check_wait_name, seconds_of, timeout_of
+from dura.checks import check_label, check_name, check_wait_name, seconds_of, time_or_seconds, timeout_of
+from dura.clock import seconds_between
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
+from dura.records.outcomes import FAILURES, TIMED_OUT, Stored
 from dura.reserved import message_event
-from dura.store.lifecycle.outcomes import FAILURES, TIMED_OUT, Stored, failure_in
 from dura.store.operations.events import Wait
 from dura.stored_json.codec import decode, encode
 from dura.text.durations import Duration
 from dura.values import Codec, codec_of, returns
 from dura.workers.journal import report
-
-current_prefix: Final[ContextVar[str]] = ContextVar("dura_prefix", default="")
-"""What the names of steps begin with that spawn tasks: the scope whose `spawn` was called."""
-
-context_of_run: Final[ContextVar[Any]] = ContextVar("dura_context", default=None)
-"""What `current_context` returns."""
 
 
 class BaseContext:
@@ -82,15 +77,13 @@ class BaseContext:
     @property
     def attempt(self) -> int:
         """The number of this attempt, from 1. It rises after each failure and each `RetryAfter`."""
-        pauses = sum(each.pauses for each in list(self._run.memory.history.attempts.values()))
+        pauses = sum(each.pauses for each in list(self._run.replay.history.attempts.values()))
         return self._run.claim.task.attempt + pauses
 
     @property
     def scheduled_for(self) -> datetime | None:
         """The due time for which a schedule has spawned this task, in UTC, however late it runs. None for other tasks."""
-        from dura.store.operations.schedules import due_time
-
-        return self._run.engine.database.read(lambda connection: due_time(connection, self.task_id))
+        return self._run.store.scheduled_for()
 
     def step_key(self, step: str | Step | None = None) -> str:
         """An idempotency key for another service: the same in all attempts of a step, and different for each step, task and round.
@@ -140,31 +133,24 @@ class BaseContext:
     @contextmanager
     def _spawning(self) -> Iterator[None]:
         """Let `task.spawn()` belong to this run and scope, also on a thread that the task's function has started."""
-        before = current_run.set(self._run), current_prefix.set(self._prefix), context_of_run.set(self)
+        before = context_of_run.set(self)
         try:
             yield
         finally:
-            current_run.reset(before[0])
-            current_prefix.reset(before[1])
-            context_of_run.reset(before[2])
+            context_of_run.reset(before)
 
     def _name(self, name: str, what: str = "a step's name") -> str:
         return self._run.engine.database.storable_step(f"{self._prefix}{check_name(name, what)}")
 
-    def _register(
-        self, name: str, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
-        variables = application_variables() if self._run.replaying else None
-        self._run.register(Undo(name, fn, args, kwargs, variables))
+    def _undo(self, name: str, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Undo:
+        variables = application_variables() if self._run.collects_undos else None
+        return Undo(self._name(name), fn, args, kwargs, variables)
 
     def _first_name(self, name: str, was: str | None) -> str:
-        """The earliest name of a step that the code or the history knows."""
-        run, former = self._run, self._run.memory.history.former_names
-        first = former.get(was or name, was or name)
-        if run.key_names.setdefault(name, first) != first and was is not None:
-            message = f"step {name!r} was renamed, so its key needs the former name too: ctx.step_key(Step({name!r}, was={was!r}))."
-            raise run.leave_to_others(Unfit(message))
-        return run.key_names[name]
+        try:
+            return self._run.replay.first_name(name, was)
+        except Unfit as error:
+            raise self._run.leave_to_others(error) from None
 
     def _read_step(
         self,
@@ -214,14 +200,14 @@ class BaseContext:
             return self._payload(step.name, stored, default, step.codec.load)
         if stored.kind is not None:
             if stored.kind in FAILURES:
-                raise failure_in(step.name, stored) from cause
+                raise step_failure(step.name, stored, cause, run.missing(f"step {step.name!r}"))
             if stored is SKIPPED:
                 return run.placeholder(step.name)
         try:
             return step.codec.load(decode(stored.value))
         except Unfit as error:
             named = Unfit(f"step {step.name!r}: {error}")
-            if run.unfit_values is not None and run.replaying:
+            if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(named)
             raise run.leave_to_others(named) from error
 
@@ -262,3 +248,11 @@ def new_params(run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> t
     task = run.definition
     params = encode(task.parameters.dump(args, kwargs), f"the params of {task.name!r}")
     return params, task.limit_key(args, kwargs)
+
+
+def end_of_sleep(run: TaskRun, duration: Duration | datetime) -> dict[str, Any]:
+    """The arguments of `TaskRun.wanted` for a sleep."""
+    end = time_or_seconds(duration, "duration")
+    if isinstance(end, str):
+        return {"timeout": seconds_between(run.engine.database.now(), end), "until": end}
+    return {"timeout": end}

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from dura.app.handle import failure_of
 from dura.app.hooks import AroundSpawn
 from dura.app.replay.matching import match_items
 from dura.app.replay.placeholders import read_value
+from dura.app.replay.state import SKIPPED
 from dura.app.running.attempt import meta_of
+from dura.app.running.reasons import failure_of
 from dura.app.running.run import TaskRun
-from dura.app.skipping import SKIPPED
 from dura.errors import InvalidValue, TaskFailed, Unfit
-from dura.store.lifecycle.outcomes import Stored, failed_in
+from dura.records.outcomes import Stored, failed_in
 from dura.store.lifecycle.spawn import NewTask
-from dura.store.operations import children
 from dura.store.operations.children import BATCH, Group
 from dura.stored_json.codec import decode, encode
 from dura.values.lazy import LazyList
@@ -56,7 +54,7 @@ class Outcomes(Generic[R]):
         raise TaskFailed(
             f"{count} of the {total} tasks of {name!r} did not complete. The first one: {cause}.{_ADVICE}",
             task_id=first.task_id, kind=first.kind, message=first.message, index=first.index,
-        )  # fmt: skip
+        ) from first.__cause__  # fmt: skip
 
 
 class Children(Generic[R]):
@@ -71,13 +69,11 @@ class Children(Generic[R]):
         """For each item, the position of its task in the group."""
         with AroundSpawn(task.definition.app.hooks, meta_of(run)) as self._hooks:
             try:
-                self._group, rest = (
-                    run.holding(self._begin) if stored is None else run.holding(self._resume, stored)
-                )
+                self._group, rest = self._begin() if stored is None else self._resume(stored)
             except Unfit as error:
                 raise run.leave_to_others(error) from error
             for start in range(0, len(rest), BATCH):
-                run.holding(run.store.continue_group, self._group, rest[start : start + BATCH])
+                run.store.continue_group(self._group, rest[start : start + BATCH])
         self.wait = run.wanted(f"result of {step}", self._group.event, None)
         """For the end of all of them."""
 
@@ -85,7 +81,6 @@ class Children(Generic[R]):
         run, step = self._run, self._step
         new = self._new_tasks(self._items)
         stored = run.store.begin_group(step, len(new), new[:BATCH])
-        run.memory.finished[step] = stored.kind
         return Group.read(run.task_id, step, stored), new[BATCH:]
 
     def _resume(self, stored: Stored) -> tuple[Group, list[NewTask]]:
@@ -96,7 +91,7 @@ class Children(Generic[R]):
             raise Unfit(
                 f"{step!r} has spawned {group.size} tasks, and was called with {len(items)} items now. {advice}"
             )
-        earlier = run.engine.database.read(partial(children.first_params, group=group))
+        earlier = run.store.first_params(group)
         dump, what = self._task.definition.parameters.dump, f"an item of {step!r}"
         pairs = match_items(earlier, [encode(dump((item,), {}), what) for item in items])
         if pairs is None:
@@ -107,7 +102,7 @@ class Children(Generic[R]):
         pairs |= {index: position for position, index in enumerate(rest, len(earlier))}
         self._positions = [pairs[index] for index in range(len(items))]
         # A run that only finds out what to undo spawns nothing.
-        return group, [] if run.replaying else self._new_tasks([items[index] for index in rest])
+        return group, [] if run.collects_undos else self._new_tasks([items[index] for index in rest])
 
     def _new_tasks(self, items: Sequence[Any]) -> list[NewTask]:
         step, new = self._step, [self._task.new((item,), {}) for item in items]
@@ -127,20 +122,20 @@ class Children(Generic[R]):
         run = self._run
         if end is SKIPPED:
             return run.placeholder(self.wait.step)  # type: ignore[no-any-return]
-        database, returns = run.engine.database, self._task.definition.returns
+        returns, missing = self._task.definition.returns, run.missing(f"task {self._task.name}")
         failed = set(failed_in(end))
-        spawned = database.read(partial(children.members, group=self._group, failed=failed))
+        spawned = run.store.members(self._group, failed)
         members = [spawned[position] for position in self._positions]
         places = {task_id: index for index, task_id in enumerate(members) if task_id in failed}
 
         def results(task_ids: Sequence[str]) -> list[R]:
-            found = database.read(partial(children.results, task_ids=task_ids))
+            found = run.store.results(task_ids)
             return [read_value(run.unfit_values, returns.load, decode(text)) for text in found]
 
         def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
-            found = database.read(partial(children.failures, task_ids=task_ids))
+            found = run.store.failures(task_ids)
             return [
-                failure_of(name, task_id, state, json.loads(reason), places[task_id])
+                failure_of(name, task_id, state, json.loads(reason), places[task_id], missing)
                 for task_id, (name, state, reason) in zip(task_ids, found, strict=True)
             ]
 

@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
-from dura.app.base_context import BaseContext, new_params
+from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
-from dura.app.retrying import Retry, pending_retry, step_failed
+from dura.app.replay.placeholders import Placeholder
+from dura.app.replay.state import SKIPPED, Stop
 from dura.app.running.attempt import Attempt
-from dura.app.running.run import Stop
-from dura.app.skipping import SKIPPED, Placeholder
-from dura.app.sleeping import end_of_sleep
-from dura.app.steps import Step, StepCall
+from dura.app.running.retrying import Retry, pending_retry, step_failed
+from dura.app.running.run import TaskRun
+from dura.app.steps import Step, StepCall, Undo
 from dura.app.task import Task, as_task
-from dura.app.timeouts import limited
 from dura.app.transactions import Transaction, as_step
 from dura.checks import check_unreserved_name, timeout_of
+from dura.records.outcomes import TIMED_OUT, Stored
 from dura.reserved import SLEEP_EVENT
-from dura.store.lifecycle.outcomes import TIMED_OUT, Stored
 from dura.store.operations.events import Wait
 from dura.stored_json.bounds import as_list
 from dura.text.durations import Duration
@@ -77,8 +79,10 @@ class Context(BaseContext):
 
     def _step(self, step: StepCall, default: Any = NO_DEFAULT) -> Any:
         run, cause = self._run, None
-        stored = run.recorded(run.begin(step.name, "step", step.was, step))
+        stored = run.recorded(run.begin(step.name, "step", step.was, step, again=step.is_exit))
         while stored is None:
+            if sys.exception() is not None and not step.is_exit:
+                run.note_unwinding(step.name)
             attempt = Attempt(run, step)
             result = self._attempt(attempt)
             if attempt.as_is is not None and result is attempt.as_is[0]:
@@ -102,7 +106,7 @@ class Context(BaseContext):
             if run.stopped or run.is_draining():
                 raise run.pause()
             try:
-                outcome = attempt.call() if step.timeout is None else limited(attempt, step.timeout)
+                outcome = attempt.call() if step.timeout is None else attempt.call_within(step.timeout)
             except BaseException as error:
                 if not run.is_failure(error):
                     raise
@@ -112,7 +116,7 @@ class Context(BaseContext):
             if outcome is None:
                 return attempt.next_poll()
             if not attempt.is_stored:
-                outcome = run.keep(step.name, outcome, step.was)
+                outcome = run.store.keep(step.name, outcome, step.was)
             return outcome  # type: ignore[no-any-return]
         finally:
             run.threads.leave()
@@ -144,7 +148,23 @@ class Context(BaseContext):
             args: Its arguments.
             kwargs: Its arguments by name.
         """
-        self._register(self._name(name), fn, args, kwargs)
+        self._run.register(self._undo(name, fn, args, kwargs))
+
+    def on_exit(
+        self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AbstractContextManager[None]:
+        """Call a function as a step when the task has left a `with` block for good, for example to stop a machine.
+
+        It also runs if the task fails or is cancelled inside the block, and never before a retry. If an exception leaves the block that
+        would be retried, the step is put off until the function has handled that exception.
+
+        Args:
+            name: The step; unique within the task.
+            fn: The function.
+            args: Its arguments.
+            kwargs: Its arguments by name.
+        """
+        return _Block(self._run, self._undo(name, fn, args, kwargs), self._step)
 
     def sleep(self, name: str, duration: Duration | datetime) -> None:
         """Let the task sleep, for any time, without occupying a worker.
@@ -363,7 +383,9 @@ class Context(BaseContext):
         """
         run = self._run
         run.allow("restart", "call")
-        if not run.replaying:
+        if not run.collects_undos:
+            for block in () if run.exits is None else run.exits.rest():
+                block.call()
             run.threads.alone(run.restart, *new_params(run, args, kwargs))
         raise Stop
 
@@ -421,3 +443,20 @@ class Context(BaseContext):
         """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope, and from any thread."""
         with self._spawning():
             return as_task(task, "spawn").spawn(*args, **kwargs)
+
+
+class _Block:
+    """What `on_exit` returns. `replay/exits.py` has the rules."""
+
+    def __init__(self, run: TaskRun, undo: Undo, step: Callable[[StepCall], Any]) -> None:
+        self._run, self._undo, self._step = run, undo, step
+
+    def __enter__(self) -> None:
+        self._exits, self._block = self._run.enter_block(
+            self._undo, partial(self._step, self._undo.as_exit())
+        )
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        thread = get_ident()
+        for block in self._exits.leave(self._block, error, thread, thread.__eq__):
+            block.call()

@@ -7,23 +7,27 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from dura.app import messages
-from dura.app.base_context import context_of_run
 from dura.app.definition import Definition
 from dura.app.endings import is_done
+from dura.app.replay.causes import Missing
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.spawns import Spawn
+from dura.app.replay.state import SKIPPED
 from dura.app.running.attempt import attempt_in
-from dura.app.running.run import TaskRun, current_run
-from dura.app.skipping import SKIPPED
+from dura.app.running.reasons import failure_of
+from dura.app.running.run import TaskRun, context_of_run, run_in_context
 from dura.app.streams import Item, Reader
+from dura.app.writes import write_once, writing_run
 from dura.checks import timeout_of
-from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
+from dura.engine.base import actor_of
+from dura.errors import EventTimeout, InvalidRunState, TaskNotFound, TransactionError
 from dura.log import logger_of
 from dura.records import FullTaskInfo
+from dura.records.outcomes import Stored, task_in
 from dura.reserved import ENDED
 from dura.states import TERMINAL
 from dura.store.lifecycle.lookup import task_end
-from dura.store.lifecycle.outcomes import Stored, task_in
+from dura.store.operations import cancelling
 from dura.store.operations.messages import NewMessage, send
 from dura.store.operations.task_info import full_info
 from dura.text.durations import Duration
@@ -88,7 +92,7 @@ class Handle(Generic[R]):
             StoreMoved: `dura copy` has moved the store, so the task will end at the new address.
         """
         seconds = timeout_of(timeout)
-        run = current_run.get()
+        run = run_in_context()
         if run is not None and self._belongs_to(run):
             return self._join(run, seconds)
         if self._definition.app.engine.database.in_transaction():
@@ -101,7 +105,7 @@ class Handle(Generic[R]):
     async def aresult(self, timeout: Duration | None = None) -> R:
         """`result`, for async code."""
         seconds = timeout_of(timeout)
-        run = current_run.get()
+        run = run_in_context()
         if run is not None and self._belongs_to(run):
             if run.loop is None:  # An ordinary task that has an event loop of its own.
                 return self._join(run, seconds)
@@ -135,10 +139,19 @@ class Handle(Generic[R]):
 
     def cancel(self, *, children: bool = True) -> None:
         """Cancel the task, and its children unless `children` is False. If it has registered steps with `on_failure`, they run first."""
-        if writer := self._definition.app.joined():
+        app = self._definition.app
+        if writer := app.joined():
             writer.cancel(self, children=children)
-        else:
-            self._definition.app.engine.cancel_task(self.task_id, children=children)
+        elif (run := writing_run(app)) is None:
+            app.engine.cancel_task(self.task_id, children=children)
+        elif self._decide is None or not run.stopped:
+            task_id, by = self.task_id, actor_of(None, None)
+            cancel = partial(
+                cancelling.cancel, task_id=task_id, seen=cancelling.Seen(), by=by, children=children
+            )
+            more = write_once(run, "cancel", task_id, cancel, None)
+            while more:
+                more = app.engine.database.write(cancelling.continue_cancelling)
 
     async def astatus(self) -> str:
         """`status`, for async code."""
@@ -173,7 +186,7 @@ class Handle(Generic[R]):
             ActionRefused: The task has ended, or has 10,000 unread messages.
             TaskNotFound: It does not exist.
         """
-        run = current_run.get()
+        run = run_in_context()
         new = messages.new_message(run, self.task_id, message, topic, key)
         if run is None and (writer := self._definition.app.joined()):
             return bool(writer.send(self, message, topic=topic, key=key))
@@ -185,7 +198,7 @@ class Handle(Generic[R]):
 
     async def asend(self, message: Any, *, topic: str = "default", key: str | None = None) -> bool:
         """`send`, for async code."""
-        run = current_run.get()
+        run = run_in_context()
         if run is None or not messages.is_step(run):
             import asyncio
 
@@ -294,10 +307,7 @@ class Handle(Generic[R]):
     def awaited(self, run: TaskRun) -> tuple[str, str]:
         """The step and the event by which another task's run waits for its end."""
         event = f"{ENDED}{self.task_id}"
-        name = f"result of {self._step}"
-        while name in run.timed_out:
-            name += " again"
-        return name, event
+        return run.replay.waiting_again(f"result of {self._step}"), event
 
     def _join(self, run: TaskRun, seconds: float | None) -> R:
         if run.loop is not None:
@@ -311,8 +321,10 @@ class Handle(Generic[R]):
         if stored is SKIPPED:
             return run.placeholder(name)  # type: ignore[no-any-return]
         if stored.value is None:
-            run.timed_out.add(name)
-        return read_value(run.unfit_values, self._read, stored, seconds)
+            run.replay.note_timeout(name)
+        return read_value(
+            run.unfit_values, self._read, stored, seconds, run.missing(f"task {self._definition.name}")
+        )
 
     def _wait(self, seconds: float | None) -> None:
         ended = self._definition.app.endings.future(self.task_id)
@@ -346,7 +358,7 @@ class Handle(Generic[R]):
             self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0], None
         )
 
-    def _read(self, end: Stored | None, seconds: float | None) -> R:
+    def _read(self, end: Stored | None, seconds: float | None, missing: Missing | None = None) -> R:
         """The result in a task's end, unless it has not ended in time."""
         if end is None or end.value is None:
             raise self._late(seconds)
@@ -355,15 +367,4 @@ class Handle(Generic[R]):
             raise TaskNotFound.of(self.task_id)
         if state == "completed":
             return self._definition.returns.load(value)  # type: ignore[no-any-return]
-        raise failure_of(self._definition.name, self.task_id, state, value)
-
-
-def failure_of(name: str, task_id: str, state: str, why: Any, index: int | None = None) -> TaskFailed:
-    """The error for a task that did not complete. `why` is the reason of its failure."""
-    if state == "cancelled":
-        return TaskFailed(f"task {task_id} ({name}) was cancelled", task_id=task_id, kind=None, index=index)
-    reason = why if isinstance(why, dict) else {"message": why}
-    kind = str(reason.get("type", "failed"))
-    message = str(reason.get("message"))
-    text = f"task {task_id} ({name}) failed: {kind}: {message}"
-    return TaskFailed(text, task_id=task_id, kind=kind, message=message, index=index)
+        raise failure_of(self._definition.name, self.task_id, state, value, missing=missing)

@@ -2,37 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any
 
-from dura.app.base_context import context_of_run
 from dura.app.context import Context
 from dura.app.definition import Definition
 from dura.app.description import describe_task
 from dura.app.emitting import dump_result
-from dura.app.ended import report_after_settling, report_end
 from dura.app.hooks import Around
 from dura.app.replay.placeholders import arguments_that_fit
-from dura.app.retrying import function_failed
-from dura.app.running.attempt import keyed
+from dura.app.replay.state import Stop
+from dura.app.running.attempt import exhaust
 from dura.app.running.rate_limiting import admit_task
-from dura.app.running.run import Stop, TaskRun, current_run
-from dura.app.running.store import RunStore
+from dura.app.running.retrying import function_failed
+from dura.app.running.run import TaskRun, context_of_run, in_function
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.steps import Step
-from dura.app.timeouts import end_at_deadline
 from dura.app.undo_variables import variables_of
 from dura.checks import timeout_of
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
-from dura.errors import EngineError, InvalidValue, StepFailed, Unfit
+from dura.errors import InvalidValue, StepFailed, Unfit
 from dura.records import ClaimedTask
 from dura.retry import MOST_CRASHES
 from dura.store.core.settlement import Settlement
-from dura.store.operations.definitions import Rules, fill_in
+from dura.store.operations.definitions import Rules
 from dura.store.operations.streams import BETWEEN_STEPS
 
 if TYPE_CHECKING:
@@ -76,41 +74,38 @@ class Handler:
         """Returns the result as a JSON value, or a `Settlement`. The caller gives it context variables of its own."""
         claim = current.get()
         assert claim is not None, "a handler has a claim"
-        run = TaskRun(self.definition, RunStore(engine, claim))
+        run = TaskRun(self.definition, engine, claim)
         context = Context(run)
         run.context = context if self.definition.app.hooks else None
         try:
             function = self._bind(context, run, *self._prepare(run))
-            if run.replaying:
+            if run.collects_undos:
                 with self._hooks(run):
                     _undo(run, context, function)
             else:
-                if claim.notes.deadline_at:
-                    claim.notes.expire = partial(end_at_deadline, run)
-                result = self._work(run, function)
-                report_after_settling(run)
-                return result
+                run.may_expire = True
+                return self._work(run, function)
         except Stop:
             run.threads.wait()
         finally:
-            claim.notes.expire = claim.once = None
+            self._release(run)
         return self._outcome(run)
+
+    def _release(self, run: TaskRun) -> None:
+        """Note that the function has ended. The claim only keeps the run for the final hooks."""
+        run.may_expire = False
+        run.claim.run = run if self.definition.app.hooks.ended else None
 
     def _outcome(self, run: TaskRun) -> Settlement | None:
         """What becomes of a run that has stopped."""
-        with suppress(EngineError):  # If the task goes on, its replay publishes them.
-            run.store.flush()
-        if (settlement := run.outcome()) is None:
-            report_end(run)
-        else:
-            report_after_settling(run)
-        return settlement
+        run.store.try_to_flush()
+        return run.outcome()
 
     def _hooks(self, run: TaskRun) -> Around:
         """Enter the hooks around a run. They must not keep a task from undoing its steps."""
         hooks = Around()
         try:
-            hooks.open(self.definition.app.hooks.running, run.context, may_fail=not run.replaying)
+            hooks.open(self.definition.app.hooks.running, run.context, may_fail=not run.collects_undos)
         except BaseException as error:
             hooks.close(error)
             raise
@@ -119,7 +114,7 @@ class Handler:
     def _work(self, run: TaskRun, function: Callable[[], Any]) -> Any:
         try:
             with self._hooks(run):
-                return self._complete(run, function())
+                return self._complete(run, _call(run, function))
         except BaseException as error:
             if not run.is_failure(error):
                 raise
@@ -163,27 +158,24 @@ class Handler:
                     limit_key,
                     None if task.limit is None else task.limit.count,
                 )
-            notes.deadline_at = run.holding(
-                run.engine.database.write, partial(fill_in, holder=run.store.holder, rules=rules)
-            )
+            run.store.fill_in(rules)
             if limit_key is not None:
                 run.claim.ended = True
                 raise run.stop()
-        if notes.deadline_at and not run.replaying:
+        if notes.deadline_at and not run.collects_undos:
             run.check_deadline()
-        if demand is not None and not run.replaying:
+        if demand is not None and not run.collects_undos:
             admit_task(run, demand)
-        if not task.takes_context and run.memory.history.published is not None:
-            run.holding(run.store.withdraw, BETWEEN_STEPS)  # Its whole function begins again.
+        if not task.takes_context and run.replay.history.published is not None:
+            run.store.withdraw(BETWEEN_STEPS)  # Its whole function begins again.
         return args, kwargs
 
     def _bind(
         self, context: Context | AsyncContext, run: TaskRun, args: list[Any], kwargs: dict[str, Any]
     ) -> Callable[[], Any]:
         """Make the run the current one, and return its function with its arguments."""
-        current_run.set(run)
         context_of_run.set(context)
-        run.claim.once = partial(keyed, run)
+        run.claim.run = run
         task = self.definition
         return partial(task.fn, *([context, *args] if task.takes_context else args), **kwargs)
 
@@ -191,12 +183,64 @@ class Handler:
         """What the function has returned, as a JSON value."""
         if run.stopped:
             raise Stop
+        run.is_left = True
         if run.spawns.undecided:
             run.decide(run.spawns)
         if run.store.has_outbox():
-            run.insisting(BETWEEN_STEPS, run.store.flush)
+            run.store.flush()
         run.note_unreached()
         return dump_result(run.claim, self.definition.returns, result)
+
+
+def _call(run: TaskRun, function: Callable[[], Any]) -> Any:
+    """Call the function, and finish what it has returned undone: a generator, a coroutine, or the steps of `on_exit`."""
+    takes_context = run.definition.takes_context
+    before = in_function.set(run) if takes_context else None
+    try:
+        result = function()
+        kind = type(result)
+        if kind is GeneratorType:
+            result = _result_of(result)
+        elif kind is CoroutineType and not takes_context:
+            result = _await(run, result)
+        elif kind is AsyncGeneratorType and not takes_context:
+            result = _await(run, exhaust(result))
+        if run.exits is not None:
+            for block in run.exits.rest():
+                block.call()
+        return result
+    finally:
+        if before is not None:
+            in_function.reset(before)
+
+
+def _result_of(generator: Generator[Any, None, Any]) -> Any:
+    while True:
+        try:
+            next(generator)
+        except StopIteration as end:
+            return end.value
+
+
+def _await(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
+    """Await what an ordinary function has returned: on the pool's event loop, where the application's async clients are."""
+    import asyncio  # Takes long to load.
+    from concurrent.futures import ThreadPoolExecutor
+
+    from dura.app.running.async_attempt import Carried, without_exit
+
+    loop = None if run.claim.pool is None else run.claim.pool.event_loop()
+    coroutine = without_exit(lambda: awaitable)
+    try:
+        if loop is not None:
+            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+        with ThreadPoolExecutor(1) as thread:  # This one may have a loop of its own, as in an async test.
+            try:
+                return thread.submit(copy_context().run, asyncio.run, coroutine).result()
+            finally:
+                thread.submit(run.engine.close)
+    except Carried as carried:
+        raise carried.error from None
 
 
 def _replay(run: TaskRun, function: Callable[[], Any]) -> BaseException | None:
@@ -204,8 +248,8 @@ def _replay(run: TaskRun, function: Callable[[], Any]) -> BaseException | None:
     try:
         # It ends as it did before, or at the first call that has no outcome.
         with suppress(Stop):
-            if not run.has_all_undos():
-                function()
+            if not run.replay.has_all_undos():
+                _call(run, function)
     except BaseException as error:
         if not run.is_failure(error):
             raise

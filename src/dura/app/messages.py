@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
 from dura.app.questions import read_payload
+from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in
-from dura.app.running.run import Stop, TaskRun
+from dura.app.running.run import TaskRun
 from dura.errors import ActionRefused, TaskNotFound, Unfit
 from dura.log import logger_of
 from dura.store.operations.events import Wait
@@ -37,9 +37,7 @@ def keyed(run: TaskRun | None, new: NewMessage) -> NewMessage:
     """Give a message the key that the same call has when its step or its function runs again."""
     if run is None or new.key is not None:
         return new
-    return new._replace(
-        key=(attempt_in(run) or run).spawns.next_key("send", new.task_id, new.topic, new.value)
-    )
+    return new._replace(key=run.next_key("send", new.task_id, new.topic, new.value))
 
 
 def is_step(run: TaskRun) -> bool:
@@ -50,10 +48,7 @@ def is_step(run: TaskRun) -> bool:
 
 def step_name(run: TaskRun, receiver: str, key: str | None) -> str:
     """The name of the step that sends the next message to a task. Without a key, a replay knows a message by its place in the order."""
-    name = f"send to {receiver}" if key is None else f"send {key!r} to {receiver}"
-    counts = run.locals.setdefault(step_name, Counter())
-    counts[name] += 1
-    return name + (f" #{counts[name]}" if counts[name] > 1 else "")
+    return run.replay.numbered(f"send to {receiver}" if key is None else f"send {key!r} to {receiver}")
 
 
 def send_in_step(send: Callable[[NewMessage], bool], step_key: Callable[[], str], new: NewMessage) -> Any:
@@ -87,17 +82,16 @@ def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
     try:
         return _load(codec, payload)
     except Unfit as error:
-        if run.memory.has_used(step):
+        if run.replay.has_used(step):
             raise
-        raise Misfit(str(error).replace("the stored result", "it", 1)) from error
+        raise Misfit(error.about("it")) from error
 
 
 def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
     """Refuse a message, and end the run. The next one waits for another message."""
-    if run.replaying:
+    if run.collects_undos:
         raise Stop  # The function has never got further.
-    run.holding(run.store.set_aside, receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
-    run.memory.finished.pop(receiving.step, None)
+    run.store.set_aside(receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
     # Without the reason, which may quote a secret.
     logger.warning(
         "%s: task %s has set aside a message that does not fit %r. `dura task` shows why",

@@ -62,14 +62,14 @@ def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
         return codec_of(kind).load_payload(payload["answer"])
     except Unfit as error:
         if (
-            run.replaying
+            run.collects_undos
             or payload.get("form") != checksum(form_of(kind))
-            or run.memory.has_gone_past(asking.step)
+            or run.replay.has_gone_past(asking.step)
         ):
             raise
         assert asking.question is not None
-        why = str(error).replace("the stored result", "it", 1)
-        run.holding(run.store.ask_again, replace(asking, question=asked_again(asking.question, why)))
+        why = error.about("it")
+        run.store.ask_again(replace(asking, question=asked_again(asking.question, why)))
         raise run.pause() from error
 
 

@@ -21,9 +21,8 @@ from threading import get_ident
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from dura.app.running.attempt import current_attempt
 from dura.app.running.rate_limiting import is_free
-from dura.app.running.run import current_run
+from dura.app.running.run import current_attempt, run_in_context
 from dura.app.steps import StepCall, Undo, watching_calls
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
@@ -91,6 +90,9 @@ class ReplayCheck:
         """No run stays at a wait."""
         return True
 
+    def event_loop(self) -> None:
+        """It has no loop."""
+
     def watch(
         self, task: ClaimedTask, function: Callable[..., Any], execute: Callable[[], Settlement | None]
     ) -> Settlement | None:
@@ -152,7 +154,7 @@ class ReplayCheck:
         file = frame.f_code.co_filename
         if file != self._own_file and file.startswith(_LIBRARIES):
             return False
-        return current_run.get() is not None and current_attempt.get() is None
+        return run_in_context() is not None and current_attempt.get() is None
 
     def _trace(self, frame: FrameType, event: str, _: Any) -> Any:
         if event == "line":

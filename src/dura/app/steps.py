@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass
-from inspect import iscoroutine
+from inspect import isasyncgen, iscoroutine
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
@@ -42,7 +42,7 @@ class _Discarding(Codec):
     __slots__ = ()
 
     def dump(self, value: Any, where: str = "", what: str = "result") -> None:
-        if iscoroutine(value):  # It has done nothing yet, and is refused.
+        if iscoroutine(value) or isasyncgen(value):  # It has done nothing yet, and is refused.
             codec_of(None).dump(value, where, what)
 
 
@@ -125,6 +125,8 @@ class StepCall:
     """The fields of `Wait`, for a step that asks again and again."""
     demand: Demand | None = None
     """What each call needs of the step's rate."""
+    is_exit: bool = False
+    """Whether it is the step of an `on_exit`, whose name was taken when the block was entered."""
 
     @property
     def attempts(self) -> int:
@@ -141,6 +143,12 @@ class Undo(NamedTuple):
     kwargs: dict[str, Any]
     variables: dict[ContextVar[Any], Any] | None = None
     """The application's context variables at its registration; None in a run that undoes nothing."""
+
+    def as_exit(self) -> StepCall:
+        """The call with which a block of `on_exit` ends."""
+        return StepCall(
+            self.step, None, self.step, None, None, NO_RESULT, self.fn, self.args, self.kwargs, is_exit=True
+        )
 
 
 def called_twice(what: str, name: str, task_id: str) -> InvalidValue:

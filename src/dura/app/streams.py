@@ -13,7 +13,6 @@ from typing import Any, Final, Generic, TypeVar
 from dura.app.definition import Application
 from dura.app.endings import is_done
 from dura.app.running.attempt import attempt_in
-from dura.app.running.outbox import MOST_WAITING
 from dura.app.running.run import TaskRun
 from dura.checks import check_integer, check_label, timeout_of
 from dura.errors import DamagedValue, EventTimeout, InvalidValue, NotStorable, TransactionError, Unfit
@@ -66,17 +65,16 @@ def publish(run: TaskRun, value: Any, stream: str) -> None:
             return
     elif run.definition.takes_context:
         ordinal = next(run.store.ordinals)
-        if ordinal <= (run.memory.history.published or 0) or run.replaying or run.stopped:
+        if ordinal <= (run.replay.history.published or 0) or run.collects_undos or run.stopped:
             return
     text = encode(as_payload(value), f"an item of the stream {stream!r}")
     if len(text) > LONGEST_ITEM:
         raise NotStorable(
             f"an item of the stream {stream!r} has {len(text):,} characters as JSON, and can have {LONGEST_ITEM:,}. Publish it in parts."
         )
-    step, outbox = BETWEEN_STEPS if attempt is None else attempt.step.first_name, run.store.outbox()
-    outbox.add(NewItem(stream, step, ordinal, text))
-    if len(outbox.waiting) >= MOST_WAITING:
-        run.holding(outbox.flush)
+    run.store.publish(
+        NewItem(stream, BETWEEN_STEPS if attempt is None else attempt.step.first_name, ordinal, text)
+    )
 
 
 def withdraw(run: TaskRun) -> None:
@@ -84,7 +82,7 @@ def withdraw(run: TaskRun) -> None:
     if (attempt := attempt_in(run)) is None:
         raise InvalidValue("withdraw can only be called inside a step, whose items it withdraws")
     if not attempt.is_abandoned:
-        run.holding(run.store.withdraw, attempt.step.first_name)
+        run.store.withdraw(attempt.step.first_name)
 
 
 class Reader:
@@ -179,7 +177,7 @@ class Reader:
         try:
             return self._codec.load_payload(stored)
         except Unfit as error:
-            why = str(error).replace("the stored result", what, 1).removesuffix(".")
+            why = error.about(what).removesuffix(".")
             raise Unfit(f"{why}. To go on behind it, pass after={number}.") from None
 
     def _seconds_left(self) -> float | None:

@@ -9,14 +9,13 @@ from datetime import datetime, timedelta
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
-from dura.app.base_context import current_prefix
 from dura.app.definition import Definition
 from dura.app.handle import Handle
 from dura.app.hooks import AroundSpawn
 from dura.app.metadata import check_meta, stored_meta
 from dura.app.replay.spawns import Spawn, Spawns
-from dura.app.running.attempt import attempt_in, keyed, meta_of
-from dura.app.running.run import TaskRun, current_run
+from dura.app.running.attempt import attempt_in, meta_of
+from dura.app.running.run import TaskRun, run_in_context, scope_in_context
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
@@ -111,7 +110,7 @@ class Task(Generic[F, P, R]):
         Returns:
             A handle, with `result()`, `status()` and `cancel()`.
         """
-        run = current_run.get()
+        run = run_in_context()
         if run is not None and self._is_child_of(run):
             return self._spawn_child(run, args, kwargs)
         if writer := self.definition.app.joined():
@@ -119,13 +118,13 @@ class Task(Generic[F, P, R]):
         with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             new = hooks.begin(self.new(args, kwargs))
             database = self.definition.app.engine.database
-            [ref] = database.write_together(spawn, [new if run is None else keyed(run, new)])
+            [ref] = database.write_together(spawn, [new if run is None else run.keyed(new)])
             hooks.spawned(ref.task_id)
         return Handle(self.definition, ref.task_id, created=ref.created)
 
     async def aspawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`spawn`, for async code."""
-        run = current_run.get()
+        run = run_in_context()
         if run is None or attempt_in(run) is not None or not self._is_child_of(run):
             from asyncio import to_thread  # Takes long to load.
 
@@ -154,7 +153,7 @@ class Task(Generic[F, P, R]):
         spawns = (attempt_in(run) or run).spawns
         with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             requested = self._request(run, spawns, args, kwargs, hooks)
-            if not requested.task_id and run.replaying and not spawns.scope and spawns.is_due():
+            if not requested.task_id and run.collects_undos and not spawns.scope and spawns.is_due():
                 run.skip(self._step_name())
             run.decide(spawns, everything=False)
             hooks.spawned(requested.task_id)
@@ -167,13 +166,12 @@ class Task(Generic[F, P, R]):
         if not spawns.scope:
             run.allow(name, "task", [*args, *kwargs.values()])
         # A function that is replayed for its undo steps spawns nothing.
-        prepare = None if run.replaying and not spawns.scope else hooks.begin
-        new, was = self.new(args, kwargs), self.definition.was
-        return run.matching(spawns, partial(spawns.request, current_prefix.get(), new, was, prepare))
+        prepare = None if run.collects_undos and not spawns.scope else hooks.begin
+        return run.request(spawns, self.new(args, kwargs), self.definition.was, prepare)
 
     def _step_name(self) -> str:
         """The name of the step that spawns it."""
-        return f"{current_prefix.get()}{self._options.key or self.name}"
+        return f"{scope_in_context()}{self._options.key or self.name}"
 
     def _child(self, run: TaskRun, spawns: Spawns, requested: Spawn) -> Handle[R]:
         def decide() -> Spawn:

@@ -18,22 +18,22 @@ from dura.app.emitting import dump_result, noted
 from dura.app.handle import Handle
 from dura.app.hooks import AroundSpawn
 from dura.app.running.attempt import meta_of
-from dura.app.running.run import TaskRun, current_run
+from dura.app.running.run import TaskRun, run_in_context
 from dura.app.steps import StepCall
 from dura.app.task import Task, as_task
+from dura.app.writes import write_once, writing_run
 from dura.checks import check_name, check_optional_name, check_text, check_unreserved_name
 from dura.current import once
 from dura.engine.base import actor_of
 from dura.errors import InvalidValue, StoreError, TransactionError, shown
 from dura.records import FullTaskInfo, OpenQuestion
+from dura.records.outcomes import Entry, Stored
 from dura.store.core.backend import ReadOnly
 from dura.store.core.sql_tokens import tokens
 from dura.store.core.transaction import Transaction as StoreTransaction
-from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.spawn import spawn
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import cancelling, checkpoints, events, history
-from dura.store.operations.history import Entry
 from dura.store.operations.insisting import may_last
 from dura.store.operations.messages import send
 from dura.store.operations.task_info import full_info
@@ -62,8 +62,17 @@ class Writer:
     def __init__(self, app: Application, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
         self._app = app
         self._write = write
+        self._is_own = False
+        """Whether each call is a transaction of its own."""
         self._parent: tuple[TaskRun, str] | None = None
         """The run and the step that the transaction belongs to."""
+
+    @classmethod
+    def _alone(cls, app: Application) -> Writer:
+        """One that makes each call in a transaction of its own."""
+        writer = cls(app, app.engine.database.write)
+        writer._is_own = True
+        return writer
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`task.spawn(...)` in this transaction. If that is rolled back, the handle's task does not exist."""
@@ -71,7 +80,7 @@ class Writer:
         if task.definition.app.path != self._app.path:
             raise InvalidValue(f"spawn takes a task of {self._app!r} first, not {shown(task)}")
         parent = self._parent
-        inherited = meta_of(current_run.get() if parent is None else parent[0])
+        inherited = meta_of(run_in_context() if parent is None else parent[0])
         with AroundSpawn(task.definition.app.hooks, inherited) as hooks:
             new = hooks.begin(task.new(args, kwargs))
             if parent is None:
@@ -94,17 +103,17 @@ class Writer:
 
         def operation(tx: StoreTransaction) -> bool:
             emission = events.emit(tx, event, text, None)
-            while emission.more:
+            while emission.more and not self._is_own:  # Otherwise the next claims wake the rest.
                 emission = events.finish_wake(tx, event)
             return emission.first
 
-        return noted(bool(self._write(operation)))
+        return noted(bool(self._once("emit", event, operation)))
 
     def send(
         self, task: str | Handle[Any], message: Any, *, topic: str = "default", key: str | None = None
     ) -> bool:
         """`handle.send(...)` in this transaction, given a handle or an id."""
-        run = current_run.get() if self._parent is None else self._parent[0]
+        run = run_in_context() if self._parent is None else self._parent[0]
         new = messages.new_message(run, _id_of(task), message, topic, key)
         if self._parent is None:
             new = messages.keyed(run, new)
@@ -127,7 +136,11 @@ class Writer:
         )
         check_optional_name(step, "step")
         encode(payload, "the answer")
-        self._write(lambda tx: questions.answer(tx, task_id, step, payload, actor, seen))
+
+        def operation(tx: StoreTransaction) -> None:
+            questions.answer(tx, task_id, step, payload, actor, seen)
+
+        self._once("answer", task_id if step is None else f"{task_id} {step}", operation)
 
     def cancel(self, task: str | Handle[Any], *, children: bool = True) -> None:
         """`handle.cancel()` in this transaction, given a handle or an id."""
@@ -138,7 +151,7 @@ class Writer:
             while more:
                 more = cancelling.continue_cancelling(tx)
 
-        self._write(operation)
+        self._once("cancel", task_id, operation)
 
     def add_schedule(
         self,
@@ -150,14 +163,25 @@ class Writer:
         **kwargs: P.kwargs,
     ) -> None:
         """`app.add_schedule(...)` in this transaction."""
-        self._write(self._app._adding(name, when, task, args, kwargs))  # noqa: SLF001
+        add = self._app._adding(name, when, task, args, kwargs)  # noqa: SLF001
+
+        def operation(tx: StoreTransaction) -> None:
+            add(tx)
+
+        self._once("add_schedule", name, operation)
 
     def remove_schedule(self, name: str) -> bool:
         """`app.remove_schedule(...)` in this transaction."""
         from dura.store.operations import schedules
 
         self._app._added_name(name)  # noqa: SLF001
-        return bool(self._write(partial(schedules.remove, name=name)))
+        return bool(self._once("remove_schedule", name, partial(schedules.remove, name=name)))
+
+    def _once(self, kind: str, target: str, operation: Callable[[StoreTransaction], Any]) -> Any:
+        """Make a write. Between the steps of a function, a replay does not repeat it."""
+        if (run := writing_run(self._app)) is None:
+            return self._write(operation)
+        return write_once(run, kind, target, operation, None if self._is_own else self._write)
 
 
 def _id_of(task: str | Handle[Any]) -> str:
@@ -219,7 +243,7 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
     name, holder, database = step.name, run.store.holder, run.engine.database
     try:
         with database.transaction() as tx:
-            outcome: Stored | None = _holding(
+            outcome: Stored | None = _as_holder(
                 run, database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
             )
             if outcome is None:
@@ -232,7 +256,7 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
                 )
                 database.require_open(tx)
             # On a server, the run can be taken away until this call has locked it.
-            _holding(run, database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
+            _as_holder(run, database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
             run.committing.add(name)
             database.write(
                 partial(
@@ -248,12 +272,11 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
         if may_last(error):
             raise  # Unless it is an outage, it costs the step an attempt.
         raise run.lose(error) from error
-    run.memory.finished[name] = None
     run.store.note_stored({name: outcome})
     return outcome
 
 
-def _holding(run: TaskRun, call: Callable[[Any], R], operation: object) -> R:
+def _as_holder(run: TaskRun, call: Callable[[Any], R], operation: object) -> R:
     try:
         return call(operation)
     except NO_LONGER_HELD as error:

@@ -139,7 +139,9 @@ class Codec:
         try:
             return with_deep_stack(self.restore, stored)
         except WrongTypeError as problem:
-            raise Unfit(problem.message(where, f"the stored {what}")) from None
+            error = Unfit(problem.message(where, subject := f"the stored {what}"))
+            error.subject = "" if where else subject
+            raise error from None
 
     def load_payload(self, stored: Any) -> Any:
         """`load` for a value from `as_payload`, whose sender may have used another type."""

@@ -12,25 +12,29 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from dura.current import CurrentClaim, Listening, Pool, current
 from dura.engine import DurableEngine
-from dura.errors import StoreError, StoreMoved
+from dura.errors import StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
-from dura.store.operations.insisting import is_final, may_last
 from dura.store.operations.passing import Search
 from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
-from dura.workers.executor import GIVE_BACK_SECONDS, failed, give_back_runs, report_lost
+from dura.workers.executor import (
+    GIVE_BACK_SECONDS,
+    RETRY_SECONDS,
+    Settling,
+    failed,
+    give_back_runs,
+    report_end,
+)
 from dura.workers.loop_watch import LoopWatch
-from dura.workers.settling import Unsettled
 from dura.workers.slots import Slots
 from dura.workers.worker import WorkerOptions
 
@@ -43,9 +47,6 @@ Call = Callable[..., Awaitable[Any]]
 
 _STORE_THREADS: Final = 16
 """Threads that wait for the store. Their operations share commits."""
-
-_RETRY_SECONDS: Final = 0.1
-"""The pause before an outcome that could not be stored is tried again."""
 
 _CANCEL_SECONDS: Final = 1.5
 """How long cancelled handlers may take to end."""
@@ -73,7 +74,6 @@ class AsyncRuns:
         self.slots = Slots(options.concurrency or 0, search, options.signal)
         self._options = options
         self._engine = options.engine
-        self._lease_seconds = options.claim_timeout_secs
         self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -96,12 +96,13 @@ class AsyncRuns:
 
     def start(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
         """Take over a run that a worker has claimed, and the slot that it has reserved."""
-        loop = self._loop or self._start_loop()
+        loop = self._loop or self.loop()
         # From now on, its lease is renewed here. The loop may be blocked.
         self._running[id(task)] = task
         loop.call_soon_threadsafe(lambda: loop.create_task(self._execute(handler, task, pool)))
 
-    def _start_loop(self) -> asyncio.AbstractEventLoop:
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop. It starts when it is first needed."""
         with self._lock:
             if self._loop is None:
                 loop = EventLoop()
@@ -166,9 +167,11 @@ class AsyncRuns:
                 claim.leave(self._options.executing)
                 django_connections.renew_for_async()
             if settlement is not None:
-                await self._settle(task, settlement)
-            if claim.notes.after_settling is not None:
-                await self.call(copy_context().run, claim.notes.after_settling)
+                settling = Settling(claim, settlement)
+                while not await self.call(settling.try_once):
+                    await asyncio.sleep(RETRY_SECONDS)
+            if claim.run is not None:
+                await self.call(report_end, claim)
         except asyncio.CancelledError:
             # The pool stops, or the claim has ended.
             if not claim.ended:
@@ -178,37 +181,13 @@ class AsyncRuns:
                 "%s: the outcome of task %s is unknown; its lease will expire", task.name, task.task_id
             )
         finally:
-            claim.notes.after_settling = None
+            claim.run = None
             del self._running[id(task)]
             self.slots.release()
             if handler.is_limited(task.queue):
                 # No worker claims along with this settlement, and the pool would notice the free room up to 25 ms later.
                 for signal in self._engine.database.work_signals:
                     signal.notify()
-
-    async def _settle(self, task: ClaimedTask, settlement: Settlement) -> None:
-        """Store the outcome. A locked store is tried again until the lease would be over, a server or a copy for longer."""
-        give_up, unsettled = time.monotonic() + self._lease_seconds, None
-        while True:
-            try:
-                lost = await self.call(self._engine.settle, settlement)
-            except StoreError as error:
-                if is_final(error):
-                    logger.warning(
-                        "%s: the outcome of task %s was not stored: %s", task.name, task.task_id, error
-                    )
-                    return
-                if time.monotonic() > give_up and not (may_last(error) or isinstance(error, StoreMoved)):
-                    raise
-                unsettled = unsettled or Unsettled(self._engine, task)
-                if (instead := await self.call(unsettled.instead_of, settlement, error)) is None:
-                    return
-                settlement = instead
-                await asyncio.sleep(_RETRY_SECONDS)
-            else:
-                if lost is not None:
-                    report_lost(task, lost)
-                return
 
     # --- called by other threads --------------------------------------------------------------------------------------
 

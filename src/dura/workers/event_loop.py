@@ -6,10 +6,12 @@ All runs share the loop, so that they can share clients and locks. A callback be
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar, copy_context
 from time import monotonic
 from typing import Any, Final, Protocol
+
+from dura.workers.hosting import Host
 
 
 class Observer(Protocol):
@@ -42,6 +44,12 @@ class EventLoop(asyncio.SelectorEventLoop):
         watching = observer.get()
         return monotonic() if watching is None else monotonic() + watching.ahead
 
+    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:  # type: ignore[override]
+        """Create a task. One that a function creates can execute the steps that it awaits."""
+        if observer.get() is None or self.get_task_factory() is not None or self.is_closed():
+            return super().create_task(coro, **options)
+        return Host(coro, loop=self, **options)
+
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         """Call a function on a thread. `to_thread` and the lookup of hosts use this."""
         result = super().run_in_executor(executor, func, *args)
@@ -54,7 +62,7 @@ class EventLoop(asyncio.SelectorEventLoop):
     ) -> asyncio.Handle:
         """Schedule a callback. Every task and every future resumes through this."""
         watching = observer.get() if context is None else context.get(observer)
-        if watching is not None and not watching.closed:
+        if watching is not None and not watching.closed and not _resumes_step(callback):
             callback = watching.scheduled(callback, context)
         return super().call_soon(callback, *args, context=context)
 
@@ -66,3 +74,8 @@ class EventLoop(asyncio.SelectorEventLoop):
         if watching is None or watching.closed:
             return super().call_at(when, callback, *args, context=context)
         return watching.timer(when, callback, args, copy_context() if context is None else context)
+
+
+def _resumes_step(callback: object) -> bool:
+    task = getattr(callback, "__self__", None)
+    return isinstance(task, Host) and task.guest is not None

@@ -1,4 +1,4 @@
-"""Running a handler, and what becomes of its run.
+"""Running a handler, and ending its run: what becomes of it, storing that, and the final hooks.
 
     returns a value                      ──▶ the run completes
     waits or sleeps                      ──▶ the run is parked, and claimed again when it is due
@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -23,17 +24,25 @@ from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Final, cast
 
-from dura.current import CurrentClaim, Pool, holding
+from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
-from dura.errors import DamagedValue, EngineError, NotStorable, StoreBusy, StoreError, WorkflowSuspended
+from dura.errors import (
+    DamagedValue,
+    EngineError,
+    NotStorable,
+    StoreBusy,
+    StoreError,
+    StoreMoved,
+    WorkflowSuspended,
+)
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import transitions
+from dura.store.lifecycle import failure_reasons, transitions
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
-from dura.store.operations.claim import claim_notes
-from dura.store.operations.insisting import is_outage
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
+from dura.store.operations.insisting import LastingError, Tries, is_final, is_outage, may_last
 from dura.store.operations.task_info import is_last_attempt
 from dura.stored_json.codec import encode
 from dura.workers import django_connections
@@ -43,6 +52,9 @@ logger = logger_of("dura.workers")
 
 GIVE_BACK_SECONDS: Final = 2.0
 """How long a process that exits may wait for a locked store to give back its runs."""
+
+RETRY_SECONDS: Final = 0.1
+"""The pause before an outcome that could not be stored is tried again."""
 
 Handler = Callable[[DurableEngine, ClaimedTask], Any]
 """A function that executes a task: it gets the engine and the claimed task, and returns the task's result."""
@@ -70,74 +82,149 @@ def process_task(
         KeyboardInterrupt: Ctrl-C on the main thread; the run was given back.
         StoreError: The outcome could not be written; the run can be claimed again when its lease has run out.
     """
-    handler, notes = handlers.get(task.name), claim_notes(task.run_id, task.claim_token)
+    handler, claim = handlers.get(task.name), CurrentClaim(engine, task)
     if handler is None:
         logger.error("%s: no handler for task %s; it fails permanently", task.name, task.task_id)
         reason = {"type": "UnknownTaskName", "message": f"no handler registered for {task.name!r}"}
         settlement: Settlement | None = _failure(task, reason, retryable=False)
     else:
-        settlement = run_handler(engine, handler, task)
-    if settlement is not None:
-        lost = engine.settle(settlement)
-        if lost is None:
-            logger.debug("%s: task %s settled by %s", task.name, task.task_id, worker_id)
-        else:
-            report_lost(task, lost)
-    if notes.after_settling is not None:
-        copy_context().run(notes.after_settling)
+        settlement = run_handler(claim, handler)
+    if settlement is not None and Settling(claim, settlement).write():
+        logger.debug("%s: task %s settled by %s", task.name, task.task_id, worker_id)
+    report_end(claim)
     write_journals(engine)
 
 
-def run_handler(
-    engine: DurableEngine,
-    handler: Handler,
-    task: ClaimedTask,
-    abandon: Callable[[], None] | None = None,
-    pool: Pool | None = None,
-    executing: set[CurrentClaim] | None = None,
-) -> Settlement | None:
-    """Run a handler with its claim as the current one. Returns the run's outcome; None if it was parked or given back.
+class Settling:
+    """The outcome of a run on its way to the store. If a write fails, the handler is not run again for it."""
 
-    What it does to context variables ends with it. It may return the outcome itself. `abandon` gives the worker another thread if this one hangs.
-    The claim is in `executing` meanwhile.
+    __slots__ = ("_give_up_at", "_tries", "claim", "settlement")
+
+    def __init__(self, claim: CurrentClaim, settlement: Settlement) -> None:
+        self.claim, self.settlement = claim, settlement
+        self._tries: Tries | None = None
+        self._give_up_at: float | None = None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether `reconsider` was called."""
+        return self._tries is not None
+
+    def write(self) -> bool:
+        """Store it. Returns False, and logs why, if the run is no longer this worker's.
+
+        Raises:
+            StoreError: It could not be written.
+        """
+        lost = cast("DurableEngine", self.claim.engine).settle(self.settlement)
+        if lost is not None:
+            report_lost(self.claim.task, lost)
+        return lost is None
+
+    def try_once(self) -> bool:
+        """`write`. Returns False if it has to be tried again after `RETRY_SECONDS`.
+
+        A locked store is tried until the lease would be over, a server or a copy for longer.
+
+        Raises:
+            StoreError: That time has passed, so the run is left to its lease.
+        """
+        task, lease = self.claim.task, self.claim.notes.lease_seconds or DEFAULT_LEASE_SECONDS
+        self._give_up_at = self._give_up_at or time.monotonic() + lease
+        try:
+            self.write()
+        except StoreError as error:
+            if is_final(error):
+                logger.warning(
+                    "%s: the outcome of task %s was not stored: %s", task.name, task.task_id, error
+                )
+                return True
+            if time.monotonic() > self._give_up_at and not (may_last(error) or isinstance(error, StoreMoved)):
+                raise
+            return not self.reconsider(error)
+        return True
+
+    def reconsider(self, error: BaseException) -> bool:
+        """Choose what to write after an error, perhaps after a pause. Returns False if nothing helps, so the run is left to its lease."""
+        task = self.claim.task
+        self._tries = self._tries or self._new_tries()
+        try:
+            self._tries.note(error)
+        except LastingError as lasting:
+            logger.error("%s: task %s: %s", task.name, task.task_id, lasting)  # noqa: TRY400 - the message has the cause
+            if self.settlement.result is None:
+                return False
+            reason = {"type": "NotStorable", "message": str(lasting)} | failure_reasons.of_final()
+            self.settlement, self._tries = _failure(task, reason, retryable=False), self._new_tries()
+        return True
+
+    def _new_tries(self) -> Tries:
+        database, task = cast("DurableEngine", self.claim.engine).database, self.claim.task
+        return Tries(database, task.run_id, task.claim_token, "its outcome")
+
+
+def settle(claim: CurrentClaim, settlement: Settlement | None) -> None:
+    """Store a run's outcome, if it has one, and call the final hooks. It waits and raises as `Settling.try_once` says."""
+    if settlement is not None:
+        settling = Settling(claim, settlement)
+        while not settling.try_once():
+            time.sleep(RETRY_SECONDS)
+    report_end(claim)
+
+
+def report_end(claim: CurrentClaim) -> None:
+    """Call the final hooks of a run whose outcome is stored."""
+    if (run := claim.run) is not None:
+        claim.run = None  # It refers to the claim.
+        copy_context().run(run.report_end)
+
+
+def run_handler(
+    claim: CurrentClaim, handler: Handler, executing: set[CurrentClaim] | None = None
+) -> Settlement | None:
+    """Run a handler with this claim as the current one. Returns the run's outcome; None if it was parked or given back.
+
+    What it does to context variables ends with it. It may return the outcome itself. The claim is in `executing` meanwhile.
 
     Raises:
         KeyboardInterrupt: Ctrl-C on the main thread; the run was given back.
     """
     process, executing = os.getpid(), set() if executing is None else executing
-    with holding(engine, task) as claim:
-        claim.abandon, claim.pool = abandon, pool
+    engine: DurableEngine = claim.engine  # type: ignore[assignment]
+    task, variables = claim.task, copy_context()
+    variables.run(current.set, claim)
+    try:
         try:
-            try:
-                claim.enter(executing, engine.database.stopwatch())
-                django_connections.renew()
-                result = copy_context().run(handler, engine, task)
-            finally:
-                claim.leave(executing)
-                if os.getpid() != process:
-                    # This copy of the worker would settle its parent's run, and then claim more.
-                    _end_child(sys.exc_info()[1])
-                django_connections.renew()
-            if claim.ended:
-                _report_swallowed(claim)
-                return None
-            if type(result) is Settlement:
-                return result
-            text = encode(result, f"the result of run {task.run_id}")
-            return Settlement.of(task, result=text)
-        except WorkflowSuspended:
-            if claim.ended:
-                logger.debug("%s: task %s is parked", task.name, task.task_id)
-                return None
-            message = "the handler raised WorkflowSuspended but its run was not parked"
-            return _failure(task, {"type": "WorkflowSuspended", "message": message})
-        except KeyboardInterrupt as interrupt:
-            if threading.current_thread() is not threading.main_thread():
-                return failed(claim, interrupt, may_read=True)
-            give_back_runs(engine, [task], GIVE_BACK_SECONDS)
-            raise
-        except BaseException as error:  # noqa: BLE001 - whatever a handler raises fails its attempt, not the worker
-            return failed(claim, error, may_read=True)
+            claim.enter(executing, engine.database.stopwatch())
+            django_connections.renew()
+            result = variables.run(handler, engine, task)
+        finally:
+            claim.leave(executing)
+            claim.notes.forget_steps()
+            if os.getpid() != process:
+                # This copy of the worker would settle its parent's run, and then claim more.
+                _end_child(sys.exc_info()[1])
+            django_connections.renew()
+        if claim.ended:
+            _report_swallowed(claim)
+            return None
+        if type(result) is Settlement:
+            return result
+        text = encode(result, f"the result of run {task.run_id}")
+        return Settlement.of(task, result=text)
+    except WorkflowSuspended:
+        if claim.ended:
+            logger.debug("%s: task %s is parked", task.name, task.task_id)
+            return None
+        message = "the handler raised WorkflowSuspended but its run was not parked"
+        return _failure(task, {"type": "WorkflowSuspended", "message": message})
+    except KeyboardInterrupt as interrupt:
+        if threading.current_thread() is not threading.main_thread():
+            return failed(claim, interrupt, may_read=True)
+        give_back_runs(engine, [task], GIVE_BACK_SECONDS)
+        raise
+    except BaseException as error:  # noqa: BLE001 - whatever a handler raises fails its attempt, not the worker
+        return failed(claim, error, may_read=True)
 
 
 def give_back_runs(engine: DurableEngine, tasks: Sequence[ClaimedTask], patience: float) -> None:
@@ -250,11 +337,16 @@ def describe(error: BaseException) -> dict[str, str]:
     """Return the reason that an exception gives for a failed attempt: its type and class, and its message and traceback, both of bounded length."""
     return {
         "type": type(error).__name__,
-        "message": _described(lambda: str(error), "message", _LONGEST_MESSAGE),
+        "message": message_of(error),
         "traceback": _described(
             lambda: "".join(traceback.format_exception(*users_part(error))), "traceback", _LONGEST_TRACEBACK
         ),
     } | class_of(error)
+
+
+def message_of(error: BaseException) -> str:
+    """Return an exception's text, of bounded length."""
+    return _described(lambda: str(error), "message", _LONGEST_MESSAGE)
 
 
 def class_of(error: BaseException) -> dict[str, str]:

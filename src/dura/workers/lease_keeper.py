@@ -10,6 +10,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.records import ClaimedTask
 from dura.store.core.connection import Connection
@@ -31,11 +32,17 @@ class LeaseKeeper:
     """
 
     def __init__(
-        self, engine: DurableEngine, workers: Sequence[Worker], async_runs: AsyncRuns, lease_seconds: float
+        self,
+        engine: DurableEngine,
+        workers: Sequence[Worker],
+        async_runs: AsyncRuns,
+        executing: set[CurrentClaim],
+        lease_seconds: float,
     ) -> None:
         self._engine = engine
         self._workers = workers
         self._async_runs = async_runs
+        self._executing = executing
         self._lease_seconds = lease_seconds
         self._next = time.monotonic() + lease_seconds / _RENEWALS_PER_LEASE
 
@@ -50,11 +57,10 @@ class LeaseKeeper:
         if tasks:
             self._tell_async_runs(tasks)
         tasks += [task for worker in self._workers if (task := worker.task) is not None]
-        for task in tasks:
-            notes = claim_notes(task.run_id, task.claim_token)
-            if (expire := notes.expire) is not None and self._engine.database.now() >= notes.deadline_at:
-                notes.expire = None
-                expire()
+        for claim in self._executing.copy():
+            run, deadline = claim.run, claim.notes.deadline_at
+            if run is not None and deadline and self._engine.database.now() >= deadline:
+                run.expire()
         if time.monotonic() >= self._next:
             claims = [(task.run_id, task.claim_token) for task in tasks if task.claim_token is not None]
             pause = self._lease_seconds / _RENEWALS_PER_LEASE

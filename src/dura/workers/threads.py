@@ -79,7 +79,7 @@ def run_threads(
         from dura.workers.lease_keeper import LeaseKeeper
 
         async_runs = AsyncRuns(options)
-        look = LeaseKeeper(engine, workers, async_runs, options.claim_timeout_secs).look
+        look = LeaseKeeper(engine, workers, async_runs, options.executing, options.claim_timeout_secs).look
         logging.getLogger().addHandler(run_log)
 
     reporter = Reporter(options, [worker.worker_id for worker in workers], lock.suffix, async_runs)

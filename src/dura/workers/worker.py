@@ -12,10 +12,9 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.current import CurrentClaim, Pool
@@ -28,15 +27,24 @@ from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
 from dura.store.core.interrupts import start_clean_up
 from dura.store.core.marks import mark_of
-from dura.store.core.settlement import Settlement
 from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, claim_notes, give_back_unreceived
+from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
 from dura.workers import django_connections
-from dura.workers.executor import GIVE_BACK_SECONDS, Handler, give_back_runs, report_lost, run_handler
+from dura.workers.executor import (
+    GIVE_BACK_SECONDS,
+    Handler,
+    Settling,
+    give_back_runs,
+    report_end,
+    report_lost,
+    run_handler,
+)
 from dura.workers.gil_backoff import GilBackoff
-from dura.workers.settling import Unsettled
 from dura.workers.slots import Slots
 from dura.workers.stacks import packages_of
+
+if TYPE_CHECKING:
+    import asyncio
 
 logger = logger_of("dura.workers")
 
@@ -60,6 +68,9 @@ class Loop(Protocol):
 
     def start(self, handler: Any, task: ClaimedTask, pool: Pool) -> None:
         """Take over a run, and the slot that the worker has reserved."""
+
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop."""
 
     def tasks(self) -> list[ClaimedTask]:
         """The runs that are being executed."""
@@ -140,12 +151,8 @@ class Worker:
         self.worker_id = worker_id
         self.task: ClaimedTask | None = None
         """The run that this worker has claimed and not settled yet."""
-        self._settlement: Settlement | None = None
+        self._settling: Settling | None = None
         """The outcome of `task` to be recorded, once its handler has ended."""
-        self._after_settling: Callable[[], None] | None = None
-        """What its handler wants to be called then."""
-        self._unsettled: Unsettled | None = None
-        """If that has failed."""
         self._claim_unknown = False
         """Whether a commit may have claimed a run that this worker has not received."""
         self.claim_lock = Lock()
@@ -188,6 +195,10 @@ class Worker:
         """Whether an async run waits for a slot in its pool."""
         return self.async_runs is not None and self.async_runs.slots.are_wanted()
 
+    def event_loop(self) -> asyncio.AbstractEventLoop | None:
+        """The loop of its pool's async runs."""
+        return None if self.async_runs is None else self.async_runs.loop()
+
     def _is_done(self) -> bool:
         return self.abandoned or (self._options.stop_event.is_set() and self.task is None)
 
@@ -209,7 +220,7 @@ class Worker:
                     self._reconsider(error)
                     stopped = options.stop_event.wait(min(pause, options.poll_interval))
                     pause *= 2
-                    if stopped and self._settlement is not None:
+                    if stopped and self._settling is not None:
                         # A drain waits for a locked store too, or what the handler has done would be done again. When the
                         # lease is over, another worker may take the run anyway.
                         give_up = give_up or time.monotonic() + options.claim_timeout_secs
@@ -248,20 +259,16 @@ class Worker:
 
     def _reconsider(self, error: Exception) -> None:
         """Do not send an outcome for ever that the store will never take."""
-        if self.task is not None and self._settlement is not None:
-            self._unsettled = self._unsettled or Unsettled(self.engine, self.task)
-            self._settlement = self._unsettled.instead_of(self._settlement, error)
-            if self._settlement is None:
-                self.task = self._unsettled = None
+        if self._settling is not None and not self._settling.reconsider(error):
+            self.task = self._settling = None
 
     def _claim_and_run(self) -> None:
-        version, looked = self._options.signal.version, False
-        if self.task is None or self._settlement is not None:
+        version, looked, settling = self._options.signal.version, False, self._settling
+        if self.task is None or settling is not None:
             with self.claim_lock:
                 looked = not self.abandoned and self._settle_and_claim()
-        if (call := self._after_settling) is not None:
-            self._after_settling = None
-            copy_context().run(call)
+        if settling is not None and settling.claim.run is not None:
+            report_end(settling.claim)
         if self.task is not None:
             self._run(self.task)
         elif not self._options.stop_event.is_set():
@@ -276,18 +283,18 @@ class Worker:
         Raises:
             StoreError: The outcome could not be written; the next call tries again.
         """
-        backoff, began, settled = self._options.backoff, time.monotonic(), self.task
+        backoff, began, settling = self._options.backoff, time.monotonic(), self._settling
         # After an error it only settles, so that the next error cannot come from the claim.
-        claims = not (self._options.stop_event.is_set() or self._unsettled) and (
-            backoff is None or backoff.may_claim()
-        )
+        claims = not (
+            self._options.stop_event.is_set() or (settling is not None and settling.has_failed)
+        ) and (backoff is None or backoff.may_claim())
         lost: EngineError | None = None
         try:
             if self._claim_unknown:
                 self.engine.database.write(partial(give_back_unreceived, worker_id=self.worker_id))
                 self._claim_unknown = False
             request = self._request_within_room() if claims and self._options.async_names else self._request
-            if self._settlement is None:
+            if settling is None:
                 self.task = self.engine.claim_next(request) if claims else None
                 # This worker was idle and found a run, so there may be more. After a first async one it looks again itself.
                 if self.task is not None and (
@@ -295,12 +302,12 @@ class Worker:
                 ):
                     self._options.signal.notify()
                 self._has_found = self.task is not None
+            elif claims:
+                lost, task = self.engine.settle_and_claim(settling.settlement, request)
+                self._settling, self.task = None, task
             else:
-                if claims:
-                    lost, task = self.engine.settle_and_claim(self._settlement, request)
-                else:
-                    lost, task = self.engine.settle(self._settlement), None
-                self._settlement, self._unsettled, self.task = None, None, task
+                settling.write()
+                self._settling = self.task = None
         except CommitUnknown:
             # An id that the application has chosen may be that of other processes too. Then the lease decides.
             self._claim_unknown = self.worker_id.startswith(default_worker_id(""))
@@ -311,15 +318,15 @@ class Worker:
                 self._release_slot(wakes=self.task is not None)
             if backoff is not None and claims:
                 backoff.record_claim(time.monotonic() - began)
-        if lost is not None and settled is not None:
-            report_lost(settled, lost)
+        if lost is not None and settling is not None:
+            report_lost(settling.claim.task, lost)
         return claims
 
     def _request_within_room(self) -> ClaimRequest:
         """Reserve a slot, in case the best run is async. If none is free, ask for an ordinary run."""
         if self.async_runs is None:
             return self._request
-        self._has_slot = self.async_runs.slots.reserve(waits=self._settlement is None)
+        self._has_slot = self.async_runs.slots.reserve(waits=self._settling is None)
         return self._request if self._has_slot else self.async_runs.slots.narrowed(self._request)
 
     def _release_slot(self, *, wakes: bool) -> None:
@@ -356,19 +363,20 @@ class Worker:
             async_runs.start(handler, task, self)
             self.task, self._has_slot = None, False
         else:
+            claim = CurrentClaim(self.engine, task)
+            claim.abandon, claim.pool = partial(self.abandon, task), self
             try:
-                self._settlement = run_handler(
-                    self.engine, handler, task, partial(self.abandon, task), self, self._options.executing
-                )
+                settlement = run_handler(claim, handler, self._options.executing)
             except Exception:
                 # The outcome is unknown, so the run is left to its lease.
                 self.task = None
                 raise
-            if self._settlement is None:
+            if settlement is None:
                 # Parked.
                 self.task = None
+                report_end(claim)
             else:
-                self._after_settling = claim_notes(task.run_id, task.claim_token).after_settling
+                self._settling = Settling(claim, settlement)
 
     def _defer(self, task: ClaimedTask, why: str) -> None:
         self.task = None

@@ -6,8 +6,9 @@ Equal params belong together. Params that have changed, say by a timestamp, are 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 from dura.stored_json.bounds import with_deep_stack
 from dura.stored_json.codec import decode
@@ -15,6 +16,11 @@ from dura.stored_json.notes import may_have_notes, without_notes
 
 Pairs = dict[int, int]
 """The position of the earlier task, by the position of the call."""
+
+_MOMENT: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.,+Z-]*(?:\[[\w/+-]+\])?")
+
+_NEAR_SECONDS: Final = 400 * 86_400
+"""A number counts as a time if it is this near to the present, in seconds or a smaller unit since 1970."""
 
 
 def canonical(params: str) -> str:
@@ -27,6 +33,19 @@ def plain(params: str) -> str:
     if not may_have_notes(params):
         return canonical(params)
     return with_deep_stack(_sorted_json, with_deep_stack(without_notes, decode(params)))
+
+
+def traits(params: str, now: float) -> set[str]:
+    """What a call can share with another one: each argument, and all of them without their times. Fields count like arguments.
+
+    Args:
+        params: The call's params.
+        now: Seconds since 1970.
+    """
+    document = with_deep_stack(without_notes, decode(params))
+    found = {with_deep_stack(_sorted_json, each) for each in _leaves(document, (dict,))}
+    timeless = {repr((path, "time" if _is_time(value, now) else value)) for path, value in _leaves(document)}
+    return found | {repr(sorted(timeless))}
 
 
 def match_items(earlier: Sequence[str], items: Sequence[str]) -> Pairs | None:
@@ -88,12 +107,21 @@ def _distinct_fields(documents: Sequence[str]) -> dict[tuple[Any, ...], dict[Any
     return {path: values for path, values in fields.items() if len(values) == len(documents)}
 
 
-def _leaves(document: Any) -> Iterator[tuple[tuple[Any, ...], Any]]:
+def _is_time(value: object, now: float) -> bool:
+    if isinstance(value, str):
+        return _MOMENT.fullmatch(value) is not None
+    units = (1, 10**3, 10**6, 10**9) if isinstance(value, int | float) else ()
+    return any((now - _NEAR_SECONDS) * unit < value < (now + _NEAR_SECONDS) * unit for unit in units)  # type: ignore[operator]
+
+
+def _leaves(
+    document: Any, containers: tuple[type, ...] = (dict, list)
+) -> Iterator[tuple[tuple[Any, ...], Any]]:
     left: list[tuple[tuple[Any, ...], Any]] = [((), document)]
     while left:
         path, value = left.pop()
-        if isinstance(value, dict | list):
-            parts = value.items() if isinstance(value, dict) else enumerate(value)
+        if isinstance(value, containers):
+            parts = value.items() if isinstance(value, dict) else enumerate(value)  # type: ignore[arg-type]
             left.extend(((*path, key), part) for key, part in parts)
         else:
             yield path, value

@@ -8,20 +8,23 @@ from __future__ import annotations
 from heapq import heappop, heappush
 from typing import Final
 
+from dura.app.replay.state import Replay
+from dura.records.outcomes import Stored
 from dura.states import OutcomeKind
-from dura.store.lifecycle.outcomes import Stored
-from dura.store.operations.history import History
 
 _UNORDERED: Final = frozenset({OutcomeKind.SPAWN, OutcomeKind.GROUP})
 """Spawns return before anything else is delivered, in every run."""
 
 
-class Replay:
-    """The outcomes of a task, by the names of their steps."""
+class Order:
+    """The order in which one call of an async function gets its outcomes."""
 
-    def __init__(self, history: History) -> None:
-        self.outcomes = history.outcomes.copy()
-        self._order = [step for step, outcome in self.outcomes.items() if outcome.kind not in _UNORDERED]
+    def __init__(self, replay: Replay) -> None:
+        history = replay.history
+        self._replay = replay
+        self._new: dict[str, Stored] = {}
+        """What this run has stored, until it is discarded."""
+        self._order = [step for step, outcome in history.outcomes.items() if outcome.kind not in _UNORDERED]
         self._positions = {step: position for position, step in enumerate(self._order)}
         self._next = 0
         self._passed = set(history.unreached)
@@ -30,9 +33,18 @@ class Replay:
         self._heap: list[tuple[int, str]] = []
         """The wanted steps by their positions, and some that are no longer wanted."""
 
+    def outcome(self, step: str) -> Stored | None:
+        """The outcome of a step, if it has its place in the order."""
+        return self._new.get(step) or self._replay.earlier(step)
+
+    def discard(self, step: str) -> None:
+        """Forget a step's outcome: the function has got it, or it does not count any more."""
+        self._new.pop(step, None)
+        self._replay.withdraw(step)
+
     def append(self, step: str, outcome: Stored) -> None:
         """Add an outcome that was just stored."""
-        self.outcomes[step], self._positions[step] = outcome, len(self._order)
+        self._new[step], self._positions[step] = outcome, len(self._order)
         self._order.append(step)
 
     def want(self, step: str) -> None:
@@ -49,7 +61,7 @@ class Replay:
         """Return an outcome for the function. Those before it are not expected any more."""
         self.drop(step)
         self._next = max(self._next, self._positions.get(step, -1) + 1)
-        return self.outcomes[step]
+        return self._new.get(step) or self._replay.history.outcomes[step]
 
     def first_wanted(self) -> str | None:
         """The earliest outcome that the function waits for."""
@@ -97,4 +109,4 @@ class Replay:
         return timer if is_due and self._kind(timer) == OutcomeKind.TIMER else None
 
     def _kind(self, step: str) -> str | None:
-        return self.outcomes[step].kind if step in self.outcomes else None
+        return None if (outcome := self.outcome(step)) is None else outcome.kind

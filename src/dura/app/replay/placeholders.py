@@ -1,4 +1,4 @@
-"""Getting past stored values that no longer fit the code, on the way to the undo steps that a task owes.
+"""Placeholders, and getting past stored values that no longer fit the code, on the way to the undo steps that a task owes.
 
 A deploy may have changed the type of a parameter or a result. While the task is undone, a placeholder stands for such a value. Only
 the undo steps that need the value wait for code that it fits; the others run.
@@ -12,7 +12,6 @@ from inspect import BoundArguments, Parameter
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, NoReturn, TypeVar
 
-from dura.app.skipping import Placeholder
 from dura.app.steps import Undo
 from dura.errors import Unfit
 from dura.values.functions import Parameters
@@ -21,6 +20,26 @@ R = TypeVar("R")
 
 _MOST_OBJECTS: Final = 100_000
 """How far the arguments of an undo step are searched. A step that uses a placeholder beyond that is stopped there."""
+
+
+_USES: Final = """
+    getattr getitem setitem iter len contains call bool int float index str format hash eq ne lt le gt ge neg abs round
+    add radd sub rsub mul rmul truediv rtruediv floordiv rfloordiv mod rmod and rand or ror enter fspath
+"""
+
+
+class Placeholder:
+    """Stands for a value that a replay does not have, such as the result of a skipped call. It can be passed on; any other use calls `used`."""
+
+    def __init__(self, used: Callable[[], NoReturn]) -> None:
+        self._used = used
+
+    def _use(self, *_: Any, **__: Any) -> NoReturn:
+        self._used()
+
+
+for _name in _USES.split():
+    setattr(Placeholder, f"__{_name}__", Placeholder._use)  # noqa: SLF001
 
 
 class UnfitPlaceholder(Placeholder):

@@ -3,25 +3,24 @@
 A spawn with a key is the step of that name. Those of one task without a key form a series: `mail`, `mail #2`, `mail #3`. A call gets the
 earlier task of its series that has its params. If there is none, the call may be a new one, or its arguments may have changed. So it stays
 undecided while earlier tasks are unclaimed: until the function has claimed them all, uses the handle, or does anything new.
+
+A step, or a task without a context, may have other work in its next attempt. There, a call that shares nothing with the unclaimed tasks is
+new at once, and so is each call of a debounced task.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from dura.app.replay.matching import by_fields, canonical, plain
-from dura.app.replay.state import Memory
-from dura.app.running.store import RunStore
+from dura.app.replay.matching import by_fields, canonical, plain, traits
+from dura.app.replay.state import Replay
 from dura.errors import InvalidValue, Unfit
 from dura.locks import Lock
-from dura.log import logger_of
-from dura.store.lifecycle.outcomes import Stored, child_in
-from dura.store.lifecycle.spawn import NewTask
-from dura.store.operations.children import BATCH
-
-logger = logger_of("dura.app")
+from dura.records.outcomes import Stored, child_in
+from dura.store.lifecycle.new_task import NewTask
 
 
 @dataclass(slots=True)
@@ -36,6 +35,14 @@ class Spawn:
     """Both are empty while the call is undecided."""
 
 
+class Plan(NamedTuple):
+    """What has to be written for the calls that were decided, by their steps."""
+
+    new: dict[str, Spawn]
+    reused: dict[str, Spawn]
+    """Calls that have got an earlier task although their arguments differ."""
+
+
 @dataclass(slots=True)
 class _Series:
     name: str
@@ -44,8 +51,12 @@ class _Series:
     by_params: dict[str, deque[int]] = field(default_factory=dict)
     """Their positions, unless a call with these params has claimed them."""
     unclaimed: set[int] = field(default_factory=set)
+    shared: Counter[str] | None = None
+    """The traits of the unclaimed ones, once a call has needed them."""
     calls: list[Spawn] = field(default_factory=list)
     undecided: list[int] = field(default_factory=list)
+    others: list[Spawn] = field(default_factory=list)
+    """Calls that are new although earlier tasks are unclaimed, until they are spawned. They are not among `calls`."""
     size: int = 0
     """How many tasks it has."""
 
@@ -60,15 +71,21 @@ class _Series:
 
 
 class Spawns:
-    """The spawns of a function, or those of the step whose name is `scope`. Any thread may call it."""
+    """The spawns of a function or of a step. Threads call it with `lock`, and keep that until they have carried out a `Plan`.
 
-    def __init__(self, store: RunStore, memory: Memory, scope: str = "") -> None:
+    Args:
+        replay: The run's state.
+        scope: Begins the names of a step's spawns; empty for those between the steps.
+        now: Returns the seconds since 1970. It is only given where a new attempt may have other work.
+    """
+
+    def __init__(self, replay: Replay, scope: str = "", now: Callable[[], float] | None = None) -> None:
         self.scope = scope
+        self.lock = Lock()
         self.undecided: dict[str, _Series] = {}
-        self._store, self._memory = store, memory
+        self._replay, self._now = replay, now
         self._series: dict[str, _Series] = {}
         self._counts: dict[str, int] = {}
-        self._lock = Lock()
 
     def request(
         self, prefix: str, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
@@ -80,43 +97,15 @@ class Spawns:
         Raises:
             Unfit: It turns out that an earlier call has got this one's task.
         """
-        with self._lock:
-            return self._request(self.scope + prefix, new, was, prepare)
-
-    def is_due(self) -> bool:
-        """Whether calls are certainly new, and wait for `decide`."""
-        return any(not series.unclaimed for series in list(self.undecided.values()))
-
-    def decide(self, *, everything: bool, spawns: bool = True) -> None:
-        """Spawn the tasks of new calls. With `everything`, first match the calls whose arguments have changed.
-
-        Raises:
-            Unfit: It is unclear whether a call is new.
-        """
-        with self._lock:
-            self._decide(everything=everything, spawns=spawns)
-
-    def keyed(self, new: NewTask) -> NewTask:
-        """Give a key to a task that cannot be spawned as a step. The same call with the same params gets it again in the next run."""
-        if new.idempotency_key is None:
-            new = new._replace(idempotency_key=self.next_key(new.task_name, plain(new.params)))
-        return new._replace(kept_for=self._store.task_id)
-
-    def next_key(self, *parts: str) -> str:
-        """A key for the next call that these texts describe."""
-        call = self._store.key_of(self.scope, *parts)
-        with self._lock:
-            self._counts[call] = self._counts.get(call, 0) + 1
-            return f"{call}-{self._counts[call]}"
-
-    def _request(
-        self, prefix: str, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
-    ) -> Spawn:
-        key, former = new.idempotency_key, was and prefix + was
+        prefix = self.scope + prefix
+        key, former, is_other = new.idempotency_key, was and prefix + was, False
         series = self._series_of(prefix + new.task_name, former)
         if key is None:
             spawn = Spawn(new, former)
+            if series.unclaimed and new.debounce_key is not None and self._now is not None:
+                self._leave_earlier_attempts(series)
             self._claim_equal(series, spawn)
+            is_other = not spawn.task_id and self._is_other_work(series, new)
         else:
             spawn, unkeyed, series = Spawn(new), series, self._series_of(prefix + key)
             if series.calls:
@@ -128,15 +117,81 @@ class Spawns:
         if not spawn.task_id:
             if prepare is not None:
                 spawn.new = prepare(new)
-            series.undecided.append(len(series.calls))
             self.undecided[series.name] = series
+            if is_other:
+                series.others.append(spawn)
+                return spawn
+            series.undecided.append(len(series.calls))
         series.calls.append(spawn)
         return spawn
 
+    def is_due(self) -> bool:
+        """Whether calls are certainly new, and wait for `decide`. It needs no lock."""
+        return any(series.others or not series.unclaimed for series in list(self.undecided.values()))
+
+    def decide(self, *, everything: bool, spawns: bool = True) -> Plan:
+        """Find the calls that are new. With `everything`, first match those whose arguments have changed.
+
+        Raises:
+            Unfit: It is unclear whether a call is new.
+        """
+        plan = Plan({}, {})
+        for series in list(self.undecided.values()):
+            new, series.others = series.others, []
+            if everything or not series.unclaimed or not series.undecided:
+                del self.undecided[series.name]
+                undecided, series.undecided = series.undecided, []
+                if undecided and series.unclaimed:
+                    undecided = self._match_changed(series, undecided, plan)
+                if undecided and series.unclaimed and spawns:
+                    raise series.ambiguous()
+                new += [series.calls[number] for number in undecided]
+            for spawn in new if spawns else ():
+                plan.new[self._ask(series.step(series.size))] = spawn
+                if series.size:
+                    spawn.was = None  # Older code finds the series by its first step.
+                series.size += 1
+        return plan
+
+    @staticmethod
+    def note_spawned(plan: Plan, outcomes: Mapping[str, Stored]) -> None:
+        """Give new calls their tasks."""
+        for step, outcome in outcomes.items():
+            plan.new[step].step, plan.new[step].task_id = step, child_in(step, outcome)
+
+    def always_counts(self, new: NewTask) -> bool:
+        """Whether a call spawns its task even if an earlier attempt has made the same call."""
+        return new.debounce_key is not None and self._is_new_attempt()
+
+    def count(self, call: str) -> int:
+        """Count a call that cannot be recorded as a step, and return its number among the equal ones."""
+        self._counts[call] = self._counts.get(call, 0) + 1
+        return self._counts[call]
+
+    def _is_new_attempt(self) -> bool:
+        return self._now is not None and (bool(self.scope) or not self._replay.is_repeating_attempt())
+
+    def _leave_earlier_attempts(self, series: _Series) -> None:
+        """Let no call of a debounced task get the task of an earlier call, except in a replay after a wait."""
+        own = () if self._is_new_attempt() else self._replay.history.of_this_attempt
+        series.unclaimed = {position for position in series.unclaimed if series.step(position) in own}
+        for params, positions in series.by_params.items():
+            series.by_params[params] = deque(each for each in positions if each in series.unclaimed)
+
+    def _is_other_work(self, series: _Series, new: NewTask) -> bool:
+        if not series.unclaimed or self._now is None or not self._is_new_attempt():
+            return False
+        now = self._now()
+        if series.shared is None:
+            series.shared = Counter(
+                trait for position in series.unclaimed for trait in traits(series.earlier[position], now)
+            )
+        return not any(series.shared[trait] > 0 for trait in traits(new.params, now))
+
     def _series_of(self, name: str, was: str | None = None) -> _Series:
         if name not in self._series:
-            history = self._memory.history
-            series = self._series[name] = _Series(self._memory.stored_name(name, was))
+            history = self._replay.history
+            series = self._series[name] = _Series(self._replay.stored_name(name, was))
             while (step := series.step(series.size)) in self._outcomes():
                 series.earlier.append(params := history.child_params.get(step, "null"))
                 series.by_params.setdefault(canonical(params), deque()).append(series.size)
@@ -145,7 +200,7 @@ class Spawns:
         return self._series[name]
 
     def _outcomes(self) -> dict[str, Stored]:
-        history = self._memory.history
+        history = self._replay.history
         return history.step_spawns if self.scope else history.outcomes
 
     def _claim_equal(self, series: _Series, spawn: Spawn) -> None:
@@ -157,65 +212,36 @@ class Spawns:
         if position not in series.unclaimed:
             raise series.ambiguous()
         series.unclaimed.remove(position)
+        if series.shared is not None and self._now is not None:
+            series.shared.subtract(traits(series.earlier[position], self._now()))
         step = self._ask(series.step(position))
         spawn.step, spawn.task_id = step, child_in(step, self._outcomes()[step])
 
     def _ask(self, step: str) -> str:
         if not self.scope:
-            if step in self._memory.asked:
+            if self._replay.has_asked(step):
                 raise InvalidValue(
-                    f"task {step!r} has the name of another step of task {self._store.task_id}. Rename that step, or spawn it with "
+                    f"task {step!r} has the name of another step of task {self._replay.task_id}. Rename that step, or spawn it with "
                     "another key: task.options(key=...).spawn(...)."
                 )
-            self._memory.asked.add(step)
+            self._replay.begin(step)
         return step
 
-    def _decide(self, *, everything: bool, spawns: bool) -> None:
-        new: dict[str, Spawn] = {}
-        for series in list(self.undecided.values()):
-            if series.unclaimed and not everything:
-                continue
-            del self.undecided[series.name]
-            undecided, series.undecided = series.undecided, []
-            for number in self._match_changed(series, undecided) if series.unclaimed else undecided:
-                if not spawns:
-                    break
-                if series.unclaimed:
-                    raise series.ambiguous()
-                spawn = new[self._ask(series.step(series.size))] = series.calls[number]
-                if series.size:
-                    spawn.was = None  # Older code finds the series by its first step.
-                series.size += 1
-        if new:
-            self._spawn(new)
-
-    def _match_changed(self, series: _Series, undecided: list[int]) -> list[int]:
+    def _match_changed(self, series: _Series, undecided: list[int], plan: Plan) -> list[int]:
         """Give calls the tasks that they are recognised by. Returns the others."""
-        if len(series.earlier) == len(series.calls) == 1 and not self.scope:
+        positions = list(range(len(series.earlier)))
+        if self._now is not None and not self._is_new_attempt():
+            # The tasks that only earlier attempts have wanted are not among those that this replay asks for.
+            own = self._replay.history.of_this_attempt
+            wanted = [each for each in positions if each not in series.unclaimed or series.step(each) in own]
+            positions = wanted if len(wanted) >= len(series.calls) else positions
+        if len(positions) == len(series.calls) == 1 and not self.scope:
             pairs = {0: 0}
         else:
-            pairs = by_fields(series.earlier, [call.new.params for call in series.calls]) or {}
+            earlier = [series.earlier[each] for each in positions]
+            pairs = by_fields(earlier, [call.new.params for call in series.calls]) or {}
         for number in undecided:
             if number in pairs:
-                self._claim(series, pairs[number], series.calls[number])
-        if pairs:
-            logger.warning(
-                "task %s calls %r with other arguments than before, and gets what it spawned then. New tasks need keys",
-                self._store.task_id,
-                series.name,
-            )
+                self._claim(series, positions[pairs[number]], series.calls[number])
+                plan.reused[series.calls[number].step] = series.calls[number]
         return [number for number in undecided if number not in pairs]
-
-    def _spawn(self, new: dict[str, Spawn]) -> None:
-        memory, steps = self._memory, list(new)
-        for start in range(0, len(steps), BATCH):
-            batch = {step: (new[step].new, new[step].was) for step in steps[start : start + BATCH]}
-            for step, outcome in self._store.spawn_children(batch, in_step=bool(self.scope)).items():
-                new[step].step, new[step].task_id = step, child_in(step, outcome)
-                if self.scope:  # The step's next attempt may be in this run.
-                    memory.history.step_spawns[step], memory.history.child_params[step] = (
-                        outcome,
-                        new[step].new.params,
-                    )
-                else:
-                    memory.finished[step] = outcome.kind

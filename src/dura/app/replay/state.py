@@ -1,15 +1,27 @@
-"""What a run knows of its task's steps: the history, and what the function has called, finished and registered since it began."""
+"""The state of one run of a task's function, and the rules that decide what each of its calls does.
+
+The function starts from the top after each wait and each failure. Steps that have an outcome return it, so that the function gets back to
+where it was. When the run has ended, `Stop` ends the function; `except Exception` does not catch it.
+
+    working ──▶ ended            collecting_undos ──▶ undoing ──▶ ended
+
+A task that is being undone must have no new effects. If a deploy has inserted a step before an undo step that the task owes, that step is
+skipped, and a placeholder stands for its result. If the function needs the real result, it stops there.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, KeysView
+from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
 
-from dura.app.steps import Undo
+from dura.app.replay.placeholders import Placeholder
+from dura.app.steps import Undo, called_twice
+from dura.errors import Unfit
+from dura.records.outcomes import Attempts, Ending, History, Owed, Stored
 from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
-from dura.store.operations.history import History, Owed
 
 _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 """Outcomes that say nothing about how far the function has come."""
@@ -17,20 +29,130 @@ _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 _MOST_OPEN: Final = 20
 """Unfinished calls whose names are stored with the undo steps."""
 
+_MOST_SKIPPED: Final = 100
+"""Calls that are skipped without reaching one that has an outcome. The function may be in an endless loop."""
 
-class Memory:
-    """The steps of one run, by their names."""
 
-    __slots__ = ("asked", "finished", "history", "undos")
+class Stop(BaseException):
+    """Ends the function of a task whose run has ended. Do not catch it."""
 
-    def __init__(self, history: History) -> None:
-        self.history = history
-        self.asked: set[str] = set()
+
+class Phase(Enum):
+    """What a run may do."""
+
+    WORKING = auto()
+    COLLECTING_UNDOS = auto()
+    """The function only repeats what it has done, to register its undo steps."""
+    UNDOING = auto()
+    """Only the undo steps run."""
+    ENDED = auto()
+
+
+class Decision(Enum):
+    """What becomes of a call that has no outcome."""
+
+    RUN = auto()
+    SKIP = auto()
+
+
+WORKING, COLLECTING_UNDOS, UNDOING, ENDED = Phase
+RUN, SKIP = Decision
+
+SKIPPED: Final = Stored(None, kind="skipped")
+"""The outcome of a skipped call. It is never stored."""
+
+
+class Skipping:
+    """The calls that a run has skipped while it collected its undo steps."""
+
+    def __init__(self) -> None:
+        self.needs: str | None = None
+        """A skipped call without whose result the function could not go on."""
+        self.is_unsure = False
+        """Whether an undo step was left out that may be owed."""
+        self.inserted: list[str] = []
+        """The skipped calls that come before the place where the task had stopped."""
+        self.in_a_row: list[str] = []
+        """Those since the last call that had an outcome."""
+        self.is_past_the_end = False
+
+
+class Replay:
+    """What a run knows of its task's steps: the history, and what the function has called, finished and registered since it began.
+
+    Args:
+        task_id: The task, for messages.
+        history: What earlier runs have recorded.
+        ending: How the task ends, if this run undoes its steps.
+    """
+
+    __slots__ = (
+        "_asked", "_counts", "_exits", "_finished", "_key_names", "_undos", "_withdrawn", "ending", "history", "phase", "skipping",
+        "task_id",
+    )  # fmt: skip
+
+    def __init__(self, task_id: str, history: History, ending: Ending | None = None) -> None:
+        self.task_id, self.history, self.ending = task_id, history, ending
+        self.phase = WORKING if ending is None else COLLECTING_UNDOS
+        self.skipping = None if ending is None else Skipping()
+        self._asked: set[str] = set()
         """The steps that the function has called."""
-        self.finished: dict[str, str | None] = {}
-        """The kinds of the outcomes that this run has stored, in order."""
-        self.undos: dict[str, Undo] = {}
+        self._finished: dict[str, str | None] = {}
+        """The kinds of the outcomes that this run has stored, in order. Their values can be large."""
+        self._withdrawn: set[str] = set()
+        """Steps whose earlier outcomes are not given to the function any more."""
+        self._undos: dict[str, Undo] = {}
         """In the order of their registration."""
+        self._exits: set[str] = set()
+        """The steps of `on_exit`. Each is an undo step until its block has been left."""
+        self._counts: dict[str, int] = {}
+        """How often a name was used that may be used again."""
+        self._key_names: dict[str, str] = {}
+        """The names from which the keys of steps were made."""
+
+    # --- the phase ----------------------------------------------------------------------------------------------------
+
+    def end(self) -> None:
+        """Let nothing more be done in this run."""
+        self.phase = ENDED
+
+    def collect_again(self) -> None:
+        """Prepare a second call of a function that is replayed for its undo steps."""
+        for calls in (self._asked, self._undos, self._exits, self._counts, self._withdrawn):
+            calls.clear()
+        self.skipping = Skipping()
+
+    def begin_undoing(self) -> list[Undo]:
+        """End the collecting. Returns the undo steps, the latest first."""
+        if self.phase is ENDED:
+            raise Stop
+        self.phase = UNDOING
+        self._asked.difference_update(self._undos)
+        self._withdrawn.clear()
+        return list(reversed(self._undos.values()))
+
+    # --- names --------------------------------------------------------------------------------------------------------
+
+    def allows(self, name: str) -> bool:
+        """Whether the function may make a call. While undoing, others come from threads that the function has left behind."""
+        return self.phase is not ENDED and (self.phase is not UNDOING or name in self._undos)
+
+    def begin(self, name: str, what: str = "step", was: str | None = None, *, again: bool = False) -> str:
+        """Note a call; `again` allows repeated calls. Returns the name that its outcome has.
+
+        Raises:
+            InvalidValue: The name was used before.
+        """
+        if name in self._asked and not again:
+            raise called_twice(what, name, self.task_id)
+        self._asked.add(name)
+        if was is not None or self.history.later_names:
+            self._asked.add(name := self.stored_name(name, was))
+        return name
+
+    def has_asked(self, name: str) -> bool:
+        """Whether the function has called a step."""
+        return name in self._asked
 
     def stored_name(self, name: str, was: str | None = None) -> str:
         """The name under which earlier runs know a step. They may have had older code, or newer."""
@@ -40,47 +162,118 @@ class Memory:
         if was is not None and was in history.outcomes:
             return was
         later = history.later_names.get(was or name)
-        return name if later is None or later in self.asked else later
+        return name if later is None or later in self._asked else later
 
-    def is_empty(self) -> bool:
-        """Whether the function has made no call yet, in any run. A wait for the task's rate comes before the function."""
+    def first_name(self, name: str, was: str | None) -> str:
+        """The earliest name of a step that the code or the history knows.
+
+        Raises:
+            Unfit: The step's key was made before, without its former name.
+        """
+        first = self.history.former_names.get(was or name, was or name)
+        if self._key_names.setdefault(name, first) != first and was is not None:
+            raise Unfit(
+                f"step {name!r} was renamed, so its key needs the former name too: ctx.step_key(Step({name!r}, was={was!r}))."
+            )
+        return self._key_names[name]
+
+    def numbered(self, name: str) -> str:
+        """The step for the next call of a kind that may be repeated: `name`, `name #2`, `name #3`."""
+        count = self._counts[name] = self._counts.get(name, 0) + 1
+        return name if count == 1 else f"{name} #{count}"
+
+    def waiting_again(self, name: str) -> str:
+        """The step that waits for another task's end. After each timeout it has a new name."""
+        while name in self._counts:
+            name += " again"
+        return name
+
+    def note_timeout(self, name: str) -> None:
+        """Note that a step has waited in vain for another task's end."""
+        self._counts[name] = 1
+
+    # --- outcomes -----------------------------------------------------------------------------------------------------
+
+    def call(self, name: str) -> Stored | Decision:
+        """Decide about a call. Returns the outcome that an earlier run has stored for it, `RUN`, or `SKIP` (see `skip`)."""
+        found = self.history.outcomes.get(name)
+        if found is not None and found.kind != OutcomeKind.CANCELLED and name not in self._withdrawn:
+            return found
+        if self.phase is COLLECTING_UNDOS and self.ending is not None and name not in self.ending.may_run:
+            return SKIP
+        return RUN
+
+    def write(self, name: str) -> Stored | Decision:
+        """`call`, for a write between the steps such as `emit`. The function never stops at one.
+
+        A `finally` block writes nothing when its run is merely parked. It does when the task is undone, since it is left for good then.
+        """
+        if (found := self.history.writes.get(name)) is not None:
+            return found
+        skipping = self.skipping
+        follows_skipped = skipping is not None and bool(skipping.in_a_row or skipping.is_past_the_end)
+        return SKIP if follows_skipped or self.phase is ENDED or self.phase is UNDOING else RUN
+
+    def earlier(self, name: str) -> Stored | None:
+        """The outcome that an earlier run has stored, also for a call that it has cancelled."""
+        return None if name in self._withdrawn else self.history.outcomes.get(name)
+
+    def withdraw(self, name: str) -> None:
+        """Do not give the function a step's earlier outcome any more."""
+        if name in self.history.outcomes:
+            self._withdrawn.add(name)
+
+    def record(self, step: str, outcome: Stored | None, params: str = "") -> None:
+        """Note an outcome after its commit, or with None its deletion. `params` (JSON): those of a task that a step has spawned."""
+        if outcome is None:
+            self._finished.pop(step, None)
+        elif outcome.kind == OutcomeKind.STEP_SPAWN:  # The step's next attempt may be in this run.
+            self.history.step_spawns[step], self.history.child_params[step] = outcome, params
+        elif outcome.kind != OutcomeKind.WRITE:
+            self._finished[step] = outcome.kind
+
+    @property
+    def finished(self) -> KeysView[str]:
+        """The steps whose outcomes this run has stored."""
+        return self._finished.keys()
+
+    def attempts(self, step: str) -> Attempts:
+        """The counts of a step, by its first name."""
+        return self.history.attempts.get(step) or Attempts()
+
+    def record_attempts(self, step: str, attempts: Attempts) -> None:
+        """Note a step's counts after their commit."""
+        self.history.attempts[step] = attempts
+
+    def has_begun(self) -> bool:
+        """Whether the function has made a call, in any run. A wait for the task's rate comes before the function."""
         history = self.history
-        has_waited = history.waits.keys() - {RATE_STEP}
-        return not (self.asked or history.outcomes or history.step_spawns or history.attempts or has_waited)
+        return bool(
+            self._asked or history.outcomes or history.step_spawns or history.attempts or self.waits()
+        )
+
+    def waits(self) -> set[str]:
+        """The calls that the function was waiting for when this run began."""
+        return self.history.waits.keys() - {RATE_STEP}
+
+    def is_repeating_attempt(self) -> bool:
+        """Whether this attempt has waited before, and the function has not got back to that place."""
+        history = self.history
+        ended = history.of_this_attempt & history.outcomes.keys()
+        waited = (step for step in ended if history.outcomes[step].kind != OutcomeKind.SPAWN)
+        return not (self._asked.issuperset(self.waits()) and self._asked.issuperset(waited))
 
     def unreached(self) -> list[str]:
         """The finished steps that the function has not called."""
-        return sorted(set(self._earlier()) - self.asked)
+        return sorted(set(self._earlier_calls()) - self._asked)
 
-    def unregistered(self) -> list[str]:
-        """The undo steps that earlier runs have registered and this one has not."""
-        return [step for step in (self.history.owed or Owed()).steps if step not in self.undos]
+    def unreached_waits(self) -> dict[str, bool]:
+        """Whether the function has left a wait behind, for those where that has changed in this run."""
+        return {step: not was for step, was in self.history.waits.items() if was == (step in self._asked)}
 
-    def knows_owed(self) -> bool:
-        """Whether the history names all undo steps. After a crash it may not."""
-        owed = self.history.owed
-        return owed is not None and owed.after == self._last()
-
-    def knows_owed_ahead(self) -> bool:
-        """Whether the history names all undo steps, and has them from a run that got further than this one."""
-        owed = self.history.owed or Owed()
-        return self.knows_owed() and (bool(owed.open) or self._last() not in self.asked)
-
-    def missed(self) -> str | None:
-        """The step that finished last, if the function has not reached it and may have registered undo steps on its way there."""
-        last = self._last()
-        return None if last in self.asked or last in self.history.unreached or self.knows_owed() else last
-
-    def is_behind(self) -> bool:
-        """Whether an earlier run may have registered undo steps that this one has not come to."""
-        if self.unregistered() or self.missed() is not None:
-            return True
-        waits = self.history.waits.keys() - {RATE_STEP}
-        return bool(waits) and not self.knows_owed() and self.asked.isdisjoint(waits)
-
-    def has_reached_all(self) -> bool:
-        """Whether the function has called the last finished step, and registered all that it owes."""
-        return self._last() in self.asked and not self.unregistered()
+    def pass_rate(self) -> None:
+        """Note that the run has come to the wait for its task's rate, if it had one."""
+        self.history.waits.pop(RATE_STEP, None)
 
     def has_gone_past(self, name: str) -> bool:
         """Whether an earlier run has stored this answer, and then an outcome of another kind."""
@@ -89,7 +282,7 @@ class Memory:
 
     def has_used(self, name: str) -> bool:
         """Whether an earlier run has stored this message, and then another outcome, or has stopped at a later call."""
-        owed = self.history.owed or Owed()
+        owed = self._owed_before()
         return name in self.history.outcomes and (
             self._last() != name or (owed.after == name and bool(owed.open))
         )
@@ -97,25 +290,131 @@ class Memory:
     def was_open(self, name: str) -> bool:
         """Whether an earlier run has made this call and not finished it."""
         history = self.history
-        return name in history.waits or name in history.attempts or name in (history.owed or Owed()).open
+        return name in history.waits or name in history.attempts or name in self._owed_before().open
+
+    # --- undo steps ---------------------------------------------------------------------------------------------------
+
+    def register(self, undo: Undo, *, is_exit: bool = False) -> None:
+        """Register an undo step whose call has begun.
+
+        Raises:
+            Stop: The function must not go on (see `has_all_undos`).
+        """
+        if is_exit:
+            self._exits.add(undo.step)
+        if self.skipping is None or self._is_owed(undo, self.skipping):
+            self._undos[undo.step] = undo
+        if self.has_all_undos():
+            raise Stop
+
+    def release(self, name: str) -> None:
+        """Note that the step of an `on_exit` is called, so that it is no undo step any more."""
+        self._undos.pop(name, None)
+
+    def is_exit(self, name: str) -> bool:
+        """Whether a step belongs to an `on_exit`."""
+        return name in self._exits
+
+    def has_undos(self) -> bool:
+        """Whether the function has registered undo steps."""
+        return bool(self._undos)
+
+    def has_all_undos(self) -> bool:
+        """Whether the function has registered all that it had when it hung. If it went on, it would hang again."""
+        is_collecting = self.phase is COLLECTING_UNDOS
+        return is_collecting and self._owed_before().hung and self.knows_owed() and not self.unregistered()
+
+    def owes_nothing(self) -> bool:
+        """Whether it is certain that the task has nothing to undo."""
+        return not (self._undos or self.unregistered() or self.missed())
+
+    def unregistered(self) -> list[str]:
+        """The undo steps that earlier runs have registered and this one has not."""
+        return [
+            step for step in self._owed_before().steps if step not in self._undos and step not in self._exits
+        ]
+
+    def knows_owed(self) -> bool:
+        """Whether the history names all undo steps. After a crash it may not."""
+        owed = self.history.owed
+        return owed is not None and owed.after == self._last()
+
+    def knows_owed_ahead(self) -> bool:
+        """Whether the history names all undo steps, and has them from a run that got further than this one."""
+        return self.knows_owed() and (bool(self._owed_before().open) or self._last() not in self._asked)
+
+    def missed(self) -> str | None:
+        """The step that finished last, if the function has not reached it and may have registered undo steps on its way there."""
+        last = self._last()
+        return None if last in self._asked or last in self.history.unreached or self.knows_owed() else last
+
+    def is_behind(self) -> bool:
+        """Whether an earlier run may have registered undo steps that this one has not come to."""
+        if self.unregistered() or self.missed() is not None:
+            return True
+        waits = self.waits()
+        return bool(waits) and not self.knows_owed() and self._asked.isdisjoint(waits)
+
+    def has_reached_all(self) -> bool:
+        """Whether a function that collects its undo steps has called the last finished step, and registered all that it owes."""
+        return self.phase is COLLECTING_UNDOS and self._last() in self._asked and not self.unregistered()
 
     def owed(self, *, hung: bool = False) -> Owed:
         """The undo steps of this run and of all before it."""
-        latest = (step for step, kind in reversed(self.finished.copy().items()) if kind not in _NO_CALLS)
-        unfinished = self.asked.difference(self.history.outcomes, self.finished, self.undos)
+        finished = reversed(self._finished.copy().items())
+        latest = (step for step, kind in finished if kind not in _NO_CALLS and step not in self._exits)
+        unfinished = self._asked.difference(self.history.outcomes, self._finished, self._undos)
         return Owed(
-            steps=[*self.undos, *self.unregistered()],
+            steps=[*self._undos, *self.unregistered()],
             after=None if self.missed() else next(latest, None) or self._last(),
             open=sorted(unfinished)[:_MOST_OPEN],
             hung=hung,
         )
 
-    def _last(self) -> str | None:
-        return next(self._earlier(), None)
+    # --- skipping -----------------------------------------------------------------------------------------------------
 
-    def _earlier(self) -> Iterator[str]:
+    def skip(self, name: str) -> bool:
+        """Skip a call that may not be made, if there may be undo steps behind it. If not, the function has to stop there."""
+        if (skipping := self.skipping) is None:
+            return False
+        is_past_the_end = skipping.is_past_the_end or self.was_open(name)
+        if not self.is_behind() or (is_past_the_end and not self.unreached()):
+            return False
+        skipping.is_past_the_end = is_past_the_end
+        skipping.in_a_row.append(name)
+        if not is_past_the_end:
+            skipping.inserted.append(name)
+        return len(skipping.in_a_row) <= _MOST_SKIPPED
+
+    def note_delivery(self) -> None:
+        """Note that a call has returned what an earlier run has stored."""
+        if self.skipping is not None:
+            self.skipping.in_a_row.clear()
+
+    def note_need(self, name: str) -> None:
+        """Note that the code has used the result of a skipped call."""
+        if self.skipping is not None:
+            self.skipping.needs = self.skipping.needs or name
+
+    def _is_owed(self, undo: Undo, skipping: Skipping) -> bool:
+        """Whether an undo step counts. One that follows a skipped call may belong to that."""
+        if undo.step in self._owed_before().steps:
+            return True
+        uses_skipped = any(type(each) is Placeholder for each in (*undo.args, *undo.kwargs.values()))
+        if skipping.in_a_row and not (uses_skipped or skipping.is_past_the_end or self.knows_owed()):
+            skipping.is_unsure = True
+            self.note_need(skipping.in_a_row[-1])
+        return not (skipping.in_a_row or uses_skipped)
+
+    def _owed_before(self) -> Owed:
+        return self.history.owed or Owed()
+
+    def _last(self) -> str | None:
+        return next(self._earlier_calls(), None)
+
+    def _earlier_calls(self) -> Iterator[str]:
         """The calls that earlier runs have finished, the latest first, without undo steps."""
-        undo_steps = {*self.undos, *(self.history.owed or Owed()).steps}
+        undo_steps = {*self._undos, *self._exits, *self._owed_before().steps}
         for step, outcome in reversed(self.history.outcomes.items()):
             if outcome.kind not in _NO_CALLS and step not in undo_steps:
                 yield step

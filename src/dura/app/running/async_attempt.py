@@ -1,4 +1,4 @@
-"""One call of a step's function in an async task: in an asyncio task of its own, or on a thread."""
+"""One call of a step's function in an async task: in the asyncio task that awaits it, or on a thread."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from functools import partial
 from inspect import iscoroutine, iscoroutinefunction
 from typing import Any, TypeVar
 
-from dura.app.retrying import Retry, cancelled_step_failed, step_failed
-from dura.app.running.attempt import Attempt, current_attempt
-from dura.app.running.run import Stop, TaskRun
+from dura.app.replay.state import Stop
+from dura.app.running.attempt import Attempt
+from dura.app.running.retrying import Retry, cancelled_step_failed, step_failed
+from dura.app.running.run import TaskRun, current_attempt
 from dura.app.steps import StepCall
-from dura.store.lifecycle.outcomes import Stored
+from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait
 from dura.workers import django_connections
 from dura.workers.async_runs import Call
+from dura.workers.hosting import cancel_step
 
 R = TypeVar("R")
 
@@ -27,18 +29,19 @@ R = TypeVar("R")
 class AsyncAttempt(Attempt):
     """An attempt that can be interrupted while it awaits something."""
 
-    __slots__ = ("_awaiting", "_interrupted", "_store")
+    __slots__ = ("_awaiting", "_has_cancelled", "_interrupted", "_store")
 
     def __init__(self, run: TaskRun, step: StepCall, call: Call) -> None:
         super().__init__(run, step)
         self._store = call
-        self._interrupted = False
+        self._interrupted = self._has_cancelled = False
         self._awaiting: asyncio.Task[Any] | None = None
 
     def interrupt(self) -> None:
         """Cancel async code, once. A thread goes on, and its result is kept."""
         if self._awaiting is not None and not self._interrupted:
-            self._awaiting.cancel()
+            self._has_cancelled = True
+            cancel_step(self._awaiting)
         self._interrupted = True
 
     async def execute(self) -> Stored | Retry | Wait | None:
@@ -49,7 +52,10 @@ class AsyncAttempt(Attempt):
             return None
         try:
             outcome = await self._call_function()
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - a cancellation that nobody has asked for is a failure too
+        except (Stop, GeneratorExit):
+            raise
+        except BaseException as raised:  # noqa: BLE001 - a cancellation that nobody has asked for is a failure too
+            error = raised.error if isinstance(raised, Carried) else raised
             if self._interrupted:
                 if isinstance(error, Exception):
                     await self._store(cancelled_step_failed, self.run, self.step, error)
@@ -102,22 +108,32 @@ class AsyncAttempt(Attempt):
             self.thread = threading.get_ident()
             self._awaiting = self.async_task = asyncio.current_task()
             async with limit:
-                return (outcome := self.outcome_of(await without_exit(lambda: result)))
+                return (outcome := self.outcome_of(await result))
         except TimeoutError:
             if seconds is not None and limit.expired():
                 raise self.too_slow(seconds) from None
             raise
         finally:
+            if self._has_cancelled and self._awaiting is not None:
+                self._awaiting.uncancel()  # The function's own timeouts count the cancellations of their task.
             self._awaiting = self.async_task = None
             self.note_return(outcome)
 
 
+class Carried(Exception):  # noqa: N818 - it never reaches the application
+    """Holds an exception that a future does not take, or that would end the event loop with all of its tasks."""
+
+    def __init__(self, error: BaseException) -> None:
+        super().__init__(repr(error))
+        self.error = error
+
+
 async def without_exit(function: Callable[[], Awaitable[R]]) -> R:
-    """Await a function. SystemExit, which would end the event loop with all of its tasks, becomes an ordinary exception."""
+    """Await a function in an asyncio task. SystemExit and KeyboardInterrupt are `Carried`."""
     try:
         return await function()
     except (SystemExit, KeyboardInterrupt) as error:
-        raise RuntimeError(f"it raised {error!r}") from error
+        raise Carried(error) from error
 
 
 def _is_async(fn: Callable[..., Any]) -> bool:
@@ -141,8 +157,7 @@ def _on_thread(function: Callable[[], Any], context: Context) -> asyncio.Future[
             outcome = future.set_result, context.run(function)
         except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
             if isinstance(error, StopIteration) or not isinstance(error, Exception | Stop):
-                # The event loop does not take it, or would end.
-                error = RuntimeError(f"it raised {error!r}")
+                error = Carried(error)
             outcome = future.set_exception, error
         django_connections.close()
         with suppress(RuntimeError):  # The loop is closed.

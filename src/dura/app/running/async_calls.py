@@ -7,6 +7,7 @@ run does nothing until the function cancels it again. It is only made anew if th
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -15,19 +16,21 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar
 
-from dura.app.replay.order import Replay
+from dura.app.replay.order import Order
 from dura.app.replay.spawns import Spawn
+from dura.app.replay.state import RUN, SKIPPED, Stop
 from dura.app.running.async_timers import Activity
 from dura.app.running.async_work import OpenCall, Work
 from dura.app.running.attempt import attempt_in
-from dura.app.running.run import Stop, TaskRun
-from dura.app.skipping import SKIPPED
+from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall
 from dura.log import logger_of
+from dura.records.outcomes import CANCELLED, Stored
 from dura.states import OutcomeKind
-from dura.store.lifecycle.outcomes import CANCELLED, Stored
 from dura.store.operations.events import Wait
 from dura.workers.async_runs import Call
+from dura.workers.event_loop import observer
+from dura.workers.hosting import Guest, Host
 
 R = TypeVar("R")
 
@@ -46,12 +49,15 @@ _PAUSE: Final = 0.01
 
 
 class Calls:
-    """The open calls of one function. `changed` is called when the run has something to do."""
+    """The open calls of one function. `changed` is called when the run has something to do, and `expire` at its deadline."""
 
-    def __init__(self, run: TaskRun, call: Call, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, run: TaskRun, call: Call, changed: Callable[[], None], expire: Callable[[], None]
+    ) -> None:
+        self.expire = expire
         self.open: dict[str, OpenCall] = {}
         self.activity = Activity(changed, self._cancel_timer)
-        self.work = Work(run, call, self.activity, self._stored, changed)
+        self.work = Work(run, call, self.activity, self._stored, changed, self._cancel_from_outside)
         self.restart: Callable[[], None] | None = None
         self.step_timeouts: set[str] = set()
         """The timers that have interrupted a step, or code between steps, since the function's last call."""
@@ -60,7 +66,7 @@ class Calls:
         self.is_stuck = False
         """Whether a branch has made a call that never returns."""
         self._run, self._call, self._changed = run, call, changed
-        self._replay = Replay(run.memory.history)
+        self._order = Order(run.replay)
         self._spawning: list[tuple[Callable[[], Any] | None, asyncio.Future[Any]]] = []
         self._cancelled_before: dict[str, OpenCall] = {}
         self._closed = asyncio.Event()
@@ -80,9 +86,14 @@ class Calls:
     async def step(self, step: StepCall) -> tuple[Stored, BaseException | None]:
         """A step's outcome, and the exception of its last attempt if that was in this run."""
         self.refuse_in_step(step.name, "step")
-        name = self._run.begin(step.name, "step", step.was, step)
+        run = self._run
+        if run.exits is not None and not step.is_exit:
+            await self.finish_blocks()
+        name = run.begin(step.name, "step", step.was, step, again=step.is_exit)
         if (outcome := self._at_once(name, step.first_name)) is not None:
             return outcome, None
+        if sys.exception() is not None and not step.is_exit and run.replay.call(name) is RUN:
+            run.note_unwinding(name)
         call = OpenCall(name, step if name == step.name else replace(step, name=name), copy_context())
         return await self._outcome(call), call.error
 
@@ -91,6 +102,8 @@ class Calls:
         name = wanted.step
         try:
             self.refuse_in_step(name, what)
+            if self._run.exits is not None:
+                await self.finish_blocks()
             self._run.begin(name, what, arguments=wanted.question, again=again)
         except Stop:
             await self.never()
@@ -102,13 +115,25 @@ class Calls:
         """Spawn a task."""
         try:
             self.refuse_in_step(name, "task")
+            if self._run.exits is not None:
+                await self.finish_blocks()
             spawn = request()
         except Stop:
             await self.never()
-        if self._run.replaying and not spawn.task_id and self._run.spawns.is_due():
+        if self._run.collects_undos and not spawn.task_id and self._run.spawns.is_due():
             await self.skipped(name)
         await self.first(None)
         return spawn
+
+    async def finish_blocks(self) -> None:
+        """Run the steps of `on_exit` that were put off and are due now."""
+        for block in () if self._run.exits is None else self._run.exits.due(self.is_own):
+            await block.call()
+
+    def is_own(self, task: asyncio.Task[Any]) -> bool:
+        """Whether the calling code goes on from where this asyncio task has left a block."""
+        caller = asyncio.current_task()
+        return task is caller or (task.done() and caller is self._run.claim.async_task)
 
     async def skipped(self, name: str) -> None:
         """Wait until a call is skipped that may not be made."""
@@ -128,7 +153,7 @@ class Calls:
 
     def passed(self, name: str) -> None:
         """Note that the function has registered an undo step, which may have an outcome."""
-        self._replay.drop(name)
+        self._order.drop(name)
 
     async def never(self) -> NoReturn:
         """Wait until the function is cancelled."""
@@ -147,45 +172,65 @@ class Calls:
 
     def _at_once(self, name: str, anchor: str) -> Stored | None:
         """The outcome that `deliver` would give to this call if it waited. This spares a replay two turns of the loop for each step."""
-        replay, activity = self._replay, self.activity
+        order, activity = self._order, self.activity
         activity.called(anchor)
         self.step_timeouts.clear()
-        outcome = replay.outcomes.get(name)
+        outcome = order.outcome(name)
         if outcome is None or outcome.kind == OutcomeKind.CANCELLED or self._spawning or name in self.open:
             return None
-        if not activity.is_alone() or not replay.is_next(name) or replay.is_after_wanted(name):
+        if not activity.is_alone() or not order.is_next(name) or order.is_after_wanted(name):
             return None
         return self._take(name)
 
     async def _outcome(self, call: OpenCall) -> Stored:
         if call.name not in self.open:
             self._open(call)
-        waiter: asyncio.Future[Stored] = self.activity.loop.create_future()
+        waiter: asyncio.Future[Any] = self.activity.loop.create_future()
         call.waiters.append(waiter)
+        if call.step is not None and isinstance(task := asyncio.current_task(), Host):
+            call.host = task
         try:
-            return await waiter
+            while isinstance(found := await waiter, Guest):
+                waiter = call.waiters[0]  # `Work` has put it in place of the first one.
+                try:
+                    await found
+                finally:
+                    found.leave()
+                if call.cancelled:
+                    await asyncio.sleep(0)  # The cancellation that was put off arrives here.
+            return found  # type: ignore[no-any-return]
         except asyncio.CancelledError:
             call.waiters.remove(waiter)
+            call.host = None
             if self.open.get(call.name) is call and not call.waiters:
-                self._cancel(call)
+                if not call.cancelled:
+                    self._cancel(call)
                 while self.open.get(call.name) is call:
                     call.waiters[:] = [self.activity.loop.create_future()]
                     with suppress(asyncio.CancelledError):
                         outcome = await call.waiters[0]
                         if outcome.kind is None and not call.timed_out and self._run.returns_cancelled():
-                            return outcome
+                            return outcome  # type: ignore[no-any-return]
             raise
 
+    def _cancel_from_outside(self, call: OpenCall) -> bool:
+        """Note that the function has cancelled the asyncio task in which a step executes. See `Guest`."""
+        if self.activity.closed:
+            return observer.get() is not None  # Only the end of the loop interrupts an abandoned step again.
+        if not call.cancelled:
+            self._cancel(call)
+        return True
+
     def _open(self, call: OpenCall) -> None:
-        name, outcome = call.name, self._replay.outcomes.get(call.name)
+        name, outcome = call.name, self._order.outcome(call.name)
         self.open[name] = call
         if outcome is None:
-            if self._run.may_run(name) and (call.step or call.wait):
+            if self._run.replay.call(name) is RUN and (call.step or call.wait):
                 self.work.add(call)
         elif outcome.kind == OutcomeKind.CANCELLED:
             self._cancelled_before[name] = call
         else:
-            self._replay.want(name)
+            self._order.want(name)
         self._changed()
 
     def _cancel(self, call: OpenCall) -> None:
@@ -194,20 +239,20 @@ class Calls:
         was_cancelled = self._cancelled_before.pop(name, None)
         if call.step is None:
             del self.open[name]
-            if (outcome := self._replay.outcomes.get(name)) and outcome.kind == OutcomeKind.MESSAGE:
-                del self._replay.outcomes[name]
+            if (outcome := self._order.outcome(name)) and outcome.kind == OutcomeKind.MESSAGE:
+                self._order.discard(name)
                 self.work.give_back(name)
-            self._replay.drop(name)
+            self._order.drop(name)
         else:
             if self._fired is not None:
                 self.step_timeouts.add(self._fired)
                 call.timed_out = True
             if was_cancelled:
-                self._replay.want(name)
+                self._order.want(name)
         self._changed()
 
     def _cancel_timer(self, name: str) -> None:
-        self._replay.drop(name)
+        self._order.drop(name)
         self.work.cancel_timer(name)
 
     # --- called by the run, while the function waits ------------------------------------------------------------------
@@ -232,22 +277,22 @@ class Calls:
 
     def deliver(self, *, is_patient: bool) -> float | None:
         """Give the function its next outcome. Returns how long to wait before the next call; None if it can reach no stored outcome."""
-        replay, activity = self._replay, self.activity
+        order, activity = self._order, self.activity
         if activity.ahead and not any(call.cancelled for call in self.open.values()):
             activity.ahead = 0.0  # The function has handled its timeout.
         if activity.unnamed and self.open:
             for name in activity.name_timers():
-                self._run.memory.asked.add(name)
-                if name in replay.outcomes:
-                    replay.want(name)
-        wanted = replay.first_wanted()
-        if not replay.is_next(wanted) and (pause := self._bridge_gap(is_patient=is_patient)) is not None:
+                self._run.replay.begin(name, again=True)
+                if order.outcome(name) is not None:
+                    order.want(name)
+        wanted = order.first_wanted()
+        if not order.is_next(wanted) and (pause := self._bridge_gap(is_patient=is_patient)) is not None:
             return pause
         if wanted is None:
             if activity.fire_unrecorded():
                 return 0.0
             if self.open:
-                replay.skip_rest()
+                order.skip_rest()
             return 0.0 if self._revive() else None
         outcome = self._take(wanted)
         if wanted in activity.named:
@@ -260,15 +305,14 @@ class Calls:
         return 0.0
 
     def skip(self) -> bool:
-        """Help a function on that is replayed for its undo steps. Returns False if it has come as far as it has to."""
+        """Get a function that collects its undo steps past a call. Returns False if it has come as far as it has to."""
         run = self._run
-        assert run.skipping is not None
         if self._release_cancelled():
             return True
         names = [name for name in self.open if name not in self._cancelled_before]
-        name = min(names, key=run.memory.was_open, default=None)
-        if name is None or not run.skipping.skips(name):
-            return (not self.open or run.memory.is_behind()) and self._fire_sleep()
+        name = min(names, key=run.replay.was_open, default=None)
+        if name is None or not run.replay.skip(name):
+            return (not self.open or run.replay.is_behind()) and self._fire_sleep()
         self._return(name, SKIPPED)
         return True
 
@@ -299,7 +343,7 @@ class Calls:
             return 0.0
         if not (is_patient and self._is_patient and activity.has_branches and (self.open or activity.named)):
             return None
-        expected, is_on_its_way = self._replay.expected(), activity.unnamed or self.awaits_request()
+        expected, is_on_its_way = self._order.expected(), activity.unnamed or self.awaits_request()
         if expected in self._cancelled_before and not is_on_its_way:
             return None
         if self._patient_until is None or is_on_its_way:
@@ -316,7 +360,7 @@ class Calls:
     def _release_cancelled(self) -> bool:
         """End a step that the function has cancelled before it began, and that has no outcome."""
         for name, call in self.open.items():
-            if call.cancelled and name not in self._replay.outcomes and name not in self.work.executing:
+            if call.cancelled and self._order.outcome(name) is None and name not in self.work.executing:
                 self.work.unstored.pop(name, None)
                 self._return(name, CANCELLED)
                 return True
@@ -324,7 +368,7 @@ class Calls:
 
     def _fire_sleep(self) -> bool:
         for name, timer in self.activity.named.items():
-            if timer.is_sleep and timer.has_rung and name not in self._replay.outcomes:
+            if timer.is_sleep and timer.has_rung and self._order.outcome(name) is None:
                 self.work.cancel_timer(name)
                 self.activity.fire(timer)
                 return True
@@ -332,15 +376,15 @@ class Calls:
 
     def _fire_renamed(self) -> bool:
         """Fire the timeout that has cancelled a call in an earlier run, and has another name since a deploy."""
-        replay = self._replay
+        order = self._order
         timers = [
             each
             for name, each in self.activity.named.items()
-            if not each.is_sleep and name not in replay.outcomes
+            if not each.is_sleep and order.outcome(name) is None
         ]
         for name in self._cancelled_before if timers else ():
-            if (recorded := replay.unreached_timer_before(name)) is not None:
-                replay.drop(recorded)
+            if (recorded := order.unreached_timer_before(name)) is not None:
+                order.drop(recorded)
                 self.work.cancel_timer(timers[-1].name)
                 self.activity.fire(timers[-1])
                 return True
@@ -352,25 +396,25 @@ class Calls:
             return False
         if self._fire_renamed():
             return True
-        is_busy, unreached = self.work.has_calls(), self._replay.first_unreached()
+        is_busy, unreached = self.work.has_calls(), self._order.first_unreached()
         for name, call in list(self._cancelled_before.items()):
-            if self._run.may_run(name) and not (is_busy and self._replay.is_after(name, unreached)):
-                del self._cancelled_before[name], self._replay.outcomes[name]
-                self._replay.drop(name)
+            if self._run.replay.call(name) is RUN and not (is_busy and self._order.is_after(name, unreached)):
+                del self._cancelled_before[name]
+                self._order.discard(name)
+                self._order.drop(name)
                 self.work.add(call)
         return False
 
     def _take(self, name: str) -> Stored:
         self.activity.resumed()
         self._fired, self._patient_until, self.moved_at = None, None, monotonic()
-        if self._run.skipping is not None:
-            self._run.skipping.reached_outcome()
-        return self._replay.take(name)
+        self._run.replay.note_delivery()
+        return self._order.take(name)
 
     def _return(self, name: str, outcome: Stored | Exception) -> None:
         if (call := self.open.pop(name, None)) is not None:
             if call.step is not None:
-                self._replay.outcomes.pop(name, None)  # It may be large, and only waits are asked for again.
+                self._order.discard(name)  # It may be large, and only waits are asked for again.
             for waiter in call.waiters:
                 _resolve(waiter, outcome)
 
@@ -381,9 +425,9 @@ class Calls:
         call = self.open.get(name)
         if outcome.kind == OutcomeKind.CANCELLED and (call is None or not call.cancelled):
             return  # A wait, which the function may ask for again.
-        self._replay.append(name, outcome)
+        self._order.append(name, outcome)
         if call is not None or name in self.activity.named:
-            self._replay.want(name)
+            self._order.want(name)
 
 
 def _resolve(future: asyncio.Future[Any], result: object) -> None:

@@ -3,7 +3,7 @@
 A call of the context only notes what the function wants. Whenever all of the function's code waits, the run does the first of these:
 
 1. It spawns tasks.
-2. It delivers one stored outcome: the earliest that the function waits for (`replay`). That may be a timer of asyncio (`activity`).
+2. It delivers one stored outcome: the earliest that the function waits for (`replay/order`). That may be a timer of asyncio (`async_timers`).
 3. It begins new steps, stores outcomes, or parks the task (`async_work`).
 
 So an outcome is committed before the function sees it, and the first run and a replay are the same code.
@@ -20,12 +20,14 @@ from contextvars import copy_context
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from dura.app.running.async_attempt import without_exit
+from dura.app.replay.state import Stop
+from dura.app.running.async_attempt import Carried, without_exit
 from dura.app.running.async_calls import Calls
-from dura.app.running.run import Stop, TaskRun
+from dura.app.running.run import TaskRun
 from dura.log import logger_of
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer
+from dura.workers.hosting import Host
 
 R = TypeVar("R")
 
@@ -54,11 +56,11 @@ class AsyncRun:
         self.run = run
         self.call = call
         """Calls a function that waits for the store, on another thread."""
-        self.calls = run.loop = Calls(run, call, self._wake)
+        self.calls = run.loop = Calls(run, call, self._wake, self.expire)
         self._work, self._activity = self.calls.work, self.calls.activity
         self._woken: asyncio.Future[None] = self._activity.loop.create_future()
         self._abandons_at = math.inf
-        self._may_begin = True
+        self._may_begin, self._has_abandoned = True, False
         self._began, self._replay_seconds = monotonic(), 0.0
 
     async def execute(self, function: Callable[[], Awaitable[R]]) -> R:
@@ -69,7 +71,7 @@ class AsyncRun:
         """
         variables = copy_context()
         variables.run(observer.set, self._activity)
-        main = asyncio.Task(without_exit(function), context=variables)
+        main: asyncio.Task[R] = Host(without_exit(function), context=variables)
         self.run.claim.async_task = main
         main.add_done_callback(lambda _: self._wake())
         try:
@@ -89,6 +91,8 @@ class AsyncRun:
             raise RuntimeError("the task's function cancelled itself")
         if isinstance(error := main.exception(), BaseExceptionGroup) and error.subgroup(Stop):
             raise Stop
+        if isinstance(error, Carried):
+            raise error.error
         return main.result()
 
     def expire(self) -> None:
@@ -97,7 +101,7 @@ class AsyncRun:
 
     def _expire(self) -> None:
         if not self._activity.closed:
-            self.run.expire(in_step=bool(self.calls.open))
+            self.run.fail_late(in_step=bool(self.calls.open))
             self._work.interrupt()
             self._abandons_at = monotonic() + _CLEAN_UP_SECONDS
             self._wake()
@@ -127,7 +131,7 @@ class AsyncRun:
         if run.spawns.undecided and calls.open:
             await self.call(run.decide, run.spawns)
             return 0.0
-        if run.replaying and not work.has_calls():
+        if run.collects_undos and not work.has_calls():
             return self._find_undos(main)
         if main.done() and (main.cancelled() or main.exception() is not None):
             self._may_begin = False
@@ -150,7 +154,7 @@ class AsyncRun:
             if calls.restart is not None and not work.new and not work.retrying:
                 await self.call(calls.restart)
             if work.has_calls() and (run.is_draining() or not calls.awaits_request()):
-                grown = _SECONDS_PER_OUTCOME * len(run.memory.finished)
+                grown = _SECONDS_PER_OUTCOME * len(run.replay.finished)
                 grown += _SECONDS_PER_WAIT * len(work.waiting)
                 return await work.rest(grown + (0.0 if run.claim.notes.fresh else self._replay_seconds))
         # The function gets an outcome before a message is taken for it, since it may then cancel the receive.
@@ -173,7 +177,7 @@ class AsyncRun:
         if not (main.done() or calls.open or calls.is_stuck):
             patience = _REPLAY_SECONDS
         else:
-            patience = _LOOK_SECONDS if self._activity.has_branches and run.memory.unregistered() else 0.0
+            patience = _LOOK_SECONDS if self._activity.has_branches and run.replay.unregistered() else 0.0
         left = calls.moved_at + patience - monotonic()
         return left if left > 0 else None
 
@@ -185,7 +189,7 @@ class AsyncRun:
             await self._work.store()
             return 0.0
         if monotonic() >= self._abandons_at:
-            self._abandons_at = math.inf
+            self._abandons_at, self._has_abandoned = math.inf, True
             await self._work.abandon()
             return 0.0
         return self._abandons_at - monotonic() if self._work.executing else None
@@ -206,6 +210,10 @@ class AsyncRun:
         """Cancel the function and its branches, unless they have ended."""
         main.cancel()
         self.calls.close()
+        if self._has_abandoned and not main.done():
+            # It ends when the step does that executes in one of its asyncio tasks.
+            main.add_done_callback(lambda done: done.cancelled() or done.exception())
+            return
         if not main.done():
             await asyncio.wait({main}, timeout=_CANCEL_SECONDS)
         if not main.done():

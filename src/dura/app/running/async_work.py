@@ -13,22 +13,23 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
-from dura.app.retrying import Retry, pending_retry
+from dura.app.replay.state import Stop
 from dura.app.running.async_attempt import AsyncAttempt
 from dura.app.running.async_timers import Activity
-from dura.app.running.run import Stop, TaskRun
+from dura.app.running.retrying import Retry, pending_retry
+from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall
 from dura.clock import FOREVER, seconds_between
 from dura.current import Listening
-from dura.reserved import MESSAGE_EVENT, SLEEP_EVENT
+from dura.records.outcomes import CANCELLED, TIMED_OUT, Entry, Stored
+from dura.reserved import SLEEP_EVENT, WaitKind
 from dura.states import OutcomeKind
-from dura.store.lifecycle.outcomes import CANCELLED, TIMED_OUT, Stored
 from dura.store.operations.events import Look, Wait, ends_by_time
-from dura.store.operations.history import Entry
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer
+from dura.workers.hosting import Guest, Host
 
 _LOOK_SECONDS: Final = 1.0
 """How often to check whether waits are over while steps execute. The pool reports messages and events sooner (`listen`)."""
@@ -51,7 +52,9 @@ class OpenCall:
     variables: Context | None = None
     """The context variables of a step."""
     wait: Wait | None = None
-    waiters: list[asyncio.Future[Stored]] = field(default_factory=list)
+    waiters: list[asyncio.Future[Any]] = field(default_factory=list)
+    host: Host | None = None
+    """The asyncio task that awaits a step, if it can execute it."""
     cancelled: bool = False
     timed_out: bool = False
     """Whether a timer has cancelled it."""
@@ -68,6 +71,7 @@ class Work:
         activity: Has the function's timers.
         stored: Is given each outcome after its commit, or an error that belongs to the call.
         changed: Is called when a step has ended, or a wait may have.
+        cancelled: Is called when the function cancels the asyncio task in which a step executes. See `Guest`.
     """
 
     def __init__(
@@ -77,14 +81,16 @@ class Work:
         activity: Activity,
         stored: Callable[[str, Stored | Exception], None],
         changed: Callable[[], None],
+        cancelled: Callable[[OpenCall], bool],
     ) -> None:
         self.new: dict[str, OpenCall] = {}
         """Steps that can begin."""
         self.executing: dict[str, tuple[AsyncAttempt, asyncio.Task[None]]] = {}
+        """Each with its asyncio task, which the loop only refers to weakly."""
         self.retrying: dict[str, tuple[OpenCall, Retry]] = {}
         self.waiting: dict[str, OpenCall] = {}
         self.unstored: dict[str, Entry] = {}
-        self.is_catching_up = bool(run.memory.history.waits)
+        self.is_catching_up = bool(run.replay.history.waits)
         """Whether waits may have ended while no worker looked. They come before new steps."""
         self.may_receive = True
         """False once the function has returned or restarts, when it would never see a message."""
@@ -95,7 +101,8 @@ class Work:
             stored,
             changed,
         )
-        self._noted = set(run.memory.history.waits)
+        self._cancelled = cancelled
+        self._noted = set(run.replay.history.waits)
         """Waits and timers that have a row."""
         self._committed = False
         """Whether a transaction has stored its own outcome."""
@@ -157,11 +164,14 @@ class Work:
                 assert call.variables is not None
                 attempt, variables = AsyncAttempt(self._run, call.step, self._call), call.variables.copy()
                 variables.run(observer.set, None)
-                # Not `create_task`, which an application may have made eager.
-                self.executing[name] = (
-                    attempt,
-                    asyncio.Task(self._execute(call, attempt), context=variables),
-                )
+                step, host = self._execute(call, attempt), call.host
+                if host is None or call.waiters[0].done():
+                    # Not `create_task`, which an application may have made eager.
+                    self.executing[name] = attempt, asyncio.Task(step, context=variables)
+                else:
+                    self.executing[name] = attempt, host
+                    waiter, call.waiters[0] = call.waiters[0], self._activity.loop.create_future()
+                    waiter.set_result(Guest(host, step, variables, partial(self._cancelled, call)))
             self.new.clear()
 
     async def _execute(self, call: OpenCall, attempt: AsyncAttempt) -> None:
@@ -205,16 +215,16 @@ class Work:
             return False
         entries, self.unstored, self._committed = list(self.unstored.values()), {}, False
         if len(entries) == 1 and entries[0].outcome is not None:
-            await self._report({entries[0].step: await self._call(self._run.keep, *entries[0])})
+            await self._report({entries[0].step: await self._call(self._run.store.keep, *entries[0])})
         else:
-            await self._report(await self._call(self._run.keep_all, entries) if entries else {})
+            await self._report(await self._call(self._run.store.keep_all, entries) if entries else {})
         return True
 
     async def _report(self, outcomes: dict[str, Stored]) -> None:
         run = self._run
         if run.committing:
             # Only the store knows whether those transactions came before these outcomes.
-            outcomes = await self._call(run.holding, run.store.outcomes_of, [*outcomes, *run.committing])
+            outcomes = await self._call(run.store.outcomes_of, [*outcomes, *run.committing])
             run.committing.difference_update(outcomes)
         for name, outcome in outcomes.items():
             self._stays_until = None
@@ -262,7 +272,7 @@ class Work:
                 name, SLEEP_EVENT, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True
             )
             for name, timer in activity.named.items()
-            if name not in run.memory.finished
+            if name not in run.replay.finished
         ]
         activity.has_rung, self._look_at, self._due_at = False, began + _LOOK_SECONDS, FOREVER
         was_catching_up, self.is_catching_up = self.is_catching_up, False
@@ -336,4 +346,4 @@ class Work:
 
 
 def _is_receive(call: OpenCall) -> bool:
-    return call.wait is not None and call.wait.event.startswith(MESSAGE_EVENT)
+    return call.wait is not None and call.wait.kind is WaitKind.MESSAGE

@@ -6,38 +6,31 @@ executes, and when it has returned. Undo steps wait for that.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
-from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable
+from inspect import isawaitable
+from threading import Timer, get_ident
+from types import AsyncGeneratorType, GeneratorType
+from typing import TYPE_CHECKING, Any
 
 from dura.app.emitting import dump_result
 from dura.app.hooks import Around, StepInfo
 from dura.app.replay.spawns import Spawns
-from dura.app.retrying import forgive
+from dura.app.replay.state import Stop
 from dura.app.running.rate_limiting import admit_step
-from dura.app.running.run import Stop, TaskRun
-from dura.app.steps import StepCall
-from dura.errors import EngineError, NotStorable, StepTimeout
+from dura.app.running.retrying import Retry, forgive, step_failed
+from dura.app.running.run import TaskRun, current_attempt, real_time
+from dura.app.steps import NO_RESULT, StepCall
+from dura.errors import NotStorable, StepTimeout
 from dura.locks import Lock
-from dura.log import logger_of
+from dura.records.outcomes import Entry, Stored
 from dura.reserved import POLL_EVENT
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.outcomes import Stored
-from dura.store.lifecycle.spawn import NewTask
-from dura.store.operations import attempts, operators
 from dura.store.operations.events import Wait
-from dura.store.operations.history import Entry
 from dura.stored_json.codec import encode, is_scalar
 from dura.stored_json.natives import native
 
 if TYPE_CHECKING:
     import asyncio
-
-logger = logger_of("dura.app")
-
-current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("dura_attempt", default=None)
-"""The step whose function is executing."""
 
 
 class Attempt:
@@ -89,13 +82,12 @@ class Attempt:
         with self._lock:
             if self._spawns is None:
                 scope = f"{self.step.first_name} {self._polled_at}".rstrip()
-                self._spawns = Spawns(self.run.store, self.run.memory, f"in {scope}: ")
+                self._spawns = Spawns(self.run.replay, f"in {scope}: ", real_time)
         return self._spawns
 
     def count(self) -> tuple[int, int]:
         """The number of this attempt, from 1, and how many the step has."""
-        before = self.run.memory.history.attempts.get(self.step.first_name)
-        return 1 if before is None else before.failures + 1, self.step.attempts
+        return self.run.replay.attempts(self.step.first_name).failures + 1, self.step.attempts
 
     def info(self) -> StepInfo:
         """The call, as hooks and libraries see it."""
@@ -105,20 +97,20 @@ class Attempt:
     def can_begin(self) -> bool:
         """Whether the function can be called without `prepare`."""
         run, step = self.run, self.step
-        may_wait = step.poll is not None or step.demand is not None or step.name in run.memory.history.waits
+        may_wait = step.poll is not None or step.demand is not None or step.name in run.replay.history.waits
         return not may_wait and run.store.is_live() and not run.store.may_have_items(step.first_name)
 
     def prepare(self) -> Stored | Wait | None:
         """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll or for a rate."""
         run, step = self.run, self.step
-        found = run.holding(run.store.find_step, step.name)
+        found = run.store.find_step(step.name)
         if found is None and step.poll is not None:
-            self._polled_at, next_at = run.holding(run.store.last_poll, step.name)
+            self._polled_at, next_at = run.store.last_poll(step.name)
             if run.engine.database.now() < next_at:
                 return run.wanted(step.name, POLL_EVENT, **step.poll, polled_at=self._polled_at)
         if found is not None:
             return found
-        run.holding(run.store.withdraw, step.first_name)
+        run.store.withdraw(step.first_name)
         return None if step.demand is None else admit_step(run, step.name, step.demand)
 
     def next_poll(self) -> Wait:
@@ -142,6 +134,12 @@ class Attempt:
                 self.hooks = Around()
                 self.hooks.open(hooks, run.context, self.info())
             result = step.fn(*step.args, **step.kwargs)
+            if step.codec is NO_RESULT:
+                # A generator has done nothing yet.
+                if type(result) is GeneratorType and not isawaitable(result):
+                    deque(result, maxlen=0)
+                elif type(result) is AsyncGeneratorType and run.loop is not None:
+                    result = exhaust(result)
             if run.loop is not None and isinstance(result, Awaitable) and not self.is_abandoned:
                 is_over = False
                 return result
@@ -158,6 +156,35 @@ class Attempt:
             current_attempt.reset(reset)
             if is_over:
                 self.note_return(outcome)
+
+    def call_within(self, seconds: float) -> Any:
+        """`call`, in an ordinary task. If that takes longer, this attempt fails, and what the function returns is ignored."""
+        run, step, thread = self.run, self.step, get_ident()
+
+        def fail() -> None:
+            try:
+                failed = step_failed(run, step, self.too_slow(seconds))
+                if isinstance(failed, Retry):
+                    run.pause(*failed)
+                else:
+                    run.store.keep(step.name, failed, step.was)
+                    run.pause()  # The next run gets `StepFailed`.
+            finally:
+                run.threads.leave(thread)
+
+        def expire() -> None:
+            if self.abandon(keeps_result=False):
+                run.go_on_without(fail)
+
+        timer = Timer(seconds, expire)
+        timer.daemon = True
+        timer.start()
+        try:
+            return self.call()
+        finally:
+            timer.cancel()
+            if self.is_abandoned:
+                timer.join()  # The run is being settled there.
 
     def outcome_of(self, result: Any) -> Stored | None:
         """What to store for a result; None for a poll without an answer."""
@@ -185,12 +212,11 @@ class Attempt:
 
     def abandon(self, *, keeps_result: bool) -> bool:
         """Stop waiting for the function. Returns False if it has returned meanwhile. `keeps_result`: store what it returns later."""
-        run = self.run
         with self._lock:
             if self.has_returned or self.is_abandoned:
                 return False
             self.is_abandoned, self._keeps_result = True, keeps_result
-            self._write(lambda tx: attempts.abandon(tx, run.store.holder, self.step.first_name))
+            self.run.store.abandon(self.step.first_name)
         return True
 
     def note_return(self, outcome: Stored | None) -> None:
@@ -204,29 +230,16 @@ class Attempt:
         if self.is_abandoned:
             run, step = self.run, self.step
             late = Entry(step.name, outcome if self._keeps_result else None, step.was)
-            self._write(lambda tx: operators.note_late_return(tx, run.task_id, step.first_name, late))
+            run.store.note_late_return(step.first_name, late)
             run.engine.close()
             raise Stop
         if self._spawns is not None:
             self.run.decide(self._spawns)
 
-    def _write(self, operation: Callable[[Transaction], None]) -> None:
-        try:
-            self.run.engine.database.write(operation)
-        except EngineError as error:
-            task = self.run.claim.task
-            logger.warning(
-                "%s: cannot record whether step %r of task %s still executes: %s",
-                task.name,
-                self.step.name,
-                task.task_id,
-                error,
-            )
-
 
 def attempt_in(run: TaskRun) -> Attempt | None:
     """The step of this run that the calling code belongs to."""
-    attempt = current_attempt.get()
+    attempt: Attempt | None = current_attempt.get()
     return attempt if attempt is not None and attempt.run is run else None
 
 
@@ -235,8 +248,7 @@ def meta_of(run: TaskRun | None) -> str:
     return "" if run is None else run.claim.notes.meta
 
 
-def keyed(run: TaskRun, new: NewTask) -> NewTask:
-    """See `Spawns.keyed`."""
-    if new.meta is None and run.claim.notes.meta:
-        new = new._replace(meta=run.claim.notes.meta)  # It is spawned through the engine, without hooks.
-    return (attempt_in(run) or run).spawns.keyed(new)
+async def exhaust(generator: AsyncGenerator[Any, Any]) -> None:
+    """Run an async generator to its end."""
+    async for _ in generator:
+        pass

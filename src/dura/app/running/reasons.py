@@ -1,14 +1,17 @@
-"""Exceptions of functions and steps, as they are stored and logged."""
+"""Exceptions of functions and steps, as they are stored, read back and logged."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from dura.errors import GiveUp, StepFailed
+from dura.app.replay.causes import Missing, rebuilt, stored_form
+from dura.errors import GiveUp, StepFailed, TaskFailed
 from dura.records import ClaimedTask
+from dura.records.outcomes import Stored, exception_in, failure_in, of_failure
 from dura.store.core.settlement import Settlement
+from dura.store.lifecycle import failure_reasons
 from dura.stored_json.codec import encode
-from dura.workers.executor import class_of, describe, users_part
+from dura.workers.executor import class_of, describe, message_of, users_part
 
 
 class UndoFailed(Exception):  # noqa: N818 - named as it is shown
@@ -22,17 +25,53 @@ class UndoFailed(Exception):  # noqa: N818 - named as it is shown
 def failure(task: ClaimedTask, error: BaseException, facts: dict[str, Any], **how: Any) -> Settlement:
     """The settlement of a failed attempt. `facts` are added to its reason; `how`: further fields of `Settlement`."""
     reason: dict[str, Any] = dict(describe(error))
+    cause: BaseException | None = error
     if isinstance(error, StepFailed):
         # The error inside the step says more than `StepFailed`.
-        reason |= {"type": error.kind, "message": error.message, "step": error.step}
+        reason |= {"type": error.kind, "message": error.message} | failure_reasons.of_step(error.step)
         del reason["class"]
         if (cause := error.__cause__) is not None and type(cause).__name__ == error.kind:
             reason |= class_of(cause)
+        else:
+            cause = None
     elif isinstance(error, UndoFailed):
         reason |= error.facts
+    if cause is not None and failure_reasons.is_final(facts):
+        reason["exception"] = stored_form(cause, message_of)
     return Settlement.of(
         task, reason=encode(reason | facts, f"the failure reason of task {task.task_id}"), **how
     )
+
+
+def failure_of(
+    name: str, task_id: str, state: str, why: Any, index: int | None = None, missing: Missing | None = None
+) -> TaskFailed:
+    """The error for a task that did not complete. `why` is the reason of its failure; `missing`: see `causes.rebuilt`."""
+    if state == "cancelled":
+        return TaskFailed(f"task {task_id} ({name}) was cancelled", task_id=task_id, kind=None, index=index)
+    reason = why if isinstance(why, dict) else {"message": why}
+    kind = str(reason.get("type", "failed"))
+    message = str(reason.get("message"))
+    text = f"task {task_id} ({name}) failed: {kind}: {message}"
+    error = TaskFailed(text, task_id=task_id, kind=kind, message=message, index=index)
+    if (cause := rebuilt(reason.get("exception"), message, missing)) is not None:
+        error.__cause__ = cause
+    return error
+
+
+def outcome_of_failure(error: BaseException, attempts: int, *, undoes: bool) -> Stored:
+    """The outcome of a step whose last attempt has raised this."""
+    form = stored_form(error, message_of)
+    return of_failure(type(error).__name__, message_of(error), attempts, undoes=undoes, exception=form)
+
+
+def step_failure(
+    step: str, outcome: Stored, live: BaseException | None, missing: Missing | None
+) -> StepFailed:
+    """The error in such an outcome. `live`: the step's exception, if it was raised in this run."""
+    error = failure_in(step, outcome)
+    error.__cause__ = rebuilt(exception_in(outcome), error.message, missing) if live is None else live
+    return error
 
 
 def error_of_call(error: BaseException) -> str:
@@ -46,7 +85,14 @@ def trace(error: BaseException) -> Any:
     return None if isinstance(error, GiveUp | StepFailed) else users_part(error)
 
 
+def root_cause(error: BaseException) -> Any:
+    """What to log with the final failure of a task: the exception of a failed step, if it was raised in this run."""
+    if isinstance(error, StepFailed) and error.__cause__ is not None and error.__cause__.__traceback__:
+        error = error.__cause__
+    return trace(error) or (type(error), error, None)
+
+
 def in_one_line(error: BaseException) -> str:
     """An exception for the log of an attempt that is followed by others. The last one is logged with its traceback."""
-    kind, message = type(error).__name__, describe(error)["message"]
+    kind, message = type(error).__name__, message_of(error)
     return (f"{kind}: {message}" if message else kind).partition("\n")[0][:500]

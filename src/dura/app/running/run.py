@@ -1,74 +1,69 @@
-"""One run of a task's function: its phase, the calls that it may make, and its outcome.
-
-The function starts from the top after each wait and each failure. Steps that have an outcome return it, so that the function gets back to
-where it was. When the run has ended, `Stop` ends the function; `except Exception` does not catch it.
-
-    working ──▶ ended            replaying ──▶ undoing ──▶ ended
-"""
+"""One run of a task's function: it carries out what its `Replay` decides, and ends the run."""
 
 from __future__ import annotations
 
-import json
 import os
+import sys
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from threading import current_thread, get_ident, main_thread
-from typing import Any, Final, Literal, NoReturn, Protocol, TypeVar
+from threading import Thread, current_thread, get_ident, main_thread
+from typing import Any, Final, NoReturn, Protocol, TypeVar
+from weakref import ref
 
 from dura.app.definition import Definition
-from dura.app.replay.placeholders import UnfitValues
+from dura.app.replay.causes import Missing
+from dura.app.replay.exits import Exit, Exits
+from dura.app.replay.matching import plain
+from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
-from dura.app.replay.state import Memory
-from dura.app.root_cause import root_cause
-from dura.app.running.reasons import failure, in_one_line
+from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Stop
+from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
 from dura.app.running.store import RunStore
-from dura.app.skipping import SKIPPED, Placeholder, Skipping
-from dura.app.step_threads import StepThreads
-from dura.app.steps import Undo, called_twice, watching_calls
+from dura.app.steps import Undo, watching_calls
 from dura.checks import check_wait_name
-from dura.clock import seconds_between
+from dura.clock import seconds_between, system_clock
+from dura.current import CurrentClaim
+from dura.engine import DurableEngine
 from dura.errors import (
     DeadlineExceeded,
+    EngineError,
     GiveUp,
     InvalidRunState,
+    InvalidValue,
     StoreError,
     TaskCancelledError,
     TransactionError,
     Unfit,
     WorkflowSuspended,
 )
+from dura.locks import Lock
 from dura.log import logger_of
-from dura.states import OutcomeKind
+from dura.records.outcomes import Stored
+from dura.states import State
 from dura.store.core.settlement import Settlement
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.outcomes import Stored
-from dura.store.lifecycle.transitions import NO_LONGER_HELD
+from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle.spawn import NewTask
+from dura.store.operations.children import BATCH
 from dura.store.operations.events import Look, Wait
-from dura.store.operations.history import Entry, note_owed, note_unreached_waits
 from dura.store.operations.insisting import may_last
-from dura.workers.executor import describe
+from dura.workers import django_connections
+from dura.workers.executor import message_of, settle
 
 R = TypeVar("R")
 
 logger = logger_of("dura.app")
 
-
 _STORE_PAUSE: Final = 1.0
 """Seconds before a run goes on that has ended because the store could not be used."""
 
-
-class Stop(BaseException):
-    """Ends the function of a task whose run has ended. Do not catch it."""
-
-
-Phase = Literal["working", "replaying", "undoing", "ended"]
-"""While replaying, the function only repeats what it has done, to register its undo steps. While undoing, only those run."""
+_POLL_SECONDS: Final = 0.005
 
 
 class Loop(Protocol):
-    """What tasks and handles need of the run of an async function."""
+    """What others need of the run of an async function."""
 
     async def spawn(self, name: str, request: Callable[[], Spawn]) -> Spawn:
         """Spawn a task."""
@@ -76,61 +71,107 @@ class Loop(Protocol):
     async def wait(self, what: str, wanted: Wait, *, again: bool = False) -> Stored:
         """Return the outcome of a wait."""
 
+    def give_up(self) -> None:
+        """Note that a branch has met `Stop`."""
 
-current_run: Final[ContextVar[TaskRun | None]] = ContextVar("dura_run", default=None)
-"""The run whose function is executing, so that `task.spawn()` and `handle.result()` know that they belong to it."""
+    def expire(self) -> None:
+        """End the run at the task's deadline. Any thread may call this."""
+
+
+class Executing(Protocol):
+    """A call of a step's function."""
+
+    run: TaskRun
+
+    @property
+    def spawns(self) -> Spawns:
+        """The spawns inside it."""
+
+    def abandon(self, *, keeps_result: bool) -> bool:
+        """Stop waiting for it. Returns False if it has returned meanwhile."""
+
+
+context_of_run: Final[ContextVar[Any]] = ContextVar("dura_context", default=None)
+"""The context of the function that is executing, so that `task.spawn()` and `handle.result()` know that they belong to its run."""
+
+current_attempt: Final[ContextVar[Any]] = ContextVar("dura_attempt", default=None)
+"""The `Attempt` of the step whose function is executing."""
+
+in_function: Final[ContextVar[TaskRun | None]] = ContextVar("dura_in_function", default=None)
+"""The run whose function takes a context and is executing. Unlike `context_of_run`, it is not set for the hooks around the function."""
+
+watching_failures: Final[ContextVar[Callable[[str, str | None, BaseException], None] | None]] = ContextVar(
+    "dura_watching_failures", default=None
+)
+"""Is told the task's id, the step (None: between the steps) and the exception of each failed attempt. `dura.testing` sets it."""
+
+
+def run_in_context() -> TaskRun | None:
+    """The run that the calling code belongs to."""
+    context = context_of_run.get()
+    return None if context is None else context._run  # noqa: SLF001 - a context has no public names but its calls
+
+
+def scope_in_context() -> str:
+    """What the names of the spawns that the calling code makes in a run begin with."""
+    return str(context_of_run.get()._prefix)  # noqa: SLF001
 
 
 class TaskRun:
-    """The run of a task's function. Only its own methods change its phase."""
+    """The run of a task's function. It reads the task's history when it is made."""
 
-    def __init__(self, definition: Definition, store: RunStore) -> None:
-        self.definition, self.store = definition, store
-        self.engine, self.claim, self.task_id = store.engine, store.claim, store.task_id
-        self.memory = Memory(store.history())
-        self.spawns = Spawns(store, self.memory)
+    def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
+        self.definition, self.engine, self.claim = definition, engine, claim
+        self.store = store = RunStore(engine, claim, ref(self))
+        self.replay, self.task_id = store.replay, store.task_id
+        self.spawns = Spawns(self.replay, "", None if definition.takes_context else real_time)
         """Those between the steps."""
         self.loop: Loop | None = None
         """Of an async function."""
-        self.timed_out: set[str] = set()
-        """The steps that have waited in vain for the end of another task."""
-        self.key_names: dict[str, str] = {}
-        """The names from which the keys of steps were made."""
         self.threads = StepThreads()
+        self.exits: Exits | None = None
+        """The blocks of `on_exit`, once the function has entered one."""
         self.committing: set[str] = set()
         """The steps that store their outcomes in transactions of their own, from just before they do."""
         self.misused = False
         """Whether the function has used its context in a way that is not allowed, which another attempt would only repeat."""
+        self.is_left = False
+        """Whether the function has returned or restarted its task, so that it is not replayed."""
+        self.may_expire = False
+        """Whether its deadline ends it, whatever it is doing."""
+        self.unwinding: dict[str, BaseException] = {}
+        """The steps that this run has begun while the function was handling an exception."""
+        self.refusals: dict[str, BaseException] = {}
+        """The errors of its writes between the steps."""
         self.context: Any = None
         """What its function and its hooks are given. Only a run with hooks keeps it, since it refers to the run."""
         self.locals: dict[Any, Any] = {}
         self.error: BaseException | None = None
         """Why the task fails, for its hooks; and whether they were told of its end."""
         self.is_reported = False
-        self.skipping: Skipping | None = None
-        self.unfit_values: UnfitValues | None = None
-        self._phase: Phase = "working"
-        if self.claim.notes.ending:
-            self._phase = "replaying"
-            self.skipping = Skipping(self.memory, json.loads(self.claim.notes.ending).get("may_run", []))
-            self.unfit_values = UnfitValues(self.needs_unfit)
+        self.unfit_values = None if self.replay.ending is None else UnfitValues(self.needs_unfit)
         self._settlement: Settlement | None = None
         self._unfit: Exception | None = None
         self._hung = self._has_unseen = False
         self._process = os.getpid()
-        self._watcher = watching_calls.get()
+        self._watcher, self._failure_watcher = watching_calls.get(), watching_failures.get()
 
     @property
     def stopped(self) -> bool:
         """Whether nothing more can be done in this run."""
-        return self._phase == "ended"
+        return self.replay.phase is ENDED
 
     @property
-    def replaying(self) -> bool:
+    def collects_undos(self) -> bool:
         """Whether the function only runs to register its undo steps."""
-        return self._phase == "replaying"
+        return self.replay.phase is COLLECTING_UNDOS
 
     # --- calls --------------------------------------------------------------------------------------------------------
+
+    def executing(self) -> Executing | None:
+        """The step of this run that the calling code belongs to."""
+        attempt: Executing | None = current_attempt.get()
+        return attempt if attempt is not None and attempt.run is self else None
 
     def asked_in_step(self, name: str, what: str) -> InvalidRunState:
         """The error for a call inside a step."""
@@ -142,20 +183,23 @@ class TaskRun:
 
     def allow(self, name: str, what: str, arguments: object = None) -> None:
         """Check that the function may make a call now."""
-        phase = self._phase
-        if phase == "ended":
+        phase = self.replay.phase
+        if phase is ENDED:
             raise Stop
         if get_ident() in self.threads.busy:
             raise self.asked_in_step(name, what)
-        if phase == "undoing" and name not in self.memory.undos:
-            raise Stop  # On a thread that the function has left behind.
+        if phase is not WORKING and not self.replay.allows(name):
+            raise Stop
         if self.engine.database.in_transaction():
             self.misused = True
             raise TransactionError(
                 f"{what} {name!r} was called inside a transaction, whose rollback would undo it. Call it after the block, or "
                 "use ctx.transaction(...) and tx.spawn(...)."
             )
-        if self.claim.notes.deadline_at and phase == "working":
+        if self.exits is not None and self.loop is None and not self.replay.is_exit(name):
+            for block in self.exits.due(get_ident().__eq__):
+                block.call()
+        if self.claim.notes.deadline_at and phase is WORKING:
             self.check_deadline()
         if self._watcher is not None:
             self._watcher(name, arguments)
@@ -171,65 +215,61 @@ class TaskRun:
     ) -> str:
         """Check and note the call of a step; `again` allows repeated calls. Returns the name that its outcome has."""
         self.allow(name, what, arguments)
-        memory = self.memory
-        if name in memory.asked and not again:
+        try:
+            return self.replay.begin(name, what, was, again=again)
+        except InvalidValue:
             self.misused = True
-            raise called_twice(what, name, self.task_id)
-        memory.asked.add(name)
-        if was is not None or memory.history.later_names:
-            memory.asked.add(name := memory.stored_name(name, was))
-        return name
+            raise
 
     def register(self, undo: Undo) -> None:
         """Register an undo step."""
         self.begin(undo.step, arguments=undo)
-        if self.skipping is None or self.skipping.is_owed(undo):
-            self.memory.undos[undo.step] = undo
-        if self.has_all_undos():
-            raise Stop
+        self.replay.register(undo)
+
+    def enter_block(self, undo: Undo, call: Callable[[], Any]) -> tuple[Exits, Exit]:
+        """Register the step of an `on_exit`. `call` calls it as a step."""
+        self.begin(undo.step, arguments=undo)
+        self.replay.register(undo, is_exit=True)
+        exits = self.exits = self.exits or Exits(self.replay, self.definition.give_up_on)
+        return exits, exits.enter(undo.step, call)
 
     def returns_cancelled(self) -> bool:
         """Note that a step has finished although its call was cancelled. Returns whether the function gets the result all the same.
 
         It does at the end of the replay of a failed task, so that it can register the step's undo step.
         """
-        self._has_unseen = True
-        reason = json.loads(self.claim.notes.ending)["reason"] if self.replaying else None
-        return bool(reason and reason.get("unseen")) and self.memory.has_reached_all()
-
-    def has_all_undos(self) -> bool:
-        """Whether the function has registered all that it had when it hung. If it went on, it would hang again."""
-        owed = self.memory.history.owed
+        self._has_unseen, ending = True, self.replay.ending
         return (
-            self.replaying
-            and owed is not None
-            and owed.hung
-            and self.memory.knows_owed()
-            and not self.memory.unregistered()
+            ending is not None and failure_reasons.has_unseen(ending.reason) and self.replay.has_reached_all()
         )
 
     def recorded(self, name: str) -> Stored | None:
-        """The outcome that an earlier run has stored for a call; None if it has to be made now."""
-        found = self.memory.history.outcomes.get(name)
-        if found is not None and found.kind != OutcomeKind.CANCELLED:
-            if self.skipping is not None:
-                self.skipping.reached_outcome()
-            return found
+        """The outcome that an earlier run has stored for a call, or `SKIPPED`; None if the call has to be made now."""
+        found = self.replay.call(name)
+        if found is not RUN and found is not SKIP:
+            self.replay.note_delivery()
+            return found  # type: ignore[return-value]
         if self.spawns.undecided:
             self.decide(self.spawns)
-        return None if self.skipping is None or self.may_run(name) else self.skip(name)
-
-    def may_run(self, name: str) -> bool:
-        """Whether a call without an outcome may be made."""
-        if self.skipping is None or not self.replaying:
-            return True
-        return name in self.skipping.may_run
+        return None if found is RUN else self.skip(name)
 
     def skip(self, name: str) -> Stored:
         """Skip a call that may not be made, or end the function there."""
-        if self.skipping is None or not self.skipping.skips(name):
+        if not self.replay.skip(name):
             raise Stop
         return SKIPPED
+
+    def note_unwinding(self, step: str) -> None:
+        """Note that a step is about to be called, in case the function is handling an exception."""
+        if (error := sys.exception()) is not None:
+            self.unwinding[step] = error
+
+    def note_failure(self, step: str | None, error: BaseException) -> None:
+        """Tell a test of a failed attempt."""
+        if self._failure_watcher is not None:
+            self._failure_watcher(self.task_id, step, error)
+
+    # --- values that a replay does not have ---------------------------------------------------------------------------
 
     def placeholder(self, name: str) -> Any:
         """What a skipped call returns."""
@@ -237,73 +277,96 @@ class TaskRun:
 
     def needs(self, name: str) -> NoReturn:
         """End the function or the undo step that uses the result of a skipped call."""
-        if self.skipping is None:
+        self.replay.note_need(name)
+        if self.replay.ending is None or self.collects_undos:
             raise Stop
-        self.skipping.needs = self.skipping.needs or name
-        raise (
-            Stop
-            if self.replaying
-            else GiveUp(f"it needs the result of {name!r}, which this task has never run")
-        )
+        raise GiveUp(f"it needs the result of {name!r}, which this task has never run")
 
     def needs_unfit(self, error: Unfit) -> NoReturn:
         """End the function or the undo step that uses a value which does not fit."""
-        raise Stop if self.replaying else self.leave_to_others(error)
+        raise Stop if self.collects_undos else self.leave_to_others(error)
+
+    def missing(self, failed: str) -> Missing | None:
+        """What ends the code that uses an unstored part of the exception of `failed`. Nothing does while the task is undone."""
+        return None if self.replay.ending is not None else partial(self._needs_part, failed)
+
+    def _needs_part(self, failed: str, part: str) -> NoReturn:
+        message = (
+            f"the function uses {part} of the exception of {failed}, and that is not stored. Use only its class and its short texts "
+            "and numbers, or catch the exception where it is raised, and return what the function needs."
+        )
+        if self.is_left or self.is_reported:
+            raise Unfit(message)
+        if self.executing() is not None or not self.definition.takes_context:
+            # Each worker that tried it would repeat the effects of the code before.
+            raise self.fail_for_good(GiveUp(message))
+        stop = self.leave_to_others(Unfit(message))
+        if self.loop is not None:
+            self.loop.give_up()
+        raise stop
+
+    # --- spawns -------------------------------------------------------------------------------------------------------
+
+    def request(
+        self, spawns: Spawns, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
+    ) -> Spawn:
+        """See `Spawns.request`."""
+        try:
+            with spawns.lock:
+                return spawns.request(scope_in_context(), new, was, prepare)
+        except Unfit as error:
+            raise self._mismatch(spawns, error) from None
 
     def decide(self, spawns: Spawns, *, everything: bool = True) -> None:
-        """See `Spawns.decide`."""
-        may_spawn = bool(spawns.scope) or not self.replaying
-        self.matching(spawns, partial(spawns.decide, everything=everything, spawns=may_spawn))
-
-    def matching(self, spawns: Spawns, call: Callable[[], R]) -> R:
-        """Call a method of `Spawns`, and stop if the spawns do not fit the earlier ones."""
+        """Spawn the tasks of new calls. See `Spawns.decide`."""
         try:
-            return self.holding(call)
+            with spawns.lock:
+                self._decide(spawns, everything=everything)
         except Unfit as error:
-            if spawns.scope or not self.definition.takes_context:
-                # Each worker that tried it would repeat the effects of the code before.
-                raise GiveUp(str(error)) from None
-            raise self.leave_to_others(error) from error
+            raise self._mismatch(spawns, error) from None
 
-    # --- the store ----------------------------------------------------------------------------------------------------
+    def keyed(self, new: NewTask) -> NewTask:
+        """Give a key to a task that cannot be spawned as a step. The same call with the same params gets it again in the next run."""
+        if self.is_reported:
+            return new
+        if new.meta is None and self.claim.notes.meta:
+            new = new._replace(meta=self.claim.notes.meta)  # It is spawned through the engine, without hooks.
+        if new.idempotency_key is None:
+            if (self.executing() or self).spawns.always_counts(new):
+                return new
+            new = new._replace(idempotency_key=self.next_key(new.task_name, plain(new.params)))
+        return new._replace(kept_for=self.task_id)
 
-    def holding(self, call: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
-        """Use the store. The run ends if it has lost its claim, or the store cannot be used."""
-        try:
-            return call(*args, **kwargs)
-        except (*NO_LONGER_HELD, StoreError) as error:
-            raise self.lose(error) from error
+    def next_key(self, *parts: str) -> str:
+        """A key for the next call of the executing step or function that these texts describe."""
+        spawns = (self.executing() or self).spawns
+        call = self.store.key_of(spawns.scope, *parts)
+        with spawns.lock:
+            return f"{call}-{spawns.count(call)}"
 
-    def insisting(self, step: str, write: Callable[..., R], /, *args: Any) -> R:
-        """`holding` for `RunStore.insisting`."""
-        return self.holding(lambda: self.store.insisting(step, partial(write, *args)))
+    def _decide(self, spawns: Spawns, *, everything: bool) -> None:
+        in_step = bool(spawns.scope)
+        may_write = in_step or not self.collects_undos
+        plan = spawns.decide(everything=everything, spawns=may_write)
+        if plan.reused and may_write:
+            logger.warning(
+                "task %s calls %r with other arguments than before, and gets what it spawned then. New tasks need keys",
+                *(self.task_id, next(iter(plan.reused))),
+            )
+            self.store.note_other_arguments({step: each.new.params for step, each in plan.reused.items()})
+        new = [(step, (each.new, each.was)) for step, each in plan.new.items()]
+        for start in range(0, len(new), BATCH):
+            spawns.note_spawned(
+                plan, self.store.spawn_children(dict(new[start : start + BATCH]), in_step=in_step)
+            )
 
-    def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
-        """Store one outcome. Returns what is stored."""
-        if outcome.kind is was is None and outcome.value is not None:
-            try:
-                if self.store.keep_value(step, outcome.value):
-                    self.memory.finished[step] = None
-                    return outcome
-            except (*NO_LONGER_HELD, StoreError):
-                pass  # `keep_all` meets it again, and deals with it.
-        return self.keep_all([Entry(step, outcome, was)])[step]
+    def _mismatch(self, spawns: Spawns, error: Unfit) -> BaseException:
+        if spawns.scope or not self.definition.takes_context:
+            # Each worker that tried it would repeat the effects of the code before.
+            return GiveUp(str(error))
+        return self.leave_to_others(error)
 
-    def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
-        """Store outcomes, in this order."""
-        stored = self.holding(self.store.keep_all, entries)
-        for step, outcome in stored.items():
-            self.memory.finished[step] = outcome.kind
-        return stored
-
-    def note_unreached(self) -> None:
-        """Note the finished steps that the function did not call, for the monitor."""
-        history = self.memory.history
-        if history.outcomes and not self.claim.notes.ending:
-            unreached = self.memory.unreached()
-            if unreached != list(history.unreached):
-                with suppress(StoreError):  # The run must not fail because of it.
-                    self.store.note_unreached(unreached)
+    # --- waits --------------------------------------------------------------------------------------------------------
 
     def wanted(self, name: str, event: str, timeout: float | None, **how: Any) -> Wait:
         """What the store needs to know about a step that waits. `how`: further fields of `Wait`."""
@@ -318,28 +381,13 @@ class TaskRun:
         """Find out which waits have ended. If the run is parked instead, it stops. `how`: see `RunStore.look`."""
         if self.stopped:
             raise Stop  # A step on another thread has failed, and must be tried again first.
-        found = self.holding(self.store.look, waits, self._note_parked, **how)
+        found = self.store.look(
+            waits, notes_owed=self.definition.takes_context and self.replay.ending is None, **how
+        )
         if found.parked:
             self.note_unreached()
             raise self.stop()
-        for step, outcome in found.outcomes.items():
-            self.memory.finished[step] = outcome.kind
         return found
-
-    def note_owed(self) -> None:
-        """Store the undo steps of a run that ends without being parked."""
-        if (self.memory.undos or self._hung) and not self.claim.notes.ending:
-            with suppress(*NO_LONGER_HELD, StoreError):  # Then it is as after a crash.
-                self.store.note_owed(self.memory.owed(hung=self._hung))
-
-    def _note_parked(self, tx: Transaction) -> None:
-        memory = self.memory
-        if self.definition.takes_context and not self.claim.notes.ending:
-            note_owed(tx, self.task_id, memory.owed())
-        waits = memory.history.waits.items()
-        note_unreached_waits(
-            tx, self.task_id, {step: not was for step, was in waits if was == (step in memory.asked)}
-        )
 
     def wait_for_all(self, waits: Sequence[Wait]) -> list[Stored]:
         """The outcomes of steps that wait together. If one has none, park the run."""
@@ -368,18 +416,36 @@ class TaskRun:
         pool = self.claim.pool
         return pool is not None and self.definition.takes_context and pool.is_stopping()
 
+    def note_unreached(self) -> None:
+        """Note the finished steps that the function did not call, for the monitor."""
+        replay = self.replay
+        if replay.history.outcomes and replay.ending is None:
+            unreached = replay.unreached()
+            if unreached != list(replay.history.unreached):
+                self.store.note_unreached(unreached)
+
+    def note_owed(self) -> None:
+        """Store the undo steps of a run that ends without being parked."""
+        replay = self.replay
+        if (replay.has_undos() or self._hung or self.exits is not None) and replay.ending is None:
+            self.store.note_owed(replay.owed(hung=self._hung))
+
+    def collect_again(self) -> None:
+        """Prepare a second call of a function that is replayed for its undo steps."""
+        self.replay.collect_again()
+        self.locals.clear()
+        self.spawns, self.exits = Spawns(self.replay), None
+
     def begin_undoing(self) -> list[Undo]:
         """End the replay. Returns the undo steps, the latest first."""
-        if self.stopped:
-            raise Stop
-        self._phase, self.misused = "undoing", False
-        self.memory.asked.difference_update(self.memory.undos)
-        return list(reversed(self.memory.undos.values()))
+        self.misused, self.exits = False, None
+        return self.replay.begin_undoing()
 
     def stop(self, settlement: Settlement | None = None) -> Stop:
         """End the run. Returns the exception that ends the function."""
         if not self.stopped:
-            self._phase, self._settlement = "ended", settlement
+            self._settlement = settlement
+            self.replay.end()
         return Stop()
 
     def pause(self, until: str | None = None, failed: Settlement | None = None) -> Stop:
@@ -394,7 +460,8 @@ class TaskRun:
         if self.stopped:
             raise Stop
         self.decide(self.spawns)
-        self.holding(self.store.restart, params, limit_key)
+        self.store.restart(params, limit_key)
+        self.is_left = True
         raise self.stop()
 
     def lose(self, error: BaseException) -> Stop:
@@ -404,12 +471,14 @@ class TaskRun:
             logger.info("%s: task %s stopped: %s", task.name, self.task_id, error)
             if self.store.is_outage(error):
                 return self.pause()
-            if may_last(error) and not self.claim.notes.ending:
+            if may_last(error) and self.replay.ending is None:
                 with suppress(StoreError):
                     return self.fail_attempt(error, self.definition.attempts)
             if isinstance(error, StoreError):
-                return self.stop(failure(task, error, {"retry_after": _STORE_PAUSE}, delay=_STORE_PAUSE))
-            if isinstance(error, TaskCancelledError) and not self.claim.notes.ending:
+                return self.stop(
+                    failure(task, error, failure_reasons.of_pause(_STORE_PAUSE), delay=_STORE_PAUSE)
+                )
+            if isinstance(error, TaskCancelledError) and self.replay.ending is None:
                 return self.pause()  # The next run undoes its steps.
             self.claim.ended = True
         return self.stop()
@@ -424,28 +493,61 @@ class TaskRun:
         """End the run if the task's deadline has passed."""
         if self.engine.database.now() >= self.claim.notes.deadline_at:
             task = self.claim.task
-            has_begun = task.attempt > 1 or task.reclaims or not self.memory.is_empty()
+            has_begun = task.attempt > 1 or task.reclaims or self.replay.has_begun()
             # The function has not come to all that it registers with `on_failure`.
             raise self.fail_for_good(self._late(), undone=not has_begun)
 
-    def expire(self, *, in_step: bool) -> None:
-        """End a run that is still busy at its deadline, whatever else was to become of it."""
-        self._hung = not in_step
-        self._phase, self._unfit, self._settlement = (
-            "ended",
-            None,
-            self._final(self._late(), undone=False),
-        )
+    def expire(self) -> None:
+        """End a run that is still busy at its task's deadline. This does not block."""
+        if self.may_expire:
+            self.may_expire = False
+            if self.loop is None:
+                Thread(
+                    target=self.go_on_without, args=(self._expire,), name="dura-deadline", daemon=True
+                ).start()
+            else:
+                self.loop.expire()
+
+    def fail_late(self, *, in_step: bool) -> None:
+        """Let the task fail because of its deadline, whatever else was to become of the run."""
+        self._hung, self._unfit, self._settlement = not in_step, None, self._final(self._late(), undone=False)
+        self.replay.end()
+
+    def go_on_without(self, end: Callable[[], None]) -> None:
+        """End a run whose thread hangs, settle it once the steps on other threads have ended, and give its worker another thread."""
+        claim = self.claim
+        try:
+            with suppress(Stop):
+                end()
+            if (settlement := self.outcome()) is not None:
+                claim.ended = True
+                settle(claim, settlement)
+        except EngineError as lost:
+            # If the run is still this worker's, its lease runs out.
+            logger.info("%s: task %s: %s", claim.task.name, self.task_id, lost)
+        finally:
+            self.stop()
+            claim.ended = True
+            if claim.abandon is not None:
+                claim.abandon()
+            django_connections.close()
+            self.engine.close()
+
+    def _expire(self) -> None:
+        self.fail_late(in_step=bool(self.threads.busy))
+        for thread, attempt in self.threads.busy.copy().items():
+            if attempt.abandon(keeps_result=True):
+                self.threads.leave(thread)
 
     def _late(self) -> DeadlineExceeded:
         return DeadlineExceeded(f"the task did not end by its deadline, {self.claim.notes.deadline_at}")
 
-    def fail_attempt(self, error: BaseException, attempts: int) -> Stop:
+    def fail_attempt(self, error: BaseException, attempts: int, least_delay: float = 0.0) -> Stop:
         """Stop, and use up an attempt of the code between the steps."""
         task = self.claim.task
         if (made := 1 + self.store.failed_attempts()) >= attempts:
             return self.fail_for_good(error)
-        delay = self.store.retry_delay(made, default=self.definition.retry)
+        delay = max(self.store.retry_delay(made, default=self.definition.retry), least_delay)
         logger.warning(
             "%s: task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
             *(task.name, task.task_id, made, attempts, delay, in_one_line(error)),
@@ -455,16 +557,16 @@ class TaskRun:
     def fail_for_good(self, error: BaseException, *, undone: bool | None = None) -> Stop:
         """Stop, and let the task fail once its steps are undone. `undone`: whether nothing is left to undo; by default, the run knows."""
         if undone is None:
-            undone = not (self.memory.undos or self.memory.unregistered() or self.memory.missed())
+            undone = self.replay.owes_nothing()
         return self.stop(self._final(error, undone=undone))
 
     def _final(self, error: BaseException, *, undone: bool) -> Settlement:
         task, self.error = self.claim.task, error
-        message = describe(error)["message"] or type(error).__name__
+        message = message_of(error) or type(error).__name__
         logger.error(
             "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=root_cause(error)
         )
-        facts = {"final": True} | ({"unseen": True} if self._has_unseen else {})
+        facts = failure_reasons.of_final(unseen=self._has_unseen)
         return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)
 
     def will_undo(self) -> bool:
@@ -480,11 +582,71 @@ class TaskRun:
         if self._unfit is None:
             self.note_owed()  # A function that a value has stopped has not come to all its undo steps.
             return self._settlement
-        delay = self.engine.defer_run(
-            run_id=task.run_id, claim_token=task.claim_token, unfit=str(self._unfit)
-        )
+        delay = self.store.defer(str(self._unfit))
         logger.warning(
             "%s: task %s is left to other workers for %.1f s: %s", task.name, task.task_id, delay, self._unfit
         )
-        self.claim.ended = True
         return None
+
+    def report_end(self) -> None:
+        """Call the `ended` hooks, if the task has ended with this claim, and they have not been called."""
+        hooks, task = self.definition.app.hooks.ended, self.claim.task
+        if not hooks or self.is_reported:
+            return
+        try:
+            info = self.store.ended_task()
+        except EngineError as unreadable:
+            logger.warning(
+                "%s: the hooks for the end of task %s are not called: %s", task.name, task.task_id, unreadable
+            )
+            return
+        # It may have been reported meanwhile, by the thread that has ended the run at its timeout, or by the one that hung.
+        if info is None or self.is_reported:
+            return
+        self.is_reported, error = True, None
+        if info.state == State.FAILED:
+            error = self.error or failure_of(task.name, task.task_id, info.state, info.failure_reason)
+        # The thread of an async task's hooks serves the store otherwise, and must not keep a connection.
+        release = django_connections.close if self.definition.is_async else django_connections.renew
+        for hook in hooks:
+            try:
+                hook(self.context, info, error)
+            except (Exception, SystemExit):
+                logger.exception("%s: a hook has failed after the end of task %s", task.name, task.task_id)
+        release()
+
+
+class StepThreads:
+    """The threads of an ordinary function that execute steps. Its run must not end while one does, or the step would be repeated."""
+
+    __slots__ = ("_ending", "busy")
+
+    def __init__(self) -> None:
+        self.busy: dict[int, Executing] = {}
+        """By their threads."""
+        self._ending = Lock()
+
+    def enter(self, step: Executing) -> None:
+        """Note that this thread executes a step. Check afterwards whether the run has ended: the thread that ends it waits for steps last."""
+        with self._ending:
+            self.busy[get_ident()] = step
+
+    def leave(self, thread: int | None = None) -> None:
+        """Note that nobody has to wait for a thread any more; by default for this one."""
+        self.busy.pop(thread or get_ident(), None)
+
+    def wait(self) -> None:
+        """Wait for the steps on other threads."""
+        while set(self.busy) - {get_ident()}:
+            time.sleep(_POLL_SECONDS)
+
+    def alone(self, call: Callable[..., R], *args: object) -> R:
+        """Make a call that may end the run, while no step executes or begins."""
+        with self._ending:
+            self.wait()
+            return call(*args)
+
+
+def real_time() -> float:
+    """Seconds since 1970, as the application's own code reads them."""
+    return system_clock().timestamp()

@@ -1,52 +1,92 @@
 """What a run of a function reads and writes in the store, on behalf of its claim. Any thread may call it.
 
-Calls raise `LeaseLost` if the claim is no longer live, and `TaskCancelledError` if the task is cancelled.
+Each outcome is recorded in the run's `Replay` after its commit. Unless a method says otherwise, it ends the run and raises `Stop` if the
+claim is no longer live, the task is to be cancelled, or the store cannot be used.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+from contextlib import suppress
+from datetime import datetime
+from functools import partial, wraps
 from itertools import count
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
-from dura.app.running.outbox import Outbox
-from dura.app.running.reasons import error_of_call
+from dura.app.replay.state import Replay, Stop
+from dura.app.running.outbox import MOST_WAITING, Outbox
+from dura.app.running.reasons import error_of_call, outcome_of_failure
 from dura.app.steps import retry_delay
 from dura.clock import FOREVER, add_seconds
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
-from dura.errors import LeaseLost, NotStorable, StoreError
+from dura.errors import EngineError, LeaseLost, NotStorable, StoreError
 from dura.log import logger_of
+from dura.records import FullTaskInfo
+from dura.records.outcomes import Attempts, Ending, Entry, History, Owed, Stored, of_write
 from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, outcomes, transitions
-from dura.store.lifecycle.outcomes import Stored
+from dura.store.lifecycle.holders import pool_number
 from dura.store.lifecycle.spawn import NewTask
-from dura.store.lifecycle.transitions import require_held
-from dura.store.operations import attempts, children, events, failed_calls, history, messages, streams
+from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
+from dura.store.operations import (
+    attempts,
+    children,
+    events,
+    failed_calls,
+    history,
+    messages,
+    operators,
+    rates,
+    streams,
+)
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
 from dura.store.operations.claim_steps import ClaimSteps, note_stored
-from dura.store.operations.history import Entry, History, Owed
+from dura.store.operations.definitions import Rules, fill_in
 from dura.store.operations.insisting import LastingError, Tries, is_outage
 from dura.store.operations.restart import restart
+from dura.store.operations.task_info import full_info
 from dura.stored_json.codec import encode
 
+P = ParamSpec("P")
 R = TypeVar("R")
 
 logger = logger_of("dura.app")
 
 _PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 
+_LOST: Final = (*NO_LONGER_HELD, StoreError)
+
+
+class Owner(Protocol):
+    """The run that a `RunStore` belongs to."""
+
+    def lose(self, error: BaseException) -> Stop:
+        """End the run because of an error of the store."""
+
+
+def _ends_run(method: Callable[Concatenate[RunStore, P], R]) -> Callable[Concatenate[RunStore, P], R]:
+    """Let a method end the run if it has lost its claim, or the store cannot be used."""
+
+    @wraps(method)
+    def call(store: RunStore, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            return method(store, *args, **kwargs)
+        except _LOST as error:
+            raise store.lose(error) from error
+
+    return call
+
 
 class RunStore:
-    """The store, for one run."""
+    """The store, for one run. `owner` is a weak reference, so that a run does not wait for the garbage collector."""
 
     __slots__ = (
         "_checked_break",
@@ -54,6 +94,7 @@ class RunStore:
         "_known",
         "_live_until",
         "_outboxes",
+        "_owner",
         "_restarts",
         "_steps",
         "_version",
@@ -62,14 +103,17 @@ class RunStore:
         "holder",
         "last_calls",
         "ordinals",
+        "replay",
         "task_id",
     )
 
-    def __init__(self, engine: DurableEngine, claim: CurrentClaim) -> None:
-        task, cache = claim.task, claim.notes.cache
+    def __init__(self, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]) -> None:
+        task, notes = claim.task, claim.notes
+        cache, notes.cache, notes.may_cache = notes.cache, None, False
         assert task.claim_token is not None, "a run of a function is claimed by this dura"
         self.engine = engine
         self.claim = claim
+        self._owner = owner
         self.task_id = task.task_id
         self.holder = Holder(task.run_id, task.claim_token, bool(claim.notes.ending))
         self._steps = ClaimSteps(engine.database, task.task_id, self.holder, claim.notes)
@@ -82,20 +126,37 @@ class RunStore:
         self.ordinals = count(1)
         """Numbers the items that the function publishes between its steps."""
         self.last_calls: dict[str, failed_calls.Failure] = {}
-        """By step: a failed call that no other follows. `append` records it together with the step's outcome."""
+        """By step: a failed call that no other follows. `keep_all` records it together with the step's outcome."""
         self._checked_break = engine.database.last_break()
         self._restarts = 0 if task.attempt == 1 else None
-
-    def history(self) -> History:
-        """What the task's earlier runs have recorded."""
-        if self.claim.notes.fresh:
-            return History()
-        found = self.engine.database.read(
-            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
+        self.replay = Replay(
+            task.task_id,
+            History() if notes.fresh else self._history(),
+            Ending.read(notes.ending) if notes.ending else None,
         )
-        self._known = len(found.outcomes) + len(found.step_spawns)
-        self._had_items = found.published is not None
-        return found
+
+    def lose(self, error: BaseException) -> Stop:
+        """End the run because of an error of the store. Returns the exception that ends the function."""
+        owner = self._owner()
+        return Stop() if owner is None else owner.lose(error)
+
+    def is_outage(self, error: BaseException) -> bool:
+        """See `insisting.is_outage`."""
+        progress = self._known + len(self.claim.notes.stored)
+        return is_outage(self.engine.database, error, self.holder.run_id, progress)
+
+    @_ends_run
+    def fill_in(self, rules: Rules) -> None:
+        """Store what the task lacks of its definition."""
+        self.claim.notes.deadline_at = self.engine.database.write(
+            partial(fill_in, holder=self.holder, rules=rules)
+        )
+
+    def scheduled_for(self) -> datetime | None:
+        """The due time for which a schedule has spawned the task. Errors are raised as they are."""
+        from dura.store.operations.schedules import due_time
+
+        return self.engine.database.read(lambda connection: due_time(connection, self.task_id))
 
     def key_of(self, *parts: str) -> str:
         """A key for these texts, which differs between tasks and between the rounds of one that restarts itself."""
@@ -106,10 +167,13 @@ class RunStore:
         # Other services hold these keys, so the formula must never change.
         return sha256(json.dumps([self.task_id, self._restarts, *parts]).encode()).hexdigest()[:32]
 
+    # --- steps --------------------------------------------------------------------------------------------------------
+
     def is_live(self) -> bool:
         """Whether the store has just shown that the run may go on, so that a step can begin without `find_step`."""
         return self._version == claims_version.value and monotonic() < self._live_until
 
+    @_ends_run
     def find_step(self, step: str) -> Stored | None:
         """Check that a step may run. Returns its outcome if the holder of an earlier claim has stored one since this run began."""
         version = claims_version.value
@@ -122,45 +186,90 @@ class RunStore:
             self._version, self._live_until = version, monotonic() + CACHE_SECONDS
         return found
 
-    def outbox(self) -> Outbox:
-        """What the run publishes."""
-        if not self._outboxes:
-            self._outboxes.append(
-                Outbox(self.engine.database, self.task_id, self.holder, had_items=self._had_items)
-            )
-        return self._outboxes[0]
+    def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
+        """Store one outcome. Returns what is stored. A plain value shares its statement with those of other runs."""
+        if outcome.kind is was is None and (value := outcome.value) is not None:
+            try:
+                if self._outboxes:
+                    self._flush()
+                call = self.claim.steps.get(step)
+                kept = self._steps.keep(step, value, None if call is None or call.is_poll else call.began)
+            except _LOST:
+                pass  # `keep_all` meets it again, and deals with it.
+            else:
+                self.claim.steps.pop(step, None)
+                if kept.value is value:
+                    self.replay.record(step, outcome)
+                    return outcome
+        return self.keep_all([Entry(step, outcome, was)])[step]
 
-    def has_outbox(self) -> bool:
-        """Whether `flush` may have something to do."""
-        return bool(self._outboxes)
+    @_ends_run
+    def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+        """Store outcomes in this order, insisting. A step whose result the store will never take has failed."""
+        try:
+            return self._insisting(entries[0].step, partial(self._append, entries))
+        except LastingError as error:
+            if len(entries) > 1:
+                return {step: outcome for each in entries for step, outcome in self.keep_all([each]).items()}
+            [entry] = entries
+            if entry.outcome is None or entry.outcome.kind is not None:
+                raise
+            logger.warning("%s: task %s: %s", self.claim.task.name, self.task_id, error)
+            refusal = NotStorable(str(error))
+            self.last_calls[entry.step] = self.failed_call(entry.step, entry.was or entry.step, refusal)
+            failed = outcome_of_failure(refusal, 1, undoes=self.holder.undoing)
+            return self.keep_all([entry._replace(outcome=failed)])
 
-    def flush(self) -> None:
-        """Write the items that the run has published."""
-        if self._outboxes:
-            self._outboxes[0].flush()
+    def note_stored(self, stored: Mapping[str, Stored]) -> None:
+        """Note outcomes that were just committed. A failover could lose them; those of timers and cancelled calls are deleted anyway."""
+        self.claim.notes.moved_at = self.engine.database.stopwatch()
+        for step, outcome in stored.items():
+            self.claim.steps.pop(step, None)
+            self.replay.record(step, outcome)
+        lasting = (step for step, each in stored.items() if each.kind not in _PASSING)
+        note_stored(self.engine.database, self.claim.notes, lasting)
 
-    def may_have_items(self, step: str) -> bool:
-        """Whether `withdraw` may have something to do."""
-        return self._outboxes[0].may_have(step) if self._outboxes else self._had_items
+    @_ends_run
+    def outcomes_of(self, steps: Sequence[str]) -> dict[str, Stored]:
+        """The outcomes that these steps have, in their order."""
+        return self.engine.database.read(partial(history.outcomes_of, task_id=self.task_id, steps=steps))
 
-    def withdraw(self, step: str) -> None:
-        """Withdraw what a step has published."""
-        if self.may_have_items(step):
-            self.outbox().withdraw(step)
+    @_ends_run
+    def forget(self, step: str) -> None:
+        """Delete an outcome."""
+        self.engine.database.write(lambda tx: outcomes.forget(tx, self._held(tx), step))
+        self.claim.notes.stored.pop(step, None)
 
-    def withdraw_after_last_step(self) -> None:
-        """Withdraw what the function has published since the last outcome."""
-        if self.may_have_items(streams.BETWEEN_STEPS):
-            self.flush()
-            self.engine.database.write(lambda tx: streams.withdraw_after_last_step(tx, self._held(tx)))
+    def write_once(
+        self, step: str, operation: Callable[[Transaction], Any], write: Callable[[Any], Any] | None
+    ) -> Stored:
+        """Make a write between the steps, and store its outcome in the same transaction. The errors of both are raised as they are.
 
-    def keep_value(self, step: str, value: str) -> bool:
-        """Store a plain value, in one statement with those of other runs. Returns False if the step had an outcome already."""
-        self.flush()
-        call = self.claim.steps.get(step)
-        kept = self._steps.keep(step, value, None if call is None or call.is_poll else call.began)
-        self.claim.steps.pop(step, None)
-        return kept.value is value
+        Args:
+            step: The name of the outcome.
+            operation: Returns a JSON value, or the outcome itself.
+            write: Joins a transaction that the application has open; None if it has none.
+        """
+
+        def once(tx: Transaction) -> Stored | EngineError:
+            try:
+                self._held(tx)
+            except NO_LONGER_HELD as error:  # The operation may raise the same classes about its own target.
+                return error
+            if (outcome := outcomes.peek(tx.connection, self.task_id, step)) is None:
+                done = operation(tx)
+                outcome = done if isinstance(done, Stored) else of_write(done)
+                outcomes.write(tx, self.task_id, step, outcome, self.holder.run_id)
+            return outcome
+
+        stored: Stored | EngineError = (write or self.engine.database.write)(once)
+        if isinstance(stored, EngineError):
+            raise self.lose(stored) from stored
+        if write is None:
+            self.note_stored({step: stored})
+        return stored
+
+    # --- attempts -----------------------------------------------------------------------------------------------------
 
     def durations(self, steps: Iterable[str]) -> dict[str, int]:
         """For how many microseconds the functions of these steps have been executing. A poll counts as a wait."""
@@ -171,19 +280,332 @@ class RunStore:
             if (call := calls.get(step)) is not None and not call.is_poll
         }
 
+    @_ends_run
     def failed_call(self, step: str, first_name: str, error: BaseException) -> failed_calls.Failure:
         """Describe a call of a step's function that has just failed."""
         database, call = self.engine.database, self.claim.steps.get(step)
         ended = database.stopwatch()
         began, number = (ended, 1) if call is None else (min(call.began, ended), call.count()[0])
         # A server is asked for the time, and an outage must not keep the failure from being counted.
-        now = self.insisting(step, database.now)
+        now = self._insisting(step, database.now)
         ended_at = add_seconds(now, min(ended - database.stopwatch(), 0.0))
         return failed_calls.Failure(
             first_name, number, add_seconds(ended_at, began - ended), ended_at, error_of_call(error)
         )
 
-    def insisting(self, step: str, write: Callable[[], R]) -> R:
+    @_ends_run
+    def postpone(
+        self,
+        step: str,
+        counted: Attempts,
+        delay: float,
+        reason: str | None,
+        allowed: int | None,
+        call: failed_calls.Failure | None = None,
+    ) -> str:
+        """Store a step's attempts and the call that has failed, insisting. Returns when the next attempt is due."""
+        database = self.engine.database
+        self.claim.notes.moved_at = database.stopwatch()
+        stored = self._insisting(
+            step,
+            lambda: database.write(
+                lambda tx: attempts.postpone(tx, self.holder, step, counted, delay, reason, allowed, call)
+            ),
+        )
+        self.replay.record_attempts(step, stored)
+        return stored.due_at or database.now()
+
+    def failed_attempts(self) -> int:
+        """How often the code between the steps has failed. A requeue resets the count. Errors are raised as they are."""
+        return self.engine.database.read(partial(lookup.failed_attempts, task_id=self.task_id))
+
+    def retry_delay(
+        self, failures: int, of_step: RetryStrategy | None = None, default: RetryStrategy | None = None
+    ) -> float:
+        """Seconds until the next attempt. A step's strategy comes first, then one that the task was spawned with, then the defaults."""
+        if of_step is not None:
+            return delay_seconds(of_step.to_dict(), failures)
+        own = self.engine.database.read(
+            partial(lookup.own_retry_delay, task_id=self.task_id, failures=failures)
+        )
+        if own is not None:
+            return own
+        return retry_delay(failures) if default is None else delay_seconds(default.to_dict(), failures)
+
+    @_ends_run
+    def step_retry_delay(self, failures: int, of_step: RetryStrategy | None) -> float:
+        """`retry_delay` for a step."""
+        return self.retry_delay(failures, of_step)
+
+    def abandon(self, step: str) -> None:
+        """Record that a call of a step goes on although nobody waits for it. An error is only logged."""
+        self._note_execution(step, lambda tx: attempts.abandon(tx, self.holder, step))
+
+    def note_late_return(self, step: str, late: Entry) -> None:
+        """Record that an abandoned call has returned. An error is only logged."""
+        self._note_execution(step, lambda tx: operators.note_late_return(tx, self.task_id, step, late))
+
+    def is_alive(self, worker_id: str) -> bool | None:
+        """Whether the pool of a worker lives; None if that is not known. Errors are raised as they are."""
+        pool = pool_number(worker_id)
+        return None if pool is None else self.engine.database.living([pool]).get(pool)
+
+    # --- waits --------------------------------------------------------------------------------------------------------
+
+    @_ends_run
+    def look(
+        self,
+        waits: Sequence[events.Wait],
+        *,
+        notes_owed: bool,
+        parks: bool | None = True,
+        until: str = FOREVER,
+        first_only: bool = False,
+    ) -> events.Look:
+        """See `events.look`. With `parks=None`, the run is only parked if its queue is paused or limited.
+
+        `notes_owed`: whether parking also stores the undo steps.
+        """
+        notes, queue = self.claim.notes, self.claim.task.queue
+        if notes.deadline_at and not notes.ending:
+            until = min(until, notes.deadline_at)
+
+        def operation(tx: Transaction) -> events.Look:
+            events.lock_awaited(tx, waits)
+            if not notes.ending:
+                lookup.refuse_ending(tx.connection, self.task_id)
+            leaves = lookup.is_restricted(tx.connection, queue) if parks is None else parks
+            found = events.look(tx, waits, parks=leaves, until=until, first_only=first_only)
+            if found.parked:
+                if notes_owed:
+                    history.note_owed(tx, self.task_id, self.replay.owed())
+                history.note_unreached_waits(tx, self.task_id, self.replay.unreached_waits())
+            return found
+
+        self._flush()
+        found = self.engine.database.write(operation)
+        self.claim.ended |= found.parked
+        # The end of a wait after which a step is called is not stored.
+        polls = {each.step for each in waits if events.precedes_call(each.event)}
+        self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
+        return found
+
+    @_ends_run
+    def ask_again(self, asking: events.Wait) -> None:
+        """Delete an answer, and ask its question again."""
+
+        def operation(tx: Transaction) -> None:
+            events.lock_awaited(tx, [asking])
+            outcomes.forget(tx, self._held(tx), asking.step)
+            events.look(tx, [asking], parks=False)
+
+        self.claim.notes.stored.pop(asking.step, None)
+        self.engine.database.write(operation)
+
+    @_ends_run
+    def set_aside(self, receiving: events.Wait, why: str) -> None:
+        """Refuse the message that a step has received."""
+        self.claim.notes.stored.pop(receiving.step, None)
+        self.engine.database.write(partial(messages.set_aside, receiving=receiving, why=why))
+        self.replay.record(receiving.step, None)
+
+    @_ends_run
+    def last_poll(self, step: str) -> tuple[str, str]:
+        """When a step has asked last, and when it does so again; empty texts if it has not."""
+        return self.engine.database.read(lambda connection: events.last_poll(connection, self.task_id, step))
+
+    @_ends_run
+    def waiting_turn(self, step: str, demand: rates.Demand) -> rates.Turn | None:
+        """The turn under a rate that a step waits for, if it has not come."""
+        database = self.engine.database
+        return database.read(
+            partial(
+                rates.waiting_turn, task_id=self.task_id, step=step, event=demand.event, now=database.now()
+            )
+        )
+
+    @_ends_run
+    def take_turn(self, take: Callable[..., rates.Turn]) -> tuple[rates.Turn, float]:
+        """Ask for a slot with an operation of `rates`. Returns the answer, and when the slot begins by the stopwatch."""
+        database = self.engine.database
+
+        def operation(tx: Transaction) -> tuple[rates.Turn, float]:
+            asked_at = database.stopwatch()
+            turn = take(tx, holder=self.holder)
+            return turn, asked_at + turn.seconds
+
+        return database.write(operation)
+
+    def delay_slot(self, demand: rates.Demand, position: int, seconds: float) -> None:
+        """Record that a slot begins late. An error is ignored."""
+        with suppress(StoreError):
+            self.engine.database.write(
+                partial(rates.delay_slot, demand=demand, position=position, seconds=seconds)
+            )
+
+    # --- other tasks --------------------------------------------------------------------------------------------------
+
+    @_ends_run
+    def spawn_children(
+        self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+    ) -> dict[str, Stored]:
+        """See `children.spawn_children`."""
+        stored = self.engine.database.write(
+            lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step)
+        )
+        self.note_stored(stored)
+        for step, outcome in stored.items() if in_step else ():
+            self.replay.record(step, outcome, new[step][0].params)
+        return stored
+
+    @_ends_run
+    def note_other_arguments(self, unused: Mapping[str, str]) -> None:
+        """Record, by the steps of spawns, the params (JSON) of calls that have got those tasks."""
+
+        def operation(tx: Transaction) -> None:
+            for step, params in unused.items():
+                children.note_other_arguments(tx, self.task_id, step, params)
+
+        self.engine.database.write(operation)
+
+    @_ends_run
+    def begin_group(self, step: str, size: int, first: Sequence[NewTask]) -> Stored:
+        """Spawn the first tasks of a group as a step. The step's outcome is the group."""
+        stored = self.engine.database.write(
+            lambda tx: children.begin_group(tx, self.task_id, step, self.holder, size, first)
+        )
+        self.note_stored({step: stored})
+        return stored
+
+    @_ends_run
+    def continue_group(self, group: Group, more: Sequence[NewTask]) -> None:
+        """Spawn more tasks of a group."""
+        self.engine.database.write(lambda tx: children.continue_group(tx, group, self.holder, more))
+
+    @_ends_run
+    def first_params(self, group: Group) -> Sequence[str]:
+        """The params (JSON) with which the tasks of a group were spawned."""
+        return self.engine.database.read(partial(children.first_params, group=group))
+
+    def members(self, group: Group, failed: set[str]) -> Sequence[str]:
+        """The ids of a group's tasks. This and the next two are also called after the run, and raise errors as they are."""
+        return self.engine.database.read(partial(children.members, group=group, failed=failed))
+
+    def results(self, task_ids: Sequence[str]) -> Sequence[str | None]:
+        """The results (JSON) of completed tasks."""
+        return self.engine.database.read(partial(children.results, task_ids=task_ids))
+
+    def failures(self, task_ids: Sequence[str]) -> Sequence[tuple[str, str, str]]:
+        """The names, states and reasons (JSON) of tasks that did not complete."""
+        return self.engine.database.read(partial(children.failures, task_ids=task_ids))
+
+    # --- items --------------------------------------------------------------------------------------------------------
+
+    @_ends_run
+    def publish(self, item: streams.NewItem) -> None:
+        """Publish an item soon. It only waits for the store if very many do."""
+        outbox = self._outbox()
+        outbox.add(item)
+        if len(outbox.waiting) >= MOST_WAITING:
+            outbox.flush()
+
+    def has_outbox(self) -> bool:
+        """Whether `flush` may have something to do."""
+        return bool(self._outboxes)
+
+    @_ends_run
+    def flush(self) -> None:
+        """Write the items that the run has published, insisting."""
+        self._insisting(streams.BETWEEN_STEPS, self._flush)
+
+    def try_to_flush(self) -> None:
+        """The same once, ignoring errors. If the task goes on, its replay publishes the items."""
+        with suppress(EngineError):
+            self._flush()
+
+    def may_have_items(self, step: str) -> bool:
+        """Whether `withdraw` may have something to do."""
+        return self._outboxes[0].may_have(step) if self._outboxes else self._had_items
+
+    @_ends_run
+    def withdraw(self, step: str) -> None:
+        """Withdraw what a step has published."""
+        if self.may_have_items(step):
+            self._outbox().withdraw(step)
+
+    def withdraw_failed(self, *, everything: bool) -> None:
+        """Withdraw what a function that has failed has published between its steps, or only since the last outcome. Errors are ignored."""
+        if self.may_have_items(streams.BETWEEN_STEPS):
+            with suppress(EngineError):
+                if everything:
+                    self._outbox().withdraw(streams.BETWEEN_STEPS)
+                else:
+                    self._flush()
+                    self.engine.database.write(
+                        lambda tx: streams.withdraw_after_last_step(tx, self._held(tx))
+                    )
+
+    # --- the end of the run -------------------------------------------------------------------------------------------
+
+    def note_unreached(self, steps: Sequence[str]) -> None:
+        """Note finished steps that the function no longer calls. The run must not fail because of that."""
+        run_id, token, _ = self.holder
+        text = encode(list(steps), "the names of steps") if steps else None
+        with suppress(StoreError):
+            self.engine.database.write(lambda tx: transitions.note_unreached(tx, run_id, token, text))
+
+    def note_owed(self, owed: Owed) -> None:
+        """Store which undo steps the task owes. If that fails, it is as after a crash."""
+        with suppress(*_LOST):
+            self.engine.database.write(lambda tx: history.note_owed(tx, self._held(tx), owed))
+
+    def defer(self, why: str) -> float:
+        """Leave the run to other workers. Returns for how many seconds. Errors are raised as they are."""
+        delay = self.engine.defer_run(run_id=self.holder.run_id, claim_token=self.holder.token, unfit=why)
+        self.claim.ended = True
+        return delay
+
+    def ended_task(self) -> FullTaskInfo | None:
+        """The task, if it has ended with this claim. Errors are raised as they are."""
+        read, (run_id, token, _) = self.engine.database.read, self.holder
+        has_ended = read(partial(lookup.has_ended_in, run_id=run_id, token=token))
+        return read(partial(full_info, task_id=self.task_id)) if has_ended else None
+
+    def restart(self, params: str | None, limit_key: str | None) -> None:
+        """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
+        run_id, token, _ = self.holder
+        self._end(lambda tx: restart(tx, run_id, token, params, limit_key))
+
+    def end_undone(self, reason: str | None) -> None:
+        """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""
+        run_id, token, _ = self.holder
+        self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason))
+
+    def fail_intact(self, reason: str) -> None:
+        """Fail a task that had nothing to undo, so that a requeue keeps its steps."""
+        self._end(lambda tx: history.fail_intact(tx, self.holder, reason))
+
+    @_ends_run
+    def _end(self, change: Callable[[Transaction], object]) -> None:
+        """End the claim by a change that relies on its steps."""
+
+        def operation(tx: Transaction) -> None:
+            self._require_steps(tx.connection)
+            change(tx)
+
+        self._flush()
+        self.engine.database.write(operation)
+        self.claim.ended = True
+
+    def _history(self) -> History:
+        found = self.engine.database.read(
+            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
+        )
+        self._known = len(found.outcomes) + len(found.step_spawns)
+        self._had_items = found.published is not None
+        return found
+
+    def _insisting(self, step: str, write: Callable[[], R]) -> R:
         """Store what has become of a step. It has had its effect: an outage, a lock or a full disk is no reason to repeat that.
 
         Raises:
@@ -204,37 +626,7 @@ class RunStore:
         run_id, token, _ = self.holder
         return Tries(self.engine.database, run_id, token, f"the result of step {step!r}").repeat(write, waits)
 
-    def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
-        """`append`, insisting. A step whose result the store will never take has failed."""
-        try:
-            return self.insisting(entries[0].step, partial(self.append, entries))
-        except LastingError as error:
-            if len(entries) > 1:
-                return {step: outcome for each in entries for step, outcome in self.keep_all([each]).items()}
-            [entry] = entries
-            if entry.outcome is None or entry.outcome.kind is not None:
-                raise
-            logger.warning("%s: task %s: %s", self.claim.task.name, self.task_id, error)
-            failed = outcomes.of_failure("NotStorable", str(error), 1, undoes=self.holder.undoing)
-            self.last_calls[entry.step] = self.failed_call(
-                entry.step, entry.was or entry.step, NotStorable(str(error))
-            )
-            return self.keep_all([entry._replace(outcome=failed)])
-
-    def is_outage(self, error: BaseException) -> bool:
-        """See `insisting.is_outage`."""
-        progress = self._known + len(self.claim.notes.stored)
-        return is_outage(self.engine.database, error, self.holder.run_id, progress)
-
-    def note_stored(self, stored: Mapping[str, Stored]) -> None:
-        """Note that steps have outcomes, which a failover could lose. Those of timers and cancelled calls are deleted in the usual course of a run."""
-        self.claim.notes.moved_at = self.engine.database.stopwatch()
-        for step in stored:
-            self.claim.steps.pop(step, None)
-        lasting = (step for step, each in stored.items() if each.kind not in _PASSING)
-        note_stored(self.engine.database, self.claim.notes, lasting)
-
-    def append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+    def _append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
         notes, took = self.claim.notes, self.durations(entry.step for entry in entries)
         calls = [self.last_calls[entry.step] for entry in entries if entry.step in self.last_calls]
@@ -247,8 +639,7 @@ class RunStore:
                 failed_calls.record(tx, self.task_id, self.holder.run_id, call)
             return stored
 
-        self.flush()
-        notes.forget_steps()
+        self._flush()
         if isinstance(stored := self.engine.database.write(operation), LeaseLost):
             raise stored
         for entry in entries:
@@ -256,162 +647,25 @@ class RunStore:
         self.note_stored(stored)
         return stored
 
-    def outcomes_of(self, steps: Sequence[str]) -> dict[str, Stored]:
-        """The outcomes that these steps have, in their order."""
-        return self.engine.database.read(partial(history.outcomes_of, task_id=self.task_id, steps=steps))
+    def _note_execution(self, step: str, operation: Callable[[Transaction], None]) -> None:
+        try:
+            self.engine.database.write(operation)
+        except EngineError as error:
+            logger.warning(
+                "%s: cannot record whether step %r of task %s still executes: %s",
+                *(self.claim.task.name, step, self.task_id, error),
+            )
 
-    def forget(self, step: str) -> None:
-        """Delete an outcome."""
-        self.engine.database.write(lambda tx: outcomes.forget(tx, self._held(tx), step))
+    def _outbox(self) -> Outbox:
+        if not self._outboxes:
+            self._outboxes.append(
+                Outbox(self.engine.database, self.task_id, self.holder, had_items=self._had_items)
+            )
+        return self._outboxes[0]
 
-    def ask_again(self, asking: events.Wait) -> None:
-        """Delete an answer, and ask its question again."""
-
-        def operation(tx: Transaction) -> None:
-            events.lock_awaited(tx, [asking])
-            outcomes.forget(tx, self._held(tx), asking.step)
-            events.look(tx, [asking], parks=False)
-
-        self.claim.notes.forget_steps()
-        self.claim.notes.stored.pop(asking.step, None)
-        self.engine.database.write(operation)
-
-    def set_aside(self, receiving: events.Wait, why: str) -> None:
-        """Refuse the message that a step has received."""
-        self.claim.notes.forget_steps()
-        self.claim.notes.stored.pop(receiving.step, None)
-        self.engine.database.write(partial(messages.set_aside, receiving=receiving, why=why))
-
-    def postpone(
-        self,
-        step: str,
-        counted: attempts.Attempts,
-        delay: float,
-        reason: str | None,
-        allowed: int | None,
-        call: failed_calls.Failure | None,
-    ) -> attempts.Attempts:
-        """Store a step's attempts, when the next one is due, and the call that has failed."""
-        self.claim.notes.moved_at = self.engine.database.stopwatch()
-        return self.engine.database.write(
-            lambda tx: attempts.postpone(tx, self.holder, step, counted, delay, reason, allowed, call)
-        )
-
-    def note_unreached(self, steps: Sequence[str]) -> None:
-        """Note finished steps that the function no longer calls."""
-        run_id, token, _ = self.holder
-        text = encode(list(steps), "the names of steps") if steps else None
-        self.engine.database.write(lambda tx: transitions.note_unreached(tx, run_id, token, text))
-
-    def note_owed(self, owed: Owed) -> None:
-        """Store which undo steps the task owes."""
-        self.engine.database.write(lambda tx: history.note_owed(tx, self._held(tx), owed))
-
-    def look(
-        self,
-        waits: Sequence[events.Wait],
-        parked: Callable[[Transaction], None],
-        *,
-        parks: bool | None = True,
-        until: str = FOREVER,
-        first_only: bool = False,
-    ) -> events.Look:
-        """See `events.look`. With `parks=None`, the run is only parked if its queue is paused or limited.
-
-        `parked` is called in the transaction that parks it.
-        """
-        notes, queue = self.claim.notes, self.claim.task.queue
-        if notes.deadline_at and not notes.ending:
-            until = min(until, notes.deadline_at)
-
-        def operation(tx: Transaction) -> events.Look:
-            events.lock_awaited(tx, waits)
-            if not notes.ending:
-                lookup.refuse_ending(tx.connection, self.task_id)
-            leaves = lookup.is_restricted(tx.connection, queue) if parks is None else parks
-            found = events.look(tx, waits, parks=leaves, until=until, first_only=first_only)
-            if found.parked:
-                parked(tx)
-            return found
-
-        self.flush()
-        notes.forget_steps()
-        found = self.engine.database.write(operation)
-        self.claim.ended |= found.parked
-        # The end of a wait after which a step is called is not stored.
-        polls = {each.step for each in waits if events.precedes_call(each.event)}
-        self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
-        return found
-
-    def spawn_children(
-        self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
-    ) -> dict[str, Stored]:
-        """See `children.spawn_children`."""
-        self.claim.notes.forget_steps()
-        stored = self.engine.database.write(
-            lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step)
-        )
-        self.note_stored(stored)
-        return stored
-
-    def begin_group(self, step: str, size: int, first: Sequence[NewTask]) -> Stored:
-        """Spawn the first tasks of a group as a step. The step's outcome is the group."""
-        self.claim.notes.forget_steps()
-        stored = self.engine.database.write(
-            lambda tx: children.begin_group(tx, self.task_id, step, self.holder, size, first)
-        )
-        self.note_stored({step: stored})
-        return stored
-
-    def continue_group(self, group: Group, more: Sequence[NewTask]) -> None:
-        """Spawn more tasks of a group."""
-        self.engine.database.write(lambda tx: children.continue_group(tx, group, self.holder, more))
-
-    def last_poll(self, step: str) -> tuple[str, str]:
-        """When a step has asked last, and when it does so again; empty texts if it has not."""
-        return self.engine.database.read(lambda connection: events.last_poll(connection, self.task_id, step))
-
-    def restart(self, params: str | None, limit_key: str | None) -> None:
-        """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
-        run_id, token, _ = self.holder
-        self._end(lambda tx: restart(tx, run_id, token, params, limit_key))
-
-    def failed_attempts(self) -> int:
-        """How often the code between the steps has failed. A requeue resets the count."""
-        return self.engine.database.read(partial(lookup.failed_attempts, task_id=self.task_id))
-
-    def retry_delay(
-        self, failures: int, of_step: RetryStrategy | None = None, default: RetryStrategy | None = None
-    ) -> float:
-        """Seconds until the next attempt. A step's strategy comes first, then one that the task was spawned with, then the defaults."""
-        if of_step is not None:
-            return delay_seconds(of_step.to_dict(), failures)
-        own = self.engine.database.read(
-            partial(lookup.own_retry_delay, task_id=self.task_id, failures=failures)
-        )
-        if own is not None:
-            return own
-        return retry_delay(failures) if default is None else delay_seconds(default.to_dict(), failures)
-
-    def end_undone(self, reason: str | None) -> None:
-        """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""
-        run_id, token, _ = self.holder
-        self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason))
-
-    def fail_intact(self, reason: str) -> None:
-        """Fail a task that had nothing to undo, so that a requeue keeps its steps."""
-        self._end(lambda tx: history.fail_intact(tx, self.holder, reason))
-
-    def _end(self, change: Callable[[Transaction], object]) -> None:
-        """End the claim by a change that relies on its steps."""
-
-        def operation(tx: Transaction) -> None:
-            self._require_steps(tx.connection)
-            change(tx)
-
-        self.flush()
-        self.engine.database.write(operation)
-        self.claim.ended = True
+    def _flush(self) -> None:
+        if self._outboxes:
+            self._outboxes[0].flush()
 
     def _require_steps(self, connection: Connection) -> None:
         self.engine.database.require_steps(connection, self.task_id, tuple(self.claim.notes.stored))

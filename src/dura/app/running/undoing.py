@@ -8,17 +8,16 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from dura.app.replay.spawns import Spawns
-from dura.app.retrying import decisive, function_failed
+from dura.app.replay.failures import decisive
 from dura.app.running.reasons import UndoFailed, in_one_line
+from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
-from dura.app.skipping import Skipping
 from dura.app.steps import ATTEMPTS, Undo
 from dura.clock import add_seconds
 from dura.errors import DeadlineExceeded, StepFailed, Unfit
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
-from dura.store.lifecycle.holders import pool_number
+from dura.store.lifecycle import failure_reasons
 from dura.stored_json.codec import encode
 
 logger = logger_of("dura.app")
@@ -34,17 +33,14 @@ def begin_again(run: TaskRun, error: BaseException | None) -> bool:
 
     The first one gets the error, since the function may have caught it in an earlier run. The second gets a placeholder.
     """
-    memory, unfit = run.memory, run.unfit_values
-    assert run.skipping is not None
+    unfit = run.unfit_values
     assert unfit is not None
     if error is None or unfit.hides_errors or run.stopped:
         return False
-    if not (isinstance(decisive(error), Unfit) and memory.is_behind()):
+    if not (isinstance(decisive(error), Unfit) and run.replay.is_behind()):
         return False
     unfit.hides_errors = True
-    for calls in (memory.asked, memory.undos, run.timed_out, run.locals):
-        calls.clear()
-    run.spawns, run.skipping = Spawns(run.store, memory), Skipping(memory, run.skipping.may_run)
+    run.collect_again()
     return True
 
 
@@ -52,15 +48,16 @@ class Undoing:
     """What follows the replay of a function. `error`: what the function has raised."""
 
     def __init__(self, run: TaskRun, error: BaseException | None) -> None:
-        assert run.skipping is not None
+        assert run.replay.skipping is not None
+        assert run.replay.ending is not None
         assert run.unfit_values is not None
         self.failures: list[StepFailed] = []
         """Of the undo steps."""
-        self._run, self._skipping = run, run.skipping
+        self._run, self._skipping = run, run.replay.skipping
         self._unfit = run.unfit_values
         self._held: dict[str, Unfit] = {}
         """The undo steps that would get a value which does not fit."""
-        self._ending = json.loads(run.claim.notes.ending)
+        self._ending = run.replay.ending
         self._error = run.error = error and decisive(error)
 
     def steps(self) -> list[Undo]:
@@ -71,13 +68,13 @@ class Undoing:
         """
         run = self._run
         run.decide(run.spawns)
-        registered, finished = run.begin_undoing(), run.memory.history.outcomes
+        registered, finished = run.begin_undoing(), run.replay.history.outcomes
         for undo in registered:
             if undo.step not in finished and (unfit := self._unfit.passed_to(undo)):
                 self._held[undo.step] = unfit
         undos = [undo for undo in registered if undo.step not in self._held]
         executing = self._executing()
-        reason = self._ending["reason"] or {}
+        reason = self._ending.reason
         # After a deadline, the result of such a step is kept, and the function may register its undo step then.
         if not executing or not (undos or reason.get("type") == DeadlineExceeded.__name__):
             return undos
@@ -98,7 +95,7 @@ class Undoing:
         run, needs = self._run, self._skipping.needs
         facts = {"needs": needs} if needs in self._skipping.inserted else {}
         runs_it = f"Requeue it to run {needs!r}, which is new to this task, and then the undo steps."
-        cancelled = self._ending["state"] == "cancelled"
+        cancelled = self._ending.is_cancelled
         missed = self._missed()
         if self._unfit.first is not None and (missed or self._held or self._may_hide_steps()):
             run.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
@@ -117,20 +114,20 @@ class Undoing:
             )
             run.error = self.failures[0]
             run.stop(self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts))
-        elif not run.memory.undos and (self._ending["reason"] or {}).get("unseen"):
-            run.holding(run.store.fail_intact, json.dumps(self._ending["reason"]))
+        elif not run.replay.has_undos() and failure_reasons.has_unseen(self._ending.reason):
+            run.store.fail_intact(json.dumps(self._ending.reason))
             run.stop()
         else:
-            for step in run.memory.unregistered():
+            for step in run.replay.unregistered():
                 logger.warning(
                     "%s: task %s no longer registers its undo step %r", run.claim.task.name, run.task_id, step
                 )
-            run.holding(run.store.end_undone, None if cancelled else json.dumps(self._ending["reason"]))
+            run.store.end_undone(None if cancelled else json.dumps(self._ending.reason))
             run.stop()
 
     def _holdup(self, stopped_by: Unfit) -> Unfit:
         """Which undo step waits for which value. `stopped_by` has kept the function from registering the rest."""
-        waiting = self._held or dict.fromkeys(reversed(self._run.memory.unregistered()), stopped_by)
+        waiting = self._held or dict.fromkeys(reversed(self._run.replay.unregistered()), stopped_by)
         for step, error in waiting.items():
             return Unfit(f"the undo step {step!r} waits, because of {error}")
         return Unfit(f"the undo steps wait, because of {stopped_by}")
@@ -138,13 +135,13 @@ class Undoing:
     def _may_hide_steps(self) -> bool:
         """Whether a value that does not fit has stopped the function, and nothing says what it had registered after that."""
         was_stopped = self._unfit.used is not None or not self._has_ended_as_before()
-        return was_stopped and not self._run.memory.knows_owed_ahead()
+        return was_stopped and not self._run.replay.knows_owed_ahead()
 
     def _missed(self) -> str | None:
         """What the replay has not come to, in words, if an undo step may be missing for that reason."""
-        memory, skipping = self._run.memory, self._skipping
-        unregistered, unreached = memory.unregistered(), memory.unreached()
-        if step := memory.missed() or (unregistered and unreached and unreached[-1]):
+        replay, skipping = self._run.replay, self._skipping
+        unregistered, unreached = replay.unregistered(), replay.unreached()
+        if step := replay.missed() or (unregistered and unreached and unreached[-1]):
             return f"{step!r}, which it had finished" + "".join(
                 f", and to the undo step {each!r}" for each in unregistered[:1]
             )
@@ -152,22 +149,21 @@ class Undoing:
         was_cut = skipping.needs is not None or self._unfit.used or not self._has_ended_as_before()
         if unregistered and (was_cut or skipping.inserted):
             return f"the undo step {unregistered[0]!r}"
-        if skipping.is_unsure or (was_cut and memory.is_behind()):
+        if skipping.is_unsure or (was_cut and replay.is_behind()):
             return "where it had stopped"
         return None
 
     def _has_ended_as_before(self) -> bool:
         error = self._error
         kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
-        return error is None or kind == (self._ending["reason"] or {}).get("type")
+        return error is None or kind == self._ending.reason.get("type")
 
     def _executing(self) -> dict[str, str]:
         """The abandoned steps that may still have an effect, and when they were abandoned."""
-        history, found = self._run.memory.history, {}
+        history, found = self._run.replay.history, {}
         for step, attempts in history.attempts.items():
             if attempts.abandoned and attempts.abandoned_at is not None:
-                pool = pool_number(attempts.abandoned_by or "")
-                lives = None if pool is None else self._run.engine.database.living([pool]).get(pool)
+                lives = self._run.store.is_alive(attempts.abandoned_by or "")
                 has_succeeded = step in history.outcomes and history.outcomes[step].kind is None
                 if lives or (lives is None and not has_succeeded):
                     found[step] = attempts.abandoned_at
@@ -178,5 +174,7 @@ class Undoing:
         logger.error(
             "%s: task %s failed for good: %s", task.name, task.task_id, reason["message"], exc_info=error
         )
-        text = encode(reason | {"final": True, "cause": self._ending["reason"]}, "the failure reason")
+        text = encode(
+            reason | failure_reasons.of_failed_undoing(self._ending.reason or None), "the failure reason"
+        )
         return Settlement.of(task, reason=text, retryable=False, undone=True)

@@ -5,24 +5,12 @@ A failure is stored when it happens, so it counts whatever else ends the run. A 
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from dura.clock import add_seconds
+from dura.records.outcomes import Attempts
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import require_held
 from dura.store.operations import failed_calls
 from dura.store.operations.checkpoints import Holder
-
-
-class Attempts(NamedTuple):
-    """A row of `step_attempts`, without its key and its reason."""
-
-    failures: int = 0
-    pauses: int = 0
-    due_at: str | None = None
-    abandoned: int = 0
-    abandoned_at: str | None = None
-    abandoned_by: str | None = None
 
 
 def postpone(

@@ -398,10 +398,6 @@ class ClaimNotes:
     by_name: int = 0
     meta: str = ""
     """JSON; empty if the task has none."""
-    after_settling: Callable[[], None] | None = None
-    """What the worker calls once it has stored the handler's outcome. It raises nothing."""
-    expire: Callable[[], None] | None = None
-    """Ends the run at its deadline, if the handler can do that. It does not block."""
     renew_at: str = ""
     """When the next stored step renews the lease; empty until the first one is stored."""
     moved_at: float = 0.0
@@ -409,6 +405,8 @@ class ClaimNotes:
     last_kept: object = None
     """Replaced by a new object whenever the result of a step is stored for the claim."""
     cache: StepCache | None = None
+    may_cache: bool = True
+    """False for the run of a `Dura`, which knows its steps itself."""
     claimed_task: ref[ClaimedTask] | None = None
     stored: dict[str, None] = field(default_factory=dict)
     """The steps whose outcomes were stored for the claim, as keys."""
@@ -425,7 +423,7 @@ class ClaimNotes:
 
     def cache_steps(self, steps: Iterable[str], *, version: int, last_kept: object) -> None:
         """Note which steps a read has found used, unless results were stored since it began."""
-        if last_kept is self.last_kept:
+        if self.may_cache and last_kept is self.last_kept:
             self.cache = StepCache(set(steps), version, monotonic() + CACHE_SECONDS)
         # Checked again afterwards, instead of holding a lock, which a child that is forked now would find locked.
         if last_kept is not self.last_kept:

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 from dura.errors import LeaseLost, TaskNotFound
+from dura.records.outcomes import Attempts, History, Owed
+from dura.records.outcomes import Entry as Entry
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
@@ -19,46 +20,9 @@ from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.outcomes import CANCELLED, Stored, forget, write
 from dura.store.lifecycle.transitions import fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT
-from dura.store.operations.attempts import Attempts
 from dura.store.operations.checkpoints import Holder, check_holder
 from dura.store.operations.streams import published_between_steps
 from dura.stored_json.codec import decode
-
-
-class Owed(NamedTuple):
-    """The undo steps that a task's function had registered when a run ended."""
-
-    steps: Sequence[str] = ()
-    after: str | None = None
-    """The latest outcome at that time. If others follow it, the function may have registered more."""
-    open: Sequence[str] = ()
-    """Some of the calls that the function was waiting for."""
-    hung: bool = False
-    """Whether the function hung between two steps after that."""
-
-
-@dataclass(slots=True)
-class History:
-    """What a task's earlier runs have recorded. Steps are known by their names."""
-
-    outcomes: dict[str, Stored] = field(default_factory=dict)
-    """In their order."""
-    step_spawns: dict[str, Stored] = field(default_factory=dict)
-    """The outcomes of spawns inside steps."""
-    former_names: dict[str, str] = field(default_factory=dict)
-    """What steps with `was=` were called before."""
-    later_names: dict[str, str] = field(default_factory=dict)
-    """The reverse."""
-    child_params: dict[str, str] = field(default_factory=dict)
-    """The params (JSON) that spawns have given their tasks."""
-    attempts: dict[str, Attempts] = field(default_factory=dict)
-    waits: dict[str, bool] = field(default_factory=dict)
-    """The steps that wait, and whether the last run was parked without getting to them."""
-    unreached: Sequence[str] = ()
-    """Finished steps that the function did not call when this run was last claimed."""
-    owed: Owed | None = None
-    published: int | None = None
-    """How many items the function has published between its steps; None if the task has no items at all."""
 
 
 def read_history(connection: Connection, task_id: str, run_id: str) -> History:
@@ -74,16 +38,17 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         history.published = published_between_steps(connection, task_id)
     outcomes = connection.execute(
         with_fragments("""
-        SELECT checkpoint_name, state, kind, was,
+        SELECT checkpoint_name, state, kind, was, owner_run_id,
                COALESCE(params, (SELECT COALESCE(t.first_params, t.params) FROM tasks t WHERE t.task_id = child_id))
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid
         """),
         (task_id,),
     )
-    for step, value, kind, was, params in outcomes.fetchall():
-        (history.step_spawns if kind == OutcomeKind.STEP_SPAWN else history.outcomes)[step] = Stored(
-            value, "", kind
-        )
+    apart = {OutcomeKind.STEP_SPAWN: history.step_spawns, OutcomeKind.WRITE: history.writes}
+    for step, value, kind, was, owner, params in outcomes.fetchall():
+        apart.get(kind, history.outcomes)[step] = Stored(value, "", kind)
+        if owner == run_id:
+            history.of_this_attempt.add(step)
         if was is not None:
             history.former_names[step], history.later_names[was] = was, step
         if params is not None:
@@ -99,15 +64,6 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     )
     history.waits = {step: bool(unreached) for step, unreached in waits.fetchall()}
     return history
-
-
-class Entry(NamedTuple):
-    """An outcome to append."""
-
-    step: str
-    outcome: Stored | None
-    """None only ends the step's wait."""
-    was: str | None = None
 
 
 def append(

@@ -1,0 +1,118 @@
+"""What follows an exception of a step, or of the code between the steps: another attempt, a pause, the end, or other code."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from dura.app.retry_policy import GiveUpOn, gives_up
+from dura.errors import (
+    EventTimeout,
+    GiveUp,
+    InvalidValue,
+    NotStorable,
+    RetryAfter,
+    StepFailed,
+    TaskFailed,
+    Unfit,
+)
+
+_FINAL_IN_STEP: Final = (GiveUp, NotStorable)
+
+_FINAL_BETWEEN_STEPS: Final = (GiveUp, StepFailed, TaskFailed, InvalidValue)
+"""`InvalidValue` means that the function calls dura with wrong arguments."""
+
+
+class Next(IntEnum):
+    """What follows an exception. Of those in a group, the highest one counts."""
+
+    PAUSE = 1
+    """It is called again when `RetryAfter` says, and that costs no attempt."""
+    RETRY = 2
+    """It costs an attempt."""
+    DEFER = 3
+    """The run is left to workers whose code fits the stored values."""
+    GIVE_UP = 4
+
+
+class Verdict(NamedTuple):
+    """What follows an exception, and why."""
+
+    next: Next
+    error: BaseException
+    """The exception that decides: the one that was raised, or a member of its group."""
+    pause: RetryAfter | None
+    """The longest pause that it or a member asks for."""
+
+
+def classify(
+    error: BaseException,
+    *,
+    in_step: bool,
+    give_up_on: GiveUpOn = (),
+    misused: bool = False,
+    is_last: bool = False,
+) -> Verdict:
+    """Decide what follows an exception. A group counts like its members.
+
+    Args:
+        error: What was raised.
+        in_step: Whether a step has raised it, or else the code between the steps.
+        give_up_on: The option of that step or task.
+        misused: Whether the function has used its context in a way that is not allowed, which another attempt would only repeat.
+        is_last: Whether no attempt is left.
+    """
+
+    def alone(each: BaseException) -> Next:
+        if misused or isinstance(each, _FINAL_IN_STEP if in_step else _FINAL_BETWEEN_STEPS):
+            return Next.GIVE_UP
+        if isinstance(each, Unfit) and not in_step:
+            return Next.DEFER  # An answer, an event or the result of another task.
+        if isinstance(each, RetryAfter):
+            return Next.PAUSE
+        return Next.GIVE_UP if gives_up(give_up_on, each) else Next.RETRY
+
+    found = list(members(error))
+    follows, decisive = max(((alone(each), each) for each in found), key=lambda pair: pair[0])
+    # The option of a step may be written for the group itself.
+    if follows is Next.RETRY and (
+        is_last or (in_step and decisive is not error and gives_up(give_up_on, error))
+    ):
+        follows = Next.GIVE_UP
+    pauses = [each for each in found if isinstance(each, RetryAfter)]
+    return Verdict(follows, decisive, max(pauses, key=lambda each: each.seconds, default=None))
+
+
+def decisive(error: BaseException) -> BaseException:
+    """The exception that decides about a task, of those that its function has raised together."""
+    return classify(error, in_step=False).error
+
+
+def is_for_good(error: BaseException, give_up_on: GiveUpOn) -> bool:
+    """Whether no later attempt of the function gets past the place where it has raised this."""
+    if all(isinstance(each, EventTimeout) for each in members(error)):
+        return True  # It is stored, like the failure of a step.
+    return classify(error, in_step=False, give_up_on=give_up_on).next is Next.GIVE_UP
+
+
+def members(error: BaseException) -> Iterator[BaseException]:
+    """The exception itself, or all that are in its group and the groups inside that."""
+    if isinstance(error, BaseExceptionGroup):
+        for each in error.exceptions:
+            yield from members(each)
+    else:
+        yield error
+
+
+def involves(error: BaseException, other: BaseException) -> bool:
+    """Whether an exception is another one, has it as a member, or was raised because of it."""
+    left, seen = [error], set()
+    while left:
+        if (each := left.pop()) is other:
+            return True
+        if id(each) not in seen:
+            seen.add(id(each))
+            left += filter(lambda link: link is not None, (each.__cause__, each.__context__))  # type: ignore[arg-type]
+            left += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+    return False

@@ -1,0 +1,158 @@
+"""Carries out what follows an exception of a step, or of the code between the steps. `replay/failures.py` decides that."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dura.app.replay.failures import Next, Verdict, classify, involves, members
+from dura.app.replay.state import Stop
+from dura.app.running.reasons import failure, in_one_line, outcome_of_failure, trace
+from dura.app.running.run import TaskRun
+from dura.app.steps import StepCall
+from dura.errors import GiveUp, RetryAfter
+from dura.log import logger_of
+from dura.records.outcomes import Stored
+from dura.store.core.settlement import Settlement
+from dura.store.lifecycle import failure_reasons
+from dura.text.display import printable
+from dura.workers.executor import message_of
+
+logger = logger_of("dura.app")
+
+_BETWEEN_STEPS: Final = ""
+"""Stands for a step's name in `step_attempts`."""
+
+_LEAST_PAUSE: Final = 1.0
+
+
+class Retry(NamedTuple):
+    """A step has to be called again."""
+
+    due_at: str
+    failed: Settlement | None = None
+    """The failure that is the reason, if it has happened in this run."""
+
+
+def pending_retry(run: TaskRun, step: StepCall) -> Retry | None:
+    """The pause of a step whose next attempt is not due yet."""
+    attempts = run.replay.history.attempts.get(step.first_name)
+    if attempts is None or attempts.due_at is None or attempts.due_at <= run.engine.database.now():
+        return None
+    return Retry(attempts.due_at)
+
+
+def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | Retry:
+    """Count a step's exception. After its last attempt, returns the outcome that the caller has to store."""
+    if run.store.is_outage(error):
+        raise _hand_back(run, error) from error
+    run.note_failure(step.name, error)
+    task, before = run.claim.task, run.replay.attempts(step.first_name)
+    named, made = (task.name, step.name, task.task_id), before.failures + 1
+    call = run.store.failed_call(step.name, step.first_name, error)
+    run.store.withdraw(step.first_name)
+    attempts, options = step.attempts, step.options
+    verdict = classify(
+        error,
+        in_step=True,
+        give_up_on=() if options is None else options.give_up_on,
+        misused=run.misused,
+        is_last=made >= attempts,
+    )
+    if verdict.next is Next.PAUSE:
+        seconds = _seconds(run, verdict)
+        logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, seconds, verdict.pause)
+        return Retry(_pause(run, step.first_name, verdict, seconds, attempts))
+    if verdict.next is Next.GIVE_UP:
+        said = message_of(error) or type(error).__name__
+        logger.warning("%s: step %r of task %s failed for good: %s", *named, said, exc_info=trace(error))
+        run.store.last_calls[step.name] = call
+        return outcome_of_failure(error, made, undoes=run.replay.ending is not None)
+    delay = max(
+        run.store.step_retry_delay(made, None if options is None else options.retry), _seconds(run, verdict)
+    )
+    line = in_one_line(error)
+    logger.warning(
+        "%s: step %r of task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
+        *(*named, made, attempts, delay, line),
+    )
+    counted = before._replace(failures=made)
+    due_at = run.store.postpone(step.first_name, counted, delay, printable(line), attempts, call)
+    return Retry(due_at, failure(task, error, failure_reasons.of_step(step.name)))
+
+
+def cancelled_step_failed(run: TaskRun, step: StepCall, error: BaseException) -> None:
+    """Note the exception of a call that was cancelled. It uses up no attempt, but people should see it."""
+    if not all(isinstance(each, RetryAfter) for each in members(error)):
+        run.store.last_calls[step.name] = run.store.failed_call(step.name, step.first_name, error)
+
+
+def forgive(run: TaskRun, step: StepCall) -> None:
+    """Give a poll all its attempts again, after a call that did not fail."""
+    before = run.replay.attempts(step.first_name)
+    if before.failures:
+        run.store.postpone(step.first_name, before._replace(failures=0), 0, None, step.attempts)
+
+
+def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
+    """End a run whose function has raised an exception outside of its steps."""
+    task, is_working = run.claim.task, run.replay.ending is None
+    give_up_on = run.definition.give_up_on if is_working else ()
+    verdict = classify(raised, in_step=False, give_up_on=give_up_on, misused=run.misused)
+    run.note_failure(None, raised)
+    if not run.definition.takes_context:
+        run.store.withdraw_failed(everything=True)  # If that fails, the next run does it.
+    if is_working and classify(raised, in_step=False).next is not Next.GIVE_UP:
+        try:
+            run.decide(run.spawns)
+        except GiveUp as ambiguous:
+            verdict = Verdict(Next.GIVE_UP, ambiguous, None)
+    for step, refusal in run.refusals.items():
+        if involves(raised, refusal):
+            run.store.forget(step)  # The function has not gone on with it, so its next attempt asks again.
+    error = verdict.error
+    if run.store.is_outage(error):
+        _hand_back(run, error)
+    elif verdict.next is Next.GIVE_UP:
+        run.fail_for_good(error)
+    elif verdict.next is Next.DEFER:
+        run.leave_to_others(error)  # type: ignore[arg-type]
+    elif verdict.next is Next.PAUSE:
+        seconds = _seconds(run, verdict)
+        logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, seconds, error)
+        run.pause(_pause(run, _BETWEEN_STEPS, verdict, seconds, None))
+    else:
+        run.fail_attempt(error, attempts, _seconds(run, verdict))
+    if run.definition.takes_context and run.error is None and is_working:
+        _warn_of_unwinding(run, raised)
+        # The next attempt may take another way from its last step on. It would skip as many items as this one has published.
+        run.store.withdraw_failed(everything=False)
+
+
+def _warn_of_unwinding(run: TaskRun, raised: BaseException) -> None:
+    passing = {id(each) for each in members(raised)}
+    for step, error in run.unwinding.items():
+        if any(id(each) in passing for each in members(error)):
+            logger.warning(
+                "%s: %r of task %s ran while %s was leaving the function, which is now tried again. It will not run a second time, so "
+                "if it cleans up, the next attempt works on what it has removed. Use `with ctx.on_exit(...)` in place of `finally`.",
+                *(run.claim.task.name, step, run.task_id, type(error).__name__),
+            )
+
+
+def _hand_back(run: TaskRun, error: BaseException) -> Stop:
+    logger.info("%s: task %s stopped: %s", run.claim.task.name, run.task_id, error)
+    return run.pause()
+
+
+def _seconds(run: TaskRun, verdict: Verdict) -> float:
+    """How long `RetryAfter` asks to wait. A server whose clock is behind names times that have passed, and must not be asked without a pause."""
+    if (asked := verdict.pause) is None:
+        return 0.0
+    if asked.until is None:
+        return asked.seconds
+    return max((asked.until - run.engine.now()).total_seconds(), _LEAST_PAUSE)
+
+
+def _pause(run: TaskRun, name: str, verdict: Verdict, seconds: float, allowed: int | None) -> str:
+    before, reason = run.replay.attempts(name), printable(in_one_line(verdict.pause or verdict.error))
+    return run.store.postpone(name, before._replace(pauses=before.pauses + 1), seconds, reason, allowed)

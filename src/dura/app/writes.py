@@ -1,0 +1,80 @@
+"""Writes that a function makes between its steps, such as `emit` and `cancel`. Each happens once, and answers the same in every run.
+
+A write is known by its kind and its target, and its outcome is stored in its own transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from dura.app.definition import Application
+from dura.app.replay.causes import rebuilt, stored_form
+from dura.app.replay.state import RUN, SKIP, Stop
+from dura.app.running.run import TaskRun, in_function
+from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
+from dura.records.outcomes import Stored, of_refused_write, write_in
+from dura.store.core.transaction import Transaction
+from dura.workers.executor import message_of
+
+_REFUSALS: Final = (ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound)
+"""Errors that depend on what is in the store, so that a replay could get another answer."""
+
+_LONGEST_TARGET: Final = 200
+
+
+def writing_run(app: Application) -> TaskRun | None:
+    """The run between whose steps the calling code is, if its task is in this application's store."""
+    run = in_function.get()
+    if run is None or run.is_left or run.executing() is not None:
+        return None
+    return run if app is run.definition.app or run.definition.is_in(app.engine) else None
+
+
+def write_once(
+    run: TaskRun,
+    kind: str,
+    target: str,
+    operation: Callable[[Transaction], Any],
+    write: Callable[[Any], Any] | None,
+) -> Any:
+    """Make a write, unless an earlier run has. Returns or raises what the operation did then; None if the run has ended.
+
+    Args:
+        run: The run.
+        kind: The name of the call.
+        target: What it changes.
+        operation: Returns a JSON value.
+        write: Joins a transaction that the application has open; None if it has none.
+    """
+    if len(target) > _LONGEST_TARGET:
+        target = f"{target[:_LONGEST_TARGET]} {run.store.key_of(target)}"
+    # With the syntax of a call, so that no step has this name.
+    step, live = run.replay.numbered(f"{kind}({target!r})"), None
+    found = run.replay.write(step)
+    if found is RUN:
+        if run.replay.ending is None:
+            run.note_unwinding(step)
+        try:
+            found, live = _make(run, step, operation, write)
+        except Stop:
+            found = SKIP  # The function ends at its next step. Until then, its `finally` blocks still run.
+    if not isinstance(found, Stored):
+        return None
+    returned, refused = write_in(found)
+    if refused is None:
+        return returned
+    error = live or rebuilt(refused["exception"], refused["message"], None)
+    assert error is not None
+    run.refusals[step] = error
+    raise error
+
+
+def _make(
+    run: TaskRun, step: str, operation: Callable[[Transaction], Any], write: Callable[[Any], Any] | None
+) -> tuple[Stored, BaseException | None]:
+    try:
+        return run.store.write_once(step, operation, write), None
+    except _REFUSALS as error:
+        refusal = of_refused_write(message_of(error), stored_form(error, message_of))
+        return run.store.write_once(step, lambda _: refusal, write), error

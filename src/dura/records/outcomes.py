@@ -1,0 +1,217 @@
+"""What the runs of a task record: the outcomes of its steps, their attempts, and the undo steps that it owes.
+
+An outcome's kind is a column. Only this module builds and reads the JSON that belongs to a kind.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from dura.errors import StepFailed, Unfit
+from dura.reserved import FAILURE_KEY, GROUP_KEY
+from dura.states import OutcomeKind, State
+from dura.stored_json.codec import decode, encode
+
+SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
+FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
+
+
+class Stored(NamedTuple):
+    """A step's stored result."""
+
+    value: str | None
+    """JSON; None for a wait that timed out."""
+    renew_at: str = ""
+    """When the lease of the caller's claim has to be renewed, if that is known."""
+    kind: str | None = None
+    """An `OutcomeKind`; None for a plain value."""
+
+
+TIMED_OUT: Final = Stored(None, kind=OutcomeKind.TIMEOUT)
+CANCELLED: Final = Stored("null", kind=OutcomeKind.CANCELLED)
+FIRED: Final = Stored("null", kind=OutcomeKind.TIMER)
+REMOVED: Final = Stored('{"state": "removed"}', kind=OutcomeKind.RESULT)
+
+
+class Entry(NamedTuple):
+    """An outcome to append."""
+
+    step: str
+    outcome: Stored | None
+    """None only ends the step's wait."""
+    was: str | None = None
+
+
+class Attempts(NamedTuple):
+    """A row of `step_attempts`, without its key and its reason."""
+
+    failures: int = 0
+    pauses: int = 0
+    due_at: str | None = None
+    abandoned: int = 0
+    abandoned_at: str | None = None
+    abandoned_by: str | None = None
+
+
+class Owed(NamedTuple):
+    """The undo steps that a task's function had registered when a run ended."""
+
+    steps: Sequence[str] = ()
+    after: str | None = None
+    """The latest outcome at that time. If others follow it, the function may have registered more."""
+    open: Sequence[str] = ()
+    """Some of the calls that the function was waiting for."""
+    hung: bool = False
+    """Whether the function hung between two steps after that."""
+
+
+@dataclass(slots=True)
+class History:
+    """What a task's earlier runs have recorded. Steps are known by their names."""
+
+    outcomes: dict[str, Stored] = field(default_factory=dict)
+    """In their order."""
+    step_spawns: dict[str, Stored] = field(default_factory=dict)
+    """The outcomes of spawns inside steps."""
+    writes: dict[str, Stored] = field(default_factory=dict)
+    """The outcomes of calls such as `emit` between the steps. They say nothing about how far the function has come."""
+    of_this_attempt: set[str] = field(default_factory=set)
+    """The outcomes that were stored since the task's last failed attempt."""
+    former_names: dict[str, str] = field(default_factory=dict)
+    """What steps with `was=` were called before."""
+    later_names: dict[str, str] = field(default_factory=dict)
+    """The reverse."""
+    child_params: dict[str, str] = field(default_factory=dict)
+    """The params (JSON) that spawns have given their tasks."""
+    attempts: dict[str, Attempts] = field(default_factory=dict)
+    waits: dict[str, bool] = field(default_factory=dict)
+    """The steps that wait, and whether the last run was parked without getting to them."""
+    unreached: Sequence[str] = ()
+    """Finished steps that the function did not call when this run was last claimed."""
+    owed: Owed | None = None
+    published: int | None = None
+    """How many items the function has published between its steps; None if the task has no items at all."""
+
+
+class Ending(NamedTuple):
+    """How a task will end once its steps are undone."""
+
+    is_cancelled: bool
+    reason: dict[str, Any]
+    """Why it fails; empty if it is cancelled."""
+    may_run: Sequence[str] = ()
+    """Steps without an outcome that an operator has allowed to run first."""
+
+    @classmethod
+    def read(cls, text: str) -> Ending:
+        """Parse the column `tasks.ending`."""
+        found = json.loads(text)
+        return cls(found["state"] == State.CANCELLED, found["reason"] or {}, found.get("may_run", ()))
+
+
+# --- the JSON of each kind --------------------------------------------------------------------------------------------
+
+
+def of_failure(
+    error_type: str, message: str, attempts: int, *, undoes: bool, exception: dict[str, Any] | None = None
+) -> Stored:
+    """The outcome of a step that has failed for good. `exception`: what is kept of its last exception."""
+    failure: dict[str, Any] = {"type": error_type, "message": message, "attempts": attempts}
+    if exception is not None:
+        failure["exception"] = exception
+    if undoes:
+        failure["undoes"] = True
+    kind = OutcomeKind.UNDO_FAILURE if undoes else OutcomeKind.FAILURE
+    return Stored(encode({FAILURE_KEY: failure}, "a step's failure"), kind=kind)
+
+
+def failure_in(step: str, outcome: Stored) -> StepFailed:
+    """The error in an outcome whose kind is one of `FAILURES`, without its cause."""
+    failure = decode(outcome.value)[FAILURE_KEY]
+    return StepFailed(step, failure["type"], failure["message"])
+
+
+def exception_in(outcome: Stored) -> Any:
+    """What such an outcome has kept of the step's exception; None if a version before 13 has stored it."""
+    return decode(outcome.value)[FAILURE_KEY].get("exception")
+
+
+def of_write(returned: object) -> Stored:
+    """The outcome of a write between the steps."""
+    return Stored(json.dumps({"returned": returned}), kind=OutcomeKind.WRITE)
+
+
+def of_refused_write(message: str, exception: dict[str, Any]) -> Stored:
+    """The outcome of a write that the store has refused."""
+    return Stored(
+        json.dumps({"refused": {"message": message, "exception": exception}}), kind=OutcomeKind.WRITE
+    )
+
+
+def write_in(outcome: Stored) -> tuple[Any, dict[str, Any] | None]:
+    """What a write has returned, and its refusal if it had one."""
+    found = decode(outcome.value)
+    return found.get("returned"), found.get("refused")
+
+
+def of_spawn(task_id: str, *, in_step: bool) -> Stored:
+    """The outcome of a spawn."""
+    return Stored(json.dumps(task_id), kind=OutcomeKind.STEP_SPAWN if in_step else OutcomeKind.SPAWN)
+
+
+def child_in(step: str, outcome: Stored) -> str:
+    """The id of the task that a step has spawned.
+
+    Raises:
+        Unfit: The step has done something else.
+    """
+    if not isinstance(task_id := decode(outcome.value), str):
+        raise Unfit(
+            f"step {step!r} has an outcome that is not a spawned task. Spawn it with a key, or in a ctx.scope."
+        )
+    return task_id
+
+
+def of_task(state: str, value: str) -> Stored:
+    """The outcome of a wait for a task. `value` is its result, or the reason of its failure (JSON)."""
+    kind = OutcomeKind.RESULT if state == State.COMPLETED else OutcomeKind.FAILED_RESULT
+    return Stored(f'{{"state": "{state}", "value": {value}}}', kind=kind)
+
+
+def task_in(outcome: Stored) -> tuple[str, Any]:
+    """The state of a task that has ended, or `removed`; and its result or the reason of its failure."""
+    end = decode(outcome.value)
+    return end["state"], end.get("value")
+
+
+def of_group(parent_step: str, size: int) -> Stored:
+    """The outcome of a step that spawns a group."""
+    return Stored(json.dumps({GROUP_KEY: {"step": parent_step, "size": size}}), kind=OutcomeKind.GROUP)
+
+
+def group_in(step: str, outcome: Stored) -> tuple[str, int]:
+    """The `parent_step` of a group's tasks, and their number.
+
+    Raises:
+        Unfit: The step has done something else.
+    """
+    if outcome.kind != OutcomeKind.GROUP:
+        raise Unfit(
+            f"step {step!r} has an outcome that is no group of tasks. Give the new step another name."
+        )
+    group = decode(outcome.value)[GROUP_KEY]
+    return group["step"], group["size"]
+
+
+def of_group_end(failed: Sequence[str]) -> Stored:
+    """The outcome of a wait for a group. `failed`: the ids of the tasks that did not complete."""
+    kind = OutcomeKind.FAILED_GROUP if failed else OutcomeKind.GROUP_RESULT
+    return Stored(json.dumps({"failed": failed}), kind=kind)
+
+
+def failed_in(outcome: Stored) -> list[str]:
+    """The ids of the tasks of a group that did not complete."""
+    return list(decode(outcome.value)["failed"])
