@@ -73,5 +73,5 @@ class HostedServer(LocalServer):
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def new_address(self) -> str:
-        return super().new_address().replace("//dura@", "//shop@").replace("&schema=", f"{POOLED}&schema=")
+    def _address(self, schema: str) -> str:
+        return super()._address(schema).replace("//dura@", "//shop@").replace("&schema=", f"{POOLED}&schema=")

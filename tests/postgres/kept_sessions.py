@@ -1,7 +1,7 @@
 """Gives the sessions that dura has closed to its next connections, as a pooler does.
 
 A new session costs the server more than most tests do: it forks, reads the catalog, and compiles dura's functions.
-Only tests that take a ready store (`engine`, `sandbox`, `shop`) share sessions, and none in this folder.
+Only tests that take a ready store (`ready_store`, `engine`, `sandbox`, `shop`) share sessions, and none in this folder.
 """
 
 from __future__ import annotations

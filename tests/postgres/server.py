@@ -61,6 +61,9 @@ class LocalServer:
         self.url = f"postgresql://dura@/postgres?host={self.folder}"
         self._numbers = count(1)
         self._spares: list[str] = []
+        """The schemas of emptied stores."""
+        self._reserved: set[str] = set()
+        """Those that `spare_address` has given out."""
         self._admins: list[psycopg.Connection[Any]] = []
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -124,14 +127,31 @@ class LocalServer:
 
     def new_address(self) -> str:
         """The address of a store that does not exist yet."""
-        return f"{self.url}&schema=store_{next(self._numbers)}"
+        return self._address(f"store_{next(self._numbers)}")
+
+    def spare_address(self) -> str:
+        """An address for `empty_store` at which an emptied store may be already.
+
+        That store need not be renamed, which would make every session plan the statements of dura's functions again.
+        """
+        if not self._spares:
+            return self.new_address()
+        self._reserved.add(schema := self._spares.pop())
+        return self._address(schema)
+
+    def _address(self, schema: str) -> str:
+        return f"{self.url}&schema={schema}"
 
     @contextmanager
     def empty_store(self, address: str) -> Iterator[None]:
-        """Put an empty store at an address, inside the block. Emptying and renaming the last one is quicker than making one."""
+        """Put an empty store at an address, inside the block. Emptying the last one is quicker than making one."""
         schema = Server(address).schema
         with self._admin() as admin:
-            if self._spares:
+            if schema in self._reserved:
+                self._reserved.remove(schema)
+            elif schema in self._spares:
+                self._spares.remove(schema)
+            elif self._spares:
                 admin.execute(f"ALTER SCHEMA {self._spares.pop()} RENAME TO {schema}")
             else:
                 DurableEngine(address).close()
@@ -150,10 +170,9 @@ class LocalServer:
                     - {"state"}
                 ),
                 *(f"SELECT setval('{table}_rowid_seq', 1, {table == 'state'})" for table in TABLES),
-                f"ALTER SCHEMA {schema} RENAME TO spare_{schema}",
             ]
             admin.execute("; ".join(statements))
-            self._spares.append(f"spare_{schema}")
+            self._spares.append(schema)
 
     @contextmanager
     def _admin(self) -> Iterator[psycopg.Connection[Any]]:

@@ -23,7 +23,7 @@ class _ServerSandbox(Sandbox):
         self._server, self._stores = server, stores
 
     def _new_address(self, app: Dura) -> str:
-        address = self._server.new_address()
+        address = self._server.spare_address()
         self._stores.enter_context(self._server.empty_store(address))
         return address
 
