@@ -21,7 +21,9 @@ from dura import DurableEngine
 from dura.store.queries.read_transaction import ReadTransaction
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
+from support.cpu_time import CpuTime
 from support.distribution import Scheduler
+from support.schema_cache import cache_newest_schema
 from support.stores import Address, NewStore, rows
 
 if TYPE_CHECKING:
@@ -42,6 +44,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--sample", action="store_true", help="run only some cases of the tests marked `sampled`"
     )
     parser.addoption("--counts", metavar="FILE", help="add what the tests counted to what this file holds")
+    parser.addoption("--cpu-time", metavar="TITLE", help="print the CPU time of each folder of tests")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -70,8 +73,11 @@ def pytest_configure(config: pytest.Config) -> None:
     if "DURA_TEST_SOAK" not in os.environ:
         # It would parse all modules that this process happens to have loaded, and draw their constants too.
         pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda _: False)
+    cache_newest_schema()
     if (file := config.getoption("--counts")) and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Counts(Path(file)))
+    if config.getoption("--cpu-time"):
+        config.pluginmanager.register(CpuTime(config))
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -161,12 +167,12 @@ def server(request: pytest.FixtureRequest) -> Iterator[LocalServer | None]:
 
 @pytest.fixture
 def path(tmp_path: Path, server: LocalServer | None, request: pytest.FixtureRequest) -> Address:
-    """The address of a store that does not exist yet."""
+    """The address of a store that does not exist yet, unless the test uses `ready_store`."""
     if server is None:
         return tmp_path / "store.db"
     from postgres.hosted import POOLED
 
-    address = server.new_address()
+    address = server.spare_address() if "ready_store" in request.fixturenames else server.new_address()
     return address.replace(POOLED, "") if request.node.get_closest_marker("session") else address
 
 
@@ -187,19 +193,33 @@ def new_store(path: Address, empty_store: Path, server: LocalServer | None) -> N
 
 
 @pytest.fixture
-def engine(path: Address, clock: ManualClock, new_store: NewStore) -> Iterator[DurableEngine]:
-    """An engine on a new store, which does not wait for the disk; the store is checked at the end."""
+def ready_store(path: Address, new_store: NewStore) -> Iterator[Address]:
+    """`path` with an empty store, for tests that are not about creating one."""
     with new_store():
-        engine = DurableEngine(path, clock=clock, synchronous="NORMAL")
-        yield engine
-        assert engine.check() == ()
-        engine.close()
+        yield path
 
 
 @pytest.fixture
-def store(path: Address) -> Iterator[DurableEngine]:
+def engine(ready_store: Address, clock: ManualClock) -> Iterator[DurableEngine]:
+    """An engine on a new store, which does not wait for the disk; the store is checked at the end."""
+    engine = DurableEngine(ready_store, clock=clock, synchronous="NORMAL")
+    yield engine
+    assert engine.check() == ()
+    engine.close()
+
+
+@pytest.fixture
+def ready_file(path: Address, empty_store: Path) -> Address:
+    """Like `ready_store`, but a server is left alone: for tests that need new sessions and a schema of their own there."""
+    if isinstance(path, Path) and not path.exists():
+        shutil.copyfile(empty_store, path)
+    return path
+
+
+@pytest.fixture
+def store(ready_file: Address) -> Iterator[DurableEngine]:
     """An engine on the machine's clock; the store is checked at the end."""
-    engine = DurableEngine(path)
+    engine = DurableEngine(ready_file)
     yield engine
     assert engine.check() == ()
     engine.close()

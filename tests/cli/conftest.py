@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
 from cli.shop import Command, Shop, run_command, stock
 from support.stores import Address
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 
 @pytest.fixture
@@ -29,11 +25,9 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Shop:
 
 
 @pytest.fixture
-def shop(template: Shop, path: Address, server: LocalServer | None) -> Iterator[Shop]:
+def shop(template: Shop, ready_store: Address) -> Shop:
     """A store of the test's own, which nobody else has open."""
-    if server is None:
-        shutil.copy(template.path, path)
-        yield replace(template, path=path)
-    else:
-        with server.empty_store(str(path)):
-            yield stock(path)
+    if isinstance(ready_store, Path):
+        shutil.copy(template.path, ready_store)
+        return replace(template, path=ready_store)
+    return stock(ready_store)

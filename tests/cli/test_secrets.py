@@ -17,9 +17,9 @@ SECRET = "hunter2-qX7"
 
 
 @pytest.fixture
-def failed(path: Address) -> str:
+def failed(ready_store: Address) -> str:
     """The id of a task that failed, in a store with the secret in every kind of value."""
-    engine = DurableEngine(path)
+    engine = DurableEngine(ready_store)
     task = started(engine, max_attempts=1, params={"user": "ann", "password": SECRET})
     engine.checkpoint(task_id=task.task_id, step_name="fetch_token", fn=lambda: SECRET)
     engine.fail_run(run_id=task.run_id, reason={"type": "Refused", "message": f"token={SECRET} was refused"})

@@ -17,8 +17,8 @@ from support.waiting import wait_until
 
 
 @pytest.fixture
-def chat(path):
-    engine = DurableEngine(path)
+def chat(ready_store):
+    engine = DurableEngine(ready_store)
     yield Chat(engine)
     engine.close()
 

@@ -22,8 +22,8 @@ from support.stores import Address, rows
 
 
 @pytest.fixture
-def app(path: Address) -> Iterator[Dura]:
-    with registered(path) as app:
+def app(ready_store: Address) -> Iterator[Dura]:
+    with registered(ready_store) as app:
         yield app
 
 

@@ -42,8 +42,8 @@ FILES = {
 
 
 @pytest.fixture
-def app(path: Address) -> Iterator[Dura]:
-    app = Dura(path)
+def app(ready_store: Address) -> Iterator[Dura]:
+    app = Dura(ready_store)
 
     @app.task
     def order(
@@ -82,6 +82,7 @@ def params(path: Address) -> list[Any]:
     return [json.loads(row[0]) for row in rows(path, "SELECT params FROM tasks ORDER BY rowid")]
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize("case", FILES)
 def test_each_way_to_save_a_table_gives_the_same_tasks(
     app: Dura, spawn: Spawn, path: Address, case: str
@@ -105,6 +106,7 @@ def test_the_exports_of_pandas_give_the_same_tasks_and_keys(app: Dura, spawn: Sp
     assert 'orient="records"' in spawn(frame.to_json(date_format="iso")).err
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     ("cells", "column", "values"),
     [
@@ -123,6 +125,7 @@ def test_other_cells_tell_how_an_ambiguous_one_is_read(
     assert [each[column] for each in params(path)] == values
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     ("template", "cell", "fixes"),
     [
@@ -160,6 +163,7 @@ def test_cells_are_read_by_their_types_also_when_empty_or_long(
     ]
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     ("text", "words"),
     [
@@ -184,6 +188,7 @@ def test_a_bad_table_is_refused_with_the_cause(
     assert (done.code, words in done.err, params(path)) == (2, True, []), done.err
 
 
+@pytest.mark.sqlite
 def test_other_columns_are_skipped_if_every_parameter_is_given(
     app: Dura, spawn: Spawn, path: Address
 ) -> None:
@@ -234,6 +239,7 @@ def test_a_sent_yes_reaches_a_task_that_receives_a_bool(app: Dura, dura: Command
         assert handle.result(60) is True
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     "name",
     ["Jürgen Größe", "„Maß“ für 5 € je m³", "ÄÖÜ äöüß", "Hélène à Besançon", "Muñoz", "São João", "Søren"],
@@ -246,6 +252,7 @@ def test_a_western_table_in_windows_1252_is_read_with_a_note(
     assert "read as Windows-1252" in done.err
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     ("encoding", "names"),
     [
@@ -268,6 +275,7 @@ def test_a_table_in_another_code_page_is_refused(
         assert "CSV UTF-8" in done.err
 
 
+@pytest.mark.sqlite
 @pytest.mark.parametrize(
     "content",
     [

@@ -101,8 +101,8 @@ class Others:
 
 
 @pytest.fixture
-def engine(path: Address) -> Iterator[DurableEngine]:
-    engine = DurableEngine(path, synchronous="NORMAL", busy_timeout_ms=20_000)
+def engine(ready_file: Address) -> Iterator[DurableEngine]:
+    engine = DurableEngine(ready_file, synchronous="NORMAL", busy_timeout_ms=20_000)
     yield engine
     assert engine.check() == ()
     engine.close()

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from dura import DurableEngine
 from dura.cli import input as reading
 from dura.cli import main
 from support.stores import rows
@@ -19,9 +18,8 @@ DURA = [sys.executable, "-m", "dura"]
 
 
 @pytest.fixture
-def store(path: Path) -> Path:
-    DurableEngine(path).close()
-    return path
+def store(ready_file: Path) -> Path:
+    return ready_file
 
 
 def refused(store: Path, capsys: pytest.CaptureFixture[str], file: str | Path, *words: str) -> None:

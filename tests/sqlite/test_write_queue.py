@@ -86,8 +86,8 @@ class Held:
 
 
 @pytest.fixture
-def engine(path: Path, clock: ManualClock) -> Iterator[DurableEngine]:
-    engine = DurableEngine(path, clock=clock, synchronous="NORMAL")
+def engine(ready_file: Path, clock: ManualClock) -> Iterator[DurableEngine]:
+    engine = DurableEngine(ready_file, clock=clock, synchronous="NORMAL")
     yield engine
     assert engine.check() == ()
     engine.close()

@@ -28,8 +28,8 @@ sys.exit(f"textual was loaded: {loaded[:3]}" if loaded else code)
 
 
 @pytest.fixture
-def shop(path: Address, clock: ManualClock) -> Shop:
-    engine = DurableEngine(path, clock=clock)
+def shop(ready_store: Address, clock: ManualClock) -> Shop:
+    engine = DurableEngine(ready_store, clock=clock)
     shop = fill(engine)
     engine.close()
     return shop

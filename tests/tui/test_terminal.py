@@ -22,9 +22,8 @@ pytestmark = [pytest.mark.crash, pytest.mark.sqlite]
 
 
 @pytest.fixture
-def terminal(path: Address) -> Iterator[Terminal]:
-    DurableEngine(path).close()
-    terminal = Terminal("-m", "dura_tui", path)
+def terminal(ready_file: Address) -> Iterator[Terminal]:
+    terminal = Terminal("-m", "dura_tui", ready_file)
     try:
         wait_until(lambda: "Overview" in terminal.shown().text or terminal.process.poll() is not None)
         assert terminal.process.poll() is None, terminal.output.decode(errors="replace")

@@ -23,9 +23,9 @@ from tui.test_once import NO_TEXTUAL
 
 
 @pytest.fixture
-def live(path: Address) -> Iterator[DurableEngine]:
+def live(ready_file: Address) -> Iterator[DurableEngine]:
     """An engine by the machine's clock, which the watching process goes by as well."""
-    engine = DurableEngine(path)
+    engine = DurableEngine(ready_file)
     yield engine
     engine.close()
 
