@@ -3,6 +3,8 @@ PYTHON ?= python3
 OLDEST_PYTHON ?= python3.11
 NEWEST_PYTHON ?= python3.14
 TEST_PROCESSES ?= 4
+# One for each core.
+SOAK_PROCESSES ?= auto
 # On a server, tests with the mark `sampled` run only some of their cases. `SAMPLE=` runs all, as `make soak` does.
 SAMPLE ?= --sample
 VENV := .venv
@@ -12,13 +14,20 @@ STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 # In memory, if there is room. `make soak` uses the disk, and so does `TMPDIR=/tmp make test`.
 TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
-PYTEST := $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_count=1
+PYTEST = $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_count=1 --cpu-time=$@
+SOAK := DURA_TEST_SOAK=1 $(BIN)/pytest -rP
 
 SEARCHES := tests/health tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
-    tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py
-QUICK_SCREENS := $(patsubst %,tests/tui/test_%.py,actions every_view first_screen once views)
-LONG := $(SEARCHES) $(wildcard tests/examples) tests/docs/test_programs.py tests/project/test_benchmarks.py \
-    $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
+    tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py \
+    $(wildcard tests/plain_python tests/contrib/test_pydantic_ai_generated.py)
+# Most of these start many programs. Each of their folders keeps other tests in `make test`.
+SLOW_FILES := tests/app/test_killed.py tests/engine/test_restore.py tests/project/test_benchmarks.py tests/sqlite/test_screens.py \
+    $(patsubst %,tests/workers/test_%.py,moved processes_forks processes_storms programs reloading) \
+    $(patsubst %,tests/docs/test_%.py,examples programs tutorial web_application) \
+    $(patsubst %,tests/contrib/test_%.py,django_database django_tasks sandbox_in_django) \
+    $(patsubst %,tests/monitor/test_%.py,incidents true_times)
+QUICK_SCREENS := $(patsubst %,tests/tui/test_%.py,actions every_view first_screen)
+LONG := $(SEARCHES) $(wildcard tests/examples) $(SLOW_FILES) $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
 # These screens exercise a server's queries and actions. `make soak` runs the others there.
 SERVER_SCREENS := $(patsubst %,tests/tui/test_%.py,actions approvals audit failures families filter numbers once schedules \
     state trouble under_fire)
@@ -53,7 +62,7 @@ demo: $(STAMP) ## Show the monitor on a live demo store
 test: $(STAMP) ## Run the quick tests, which touch every part
 	@$(PYTEST) $(addprefix --ignore=,$(LONG))
 
-test-long: $(STAMP) ## Run the others: searches for faults, and the rest of the screens
+test-long: $(STAMP) ## Run the others: searches for faults, slow programs, and the rest of the screens
 	@$(PYTEST) $(LONG)
 
 test-postgres: postgres ## Run those that depend on the database on PostgreSQL, with a server of their own
@@ -109,7 +118,7 @@ suites-as-nobody:
 
 # Collecting all tests would take as long as running these.
 test-root: $(STAMP)
-	$(BIN)/pytest -m root $$(grep -rl --include='test_*.py' 'mark\.root' tests)
+	$(BIN)/pytest --cpu-time=$@ -m root $$(grep -rl --include='test_*.py' 'mark\.root' tests)
 
 fmt: $(STAMP) ## Format the code
 	$(BIN)/ruff format .
@@ -128,10 +137,13 @@ type: $(STAMP) ## Check types
 imports: $(STAMP) ## Check imports
 	$(BIN)/lint-imports
 
+# tests/soak runs alone: it kills programs for a fixed time, and would get less done beside other tests.
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP $(SEARCHES) tests/tui/test_any_task.py
-	DURA_TEST_SOAK=1 $(BIN)/pytest -rP --postgres tests/programs tests/model tests/interleavings tests/crash tests/soak tests/postgres \
-	    tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
+	$(SOAK) -n $(SOAK_PROCESSES) $(filter-out tests/soak,$(SEARCHES)) tests/tui/test_any_task.py
+	$(SOAK) tests/soak
+	$(SOAK) -n $(SOAK_PROCESSES) --postgres tests/programs $(wildcard tests/plain_python) tests/model tests/interleavings tests/crash \
+	    tests/postgres tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
+	$(SOAK) --postgres tests/soak
 	$(MAKE) SAMPLE= test-postgres test-hosted
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
