@@ -35,21 +35,25 @@ def test_a_write_is_shown_but_is_no_step_and_takes_no_time(engine, clock):
     task = started(engine)
     engine.checkpoint(task_id=task.task_id, step_name="pay", fn=lambda: 1)
     clock.advance(2)
-    store(engine, task, "emit sold", OutcomeKind.WRITE, {"returned": True})
+    store(engine, task, "emit('sold')", OutcomeKind.WRITE, {"returned": True})
     clock.advance(3)
     store(engine, task, "nap", None, None)
     store(
-        engine, task, f"cancel {task.task_id} #2", OutcomeKind.WRITE, {"refused": {"message": "it has ended"}}
+        engine,
+        task,
+        f"cancel('{task.task_id}') #2",
+        OutcomeKind.WRITE,
+        {"refused": {"message": "it has ended"}},
     )
-    store(engine, task, "remove schedule nightly", OutcomeKind.WRITE, {"returned": None})
+    store(engine, task, "add_schedule('nightly')", OutcomeKind.WRITE, {"returned": None})
     detail = look(engine, task).task
     assert detail.task.steps_done == 2
     assert [step.seconds for step in detail.checkpoints[1:]] == [None, 5, None, None]
     lines = [[plain(fact.cells[column]).strip() for column in (0, 1, 3)] for fact in facts(detail, clock())]
     assert [line for line in lines if line[0].startswith("→")] == [
-        ["→ emit sold", "returned true", ""],
-        [f"→ cancel {task.task_id[-8:]} #2", "refused: it has ended", ""],
-        ["→ remove schedule nightly", "done", ""],
+        ["→ emit('sold')", "returned true", ""],
+        [f"→ cancel('{task.task_id[-8:]}') #2", "refused: it has ended", ""],
+        ["→ add_schedule('nightly')", "done", ""],
     ]
 
 
@@ -63,13 +67,13 @@ def test_a_requeue_keeps_a_write_and_drops_the_failure_before_it(engine):
         OutcomeKind.FAILURE,
         {"dura.failed": {"type": "E", "message": "", "attempts": 1}},
     )
-    store(engine, task, "emit gave up", OutcomeKind.WRITE, {"returned": True})
+    store(engine, task, "emit('gave up')", OutcomeKind.WRITE, {"returned": True})
     engine.fail_run(run_id=task.run_id, reason={"type": "GiveUp"}, retryable=False)
     rows(engine.db_path, "UPDATE tasks SET undoes = 1")  # As a task with a context has it.
     with pytest.raises(ActionRefused, match=r"Finished: 'pay', 'ship'\.$"):
         engine.requeue_task(task.task_id, from_step="pack")
     engine.requeue_task(task.task_id)
-    assert [step.name for step in look(engine, task).task.checkpoints] == ["pay", "emit gave up"]
+    assert [step.name for step in look(engine, task).task.checkpoints] == ["pay", "emit('gave up')"]
 
 
 def test_a_monitor_returns_no_stored_exception_and_groups_failures_without_it(engine):
@@ -81,7 +85,7 @@ def test_a_monitor_returns_no_stored_exception_and_groups_failures_without_it(en
     store(engine, task, "pay", OutcomeKind.FAILURE, {"dura.failed": stored})
     store(engine, task, "refund", OutcomeKind.UNDO_FAILURE, {"dura.failed": stored})
     store(engine, task, "result of mail", OutcomeKind.FAILED_RESULT, {"state": "failed", "value": stored})
-    store(engine, task, "emit sold", OutcomeKind.WRITE, {"refused": stored})
+    store(engine, task, "emit('sold')", OutcomeKind.WRITE, {"refused": stored})
     engine.fail_run(run_id=task.run_id, reason=stored | {"cause": stored}, retryable=False)
     seen = look(engine, task, failures=5, failure_groups="error")
     assert "hunter2" not in repr(seen)
