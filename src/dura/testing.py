@@ -266,7 +266,7 @@ class Sandbox:
         execute = partial(_run_async if definition.is_async else run_handler, claim, handler)
         if self._checks is not None and definition.takes_context and not claim.notes.ending:
             claim.pool = check = self._checks.setdefault(task.run_id, ReplayCheck())
-            execute = partial(check.watch, task, definition.fn, execute)
+            execute = partial(check.watch, task, definition, execute)
         # On a thread of its own, since the test may have an event loop itself.
         settle(claim, _on_thread([engine], execute) if definition.is_async else execute())
         write_journals(engine)

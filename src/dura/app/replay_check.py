@@ -1,6 +1,7 @@
 """For `dura.testing`: interrupts a task after every step, and compares each replay of its function with the runs before it.
 
 What counts are the function's calls, their arguments and its result. The lines between them only show where two runs parted.
+`LostChanges` looks for what steps change outside their results.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from threading import get_ident
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
+from dura.app.definition import Definition
+from dura.app.lost_changes import Line, LostChange, LostChanges
 from dura.app.running.rate_limiting import is_free
 from dura.app.running.run import current_attempt, run_in_context
 from dura.app.steps import StepCall, Undo, watching_calls
@@ -29,8 +32,6 @@ from dura.records import ClaimedTask
 from dura.reserved import RATE_STEP
 from dura.store.core.settlement import Settlement
 from dura.values import as_json
-
-Line = tuple[str, int]
 
 _REPLAYS: Final = 20
 """Replays before each of the first steps, and at the end. So a coin that is tossed between steps goes unnoticed once in a million tests."""
@@ -48,15 +49,17 @@ _LIBRARIES: Final = (
 
 _ADVICE: Final = "The code between steps runs again after each wait and each crash. Put what depends on chance, the clock or a global into a step."
 
+_ADVICE_ON_CHANGES: Final = "A replay does not call a finished step again. Return the value from the step, and assign it in the task's function."
+
 
 class ReplayDiverged(AssertionError):  # noqa: N818 - a failed test
     """A replay of a task's function went another way than an earlier run."""
 
-    def __init__(self, task: str, line: Line, what: str) -> None:
+    def __init__(self, task: str, line: Line, what: str, advice: str = _ADVICE) -> None:
         self.filename, self.lineno = line
         source = linecache.getline(*line).strip()
         super().__init__(
-            f"a replay of {task} went another way at {line[0]}:{line[1]}\n    {source}\n{what}\n{_ADVICE}"
+            f"a replay of {task} went another way at {line[0]}:{line[1]}\n    {source}\n{what}\n{advice}"
         )
 
 
@@ -78,6 +81,7 @@ class ReplayCheck:
         self._own_file = ""
         self._replays, self._ends, self._thread = 0, _REPLAYS, 0
         self._step_at = 0.0
+        self._changes = LostChanges(self._is_own)
 
     def is_stopping(self) -> bool:
         """Let one step begin in a run that is not a mere replay."""
@@ -94,7 +98,7 @@ class ReplayCheck:
         """It has no loop."""
 
     def watch(
-        self, task: ClaimedTask, function: Callable[..., Any], execute: Callable[[], Settlement | None]
+        self, task: ClaimedTask, definition: Definition, execute: Callable[[], Settlement | None]
     ) -> Settlement | None:
         """Execute a run on this thread. Returns what becomes of it.
 
@@ -102,9 +106,12 @@ class ReplayCheck:
             ReplayDiverged: It went another way than the runs before it.
         """
         self._events, self._lines, self._step_at, self._thread = [], [], 0.0, get_ident()
-        self._own_file = getattr(getattr(unwrap(function), "__code__", None), "co_filename", "")
+        self._own_file = getattr(getattr(unwrap(definition.fn), "__code__", None), "co_filename", "")
         tracer, profiler, reset = sys.gettrace(), sys.getprofile(), watching_calls.set(self._note_call)
         paying = is_free.set(self._is_free)
+        hooks = definition.app.hooks
+        hooks.stepping += (self._changes.stepping,)
+        self._changes.begin_run()
         sys.settrace(self._trace)
         sys.setprofile(self._profile)
         try:
@@ -112,11 +119,13 @@ class ReplayCheck:
         finally:
             sys.settrace(tracer)
             sys.setprofile(profiler)
+            hooks.stepping = tuple(each for each in hooks.stepping if each != self._changes.stepping)
             watching_calls.reset(reset)
             is_free.reset(paying)
         has_returned = settlement is not None and settlement.result is not None
         if settlement is not None and has_returned:
             self._events.append(_Event("returned", json.loads(settlement.result or ""), self._lines))
+        self._changes.end_run(has_returned=has_returned)
         self._compare(task.name)
         self._replays = self._replays - 1 if self._replays else _REPLAYS * (len(self._events) <= _FIRST_CALLS)
         if has_returned and self._ends:
@@ -133,6 +142,7 @@ class ReplayCheck:
             raise ReplayDiverged(
                 name, self._clock_read, "It reads the clock, which shows another time in each run."
             )
+        lost = self._changes.found
         for before, now in zip(self._longest, self._events, strict=False):
             if before[:2] != now[:2]:
                 shared = [
@@ -142,26 +152,39 @@ class ReplayCheck:
                     )
                 ]
                 line = (shared or now.lines or [(self._own_file, 0)])[-1]
-                raise ReplayDiverged(name, line, f"Before, it {_in_words(before)}. Now it {_in_words(now)}.")
+                what = f"Before, it {_in_words(before)}. Now it {_in_words(now)}."
+                if lost is None:
+                    raise ReplayDiverged(name, line, what)
+                raise ReplayDiverged(name, line, f"{what}\n{_loss_in_words(lost)}", _ADVICE_ON_CHANGES)
+        if lost is not None:
+            raise ReplayDiverged(name, lost.line, _loss_in_words(lost), _ADVICE_ON_CHANGES)
         self._longest = max(self._longest, self._events, key=len)
 
     def _note_call(self, name: str, arguments: object) -> None:
         if get_ident() == self._thread:  # Other threads have no fixed order.
             self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
             self._lines = self._lines[-1:]
+            self._changes.note_call(arguments, (self._lines or [(self._own_file, 0)])[0])
+
+    def _is_own(self, file: str) -> bool:
+        return file == self._own_file or not file.startswith(_LIBRARIES)
 
     def _is_between_steps(self, frame: FrameType) -> bool:
-        file = frame.f_code.co_filename
-        if file != self._own_file and file.startswith(_LIBRARIES):
+        if not self._is_own(frame.f_code.co_filename):
             return False
         return run_in_context() is not None and current_attempt.get() is None
 
     def _trace(self, frame: FrameType, event: str, _: Any) -> Any:
         if event == "line":
             self._lines.append((frame.f_code.co_filename, frame.f_lineno))
-        return self._trace if event != "call" or self._is_between_steps(frame) else None
+        elif event == "call":
+            if not self._is_between_steps(frame):
+                return None
+            self._changes.note_frame(frame)
+        return self._trace
 
     def _profile(self, frame: FrameType, event: str, called: Any) -> None:
+        self._changes.profile(frame, event, called)
         if event == "c_call" and _reads_clock(called) and self._is_between_steps(frame):
             self._clock_read = self._clock_read or (frame.f_code.co_filename, frame.f_lineno)
 
@@ -193,6 +216,13 @@ def _copy(value: object) -> object:
     with suppress(InvalidValue):
         return deepcopy(as_json(value))
     return f"<{type(value).__name__}>"
+
+
+def _loss_in_words(lost: LostChange) -> str:
+    return (
+        f"Step {lost.step!r} (line {lost.line[1]}) changes {lost.variable} outside its result. After the step, it was "
+        f"{lost.after_step:.200}. In the replay, it is {lost.in_replay:.200}."
+    )
 
 
 def _in_words(event: _Event) -> str:
