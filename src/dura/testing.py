@@ -27,18 +27,21 @@ from contextvars import copy_context
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
+from typing import Any, Final, ParamSpec, Self, TypeVar
 
 from dura.address import is_server, without_password
 from dura.app import application
 from dura.app.application import Dura
+from dura.app.handle import Handle
 from dura.app.immediate import Immediate, postponing
+from dura.app.live_failures import LiveFailures
 from dura.app.replay_check import ReplayCheck
 from dura.app.replay_check import ReplayDiverged as ReplayDiverged
+from dura.app.running.run import run_in_context, watching_failures
 from dura.app.task import Task, as_task
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
-from dura.errors import EngineError, EventTimeout, InvalidValue
+from dura.errors import EngineError, EventTimeout, InvalidValue, TaskFailed
 from dura.states import TERMINAL
 from dura.store.core.frameworks import driver_connection, is_a
 from dura.store.core.held_writes import HeldWrites, Markers
@@ -49,9 +52,6 @@ from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler, settle
 from dura.workers.journal import RunLog, write_journals
-
-if TYPE_CHECKING:
-    from dura.app.handle import Handle
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -97,6 +97,7 @@ class Sandbox:
         self._server_markers: Markers | None = None
         self._stack = ExitStack()
         self._run_log = RunLog()
+        self._failures = LiveFailures()
         self._checks: dict[str, ReplayCheck] | None = None
         """By run, once `check_replay` was called. A task that fails or restarts gets a new run, and may then go another way."""
 
@@ -106,7 +107,8 @@ class Sandbox:
         self._replace(application, "write_on", self._write_on)
         # An application may have opened its real store already. It gets that back afterwards.
         self._replace(Dura, "_engine", _Shadow("_engine", lambda _: None))
-        self._replace(Dura, "_endings", _Shadow("_endings", partial(_Endings, self)))
+        self._replace(Dura, "_endings", _Shadow("_endings", partial(_Endings, self, self._failures)))
+        self._replace(Handle, "_outcome", self._with_live_cause(Handle._outcome))  # noqa: SLF001
         _entered.append(self)
         self._stack.callback(_entered.remove, self)
         immediate = Immediate(lambda: self.immediate and _entered[-1:] == [self], self._drain_unasked)
@@ -128,6 +130,17 @@ class Sandbox:
         else:
             self._stack.callback(delattr, owner, name)
         setattr(owner, name, value)
+
+    def _with_live_cause(self, outcome: Callable[[Handle[R]], R]) -> Callable[[Handle[R]], R]:
+        def call(handle: Handle[R]) -> R:
+            try:
+                return outcome(handle)
+            except TaskFailed as failed:
+                if run_in_context() is None:
+                    self._failures.restore_cause(failed)
+                raise
+
+        return call
 
     def _open_store(self, app: Dura) -> DurableEngine:
         others = self._apps.setdefault(app.path, [])
@@ -177,7 +190,8 @@ class Sandbox:
     def drain(self) -> int:
         """Run all tasks that are due, until none is. Returns how many runs that took.
 
-        What a function raises is stored, as by a worker: `handle.result()` raises it as `TaskFailed`.
+        What a function raises is stored, as by a worker: `handle.result()` raises `TaskFailed`, whose cause is
+        the exception with its traceback.
         """
         runs = 0
         with postponing():
@@ -223,8 +237,8 @@ class Sandbox:
             The task's handle.
 
         Raises:
-            ReplayDiverged: A replay made other calls, with other arguments, returned something else, or read the clock. The message names
-                the line.
+            ReplayDiverged: A replay made other calls, with other arguments, returned something else, or read the clock; or it lacked
+                what a step had changed outside its result. The message names the line.
         """
         task = as_task(task, "check_replay")
         self._checks = self._checks or {}
@@ -267,10 +281,18 @@ class Sandbox:
         if self._checks is not None and definition.takes_context and not claim.notes.ending:
             claim.pool = check = self._checks.setdefault(task.run_id, ReplayCheck())
             execute = partial(check.watch, task, definition, execute)
+        execute = partial(self._watching_failures, claim, execute)
         # On a thread of its own, since the test may have an event loop itself.
         settle(claim, _on_thread([engine], execute) if definition.is_async else execute())
         write_journals(engine)
         return True
+
+    def _watching_failures(self, claim: CurrentClaim, execute: Callable[[], R]) -> R:
+        before = watching_failures.set(self._failures.watcher(claim))
+        try:
+            return execute()
+        finally:
+            watching_failures.reset(before)
 
 
 def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:
@@ -349,8 +371,9 @@ class _Shadow:
 class _Endings:
     """Runs what is due instead of waiting for workers."""
 
-    def __init__(self, sandbox: Sandbox, app: Dura) -> None:
+    def __init__(self, sandbox: Sandbox, failures: LiveFailures, app: Dura) -> None:
         self._sandbox = sandbox
+        self._failures = failures
         self._app = app
 
     def future(self, task_id: str, after: int | None = None) -> Future[None]:  # noqa: ARG002
@@ -361,6 +384,13 @@ class _Endings:
         task = engine.get_task(task_id)
         if task.state in ("completed", "failed", "cancelled"):
             future.set_result(None)
+        elif (retrying := self._failures.retrying(engine, task_id)) is not None:
+            what, error = retrying
+            late = EventTimeout(
+                f"task {task_id} has not ended, it is {task.state}. {what}\nMove the clock with advance() to try again."
+            )
+            late.__cause__ = error if run_in_context() is None else None
+            future.set_exception(late)
         else:
             future.set_exception(
                 EventTimeout(
