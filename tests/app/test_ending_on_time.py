@@ -6,7 +6,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, DurableEngine, Step, TaskFailed
+from dura import AsyncContext, Context, Dura, DurableEngine, Step, StoreBusy, TaskFailed
 from dura.current import current
 from support.waiting import wait_until
 
@@ -143,3 +143,24 @@ def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, 
         wait_until(lambda: "refund" in done and handle.status() == "failed")
     late = ["charged"] + ["apology"] * (limit == "deadline")
     assert done == ["begins", *late * (then == "returns"), "refund"]
+
+
+def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, monkeypatch):
+    settle, tries = real.engine.settle, []
+
+    def settle_at_a_lock(settlement):
+        tries.append(settlement)
+        if len(tries) == 1:
+            raise StoreBusy("locked")
+        return settle(settlement)
+
+    monkeypatch.setattr(real.engine, "settle", settle_at_a_lock)
+
+    @real.task
+    def job(ctx: Context) -> None:
+        ctx.step(Step("hang", attempts=1, timeout=0.01), release.wait)
+
+    # The clock stands still, so no lease runs out.
+    with real.workers(1), pytest.raises(TaskFailed, match="StepTimeout"):
+        job.spawn().result(60)
+    assert tries[0] is tries[1]

@@ -26,6 +26,7 @@ from dura.records import FullTaskInfo
 from dura.records.outcomes import Stored, task_in
 from dura.reserved import ENDED
 from dura.states import TERMINAL
+from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import task_end
 from dura.store.operations import cancelling
 from dura.store.operations.messages import NewMessage, send
@@ -145,13 +146,18 @@ class Handle(Generic[R]):
         elif (run := writing_run(app)) is None:
             app.engine.cancel_task(self.task_id, children=children)
         elif self._decide is None or not run.stopped:
-            task_id, by = self.task_id, actor_of(None, None)
-            cancel = partial(
-                cancelling.cancel, task_id=task_id, seen=cancelling.Seen(), by=by, children=children
-            )
-            more = write_once(run, "cancel", task_id, cancel, None)
-            while more:
-                more = app.engine.database.write(cancelling.continue_cancelling)
+            self._cancel_once(run, children=children)
+
+    def _cancel_once(self, run: TaskRun, *, children: bool) -> None:
+        task_id, by, more = self.task_id, actor_of(None, None), False
+
+        def cancel(tx: Transaction) -> None:
+            nonlocal more
+            more = cancelling.cancel(tx, task_id, cancelling.Seen(), by, children=children)
+
+        write_once(run, "cancel", task_id, cancel, None)
+        while more:
+            more = run.engine.database.write(cancelling.continue_cancelling)
 
     async def astatus(self) -> str:
         """`status`, for async code."""

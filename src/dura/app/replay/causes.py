@@ -46,8 +46,7 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
         left -= 1
         message = message_of(each)
         form: Form = {"classes": [_path(kind) for kind in type(each).__mro__ if _is_worth_naming(kind)]}
-        if each is not error:
-            form["message"] = message
+        form["message"] = message
         if isinstance(each, BaseExceptionGroup):
             form["args"] = [each.message[:_LONGEST_TEXT]]
             # Beyond the limit, one member of each class still tells `except*` what it has to know.
@@ -65,7 +64,9 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
             form["cause"] = form_of(each.__cause__)
         return form
 
-    return form_of(error)
+    form = form_of(error)
+    del form["message"]
+    return form
 
 
 def rebuilt(form: Any, message: str, missing: Missing | None) -> BaseException | None:
@@ -120,6 +121,8 @@ class _Withheld(UnfitPlaceholder):
         self._part, self._numbers, self._missing = part, numbers, used
 
     def __getattr__(self, name: str) -> int:
+        if name.startswith("__"):
+            raise AttributeError(name)  # Python looks for these when it prints the exception.
         return self._numbers[name] if name in self._numbers else self._missing(f"{self._part}.{name}")
 
     def __repr__(self) -> str:

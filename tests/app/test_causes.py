@@ -1,0 +1,116 @@
+"""A failure has the same cause in every run."""
+
+import asyncio
+import sys
+
+import pytest
+
+from app.stored import stored
+from dura import AsyncContext, Context, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
+from support.kinds import both_kinds, task_of
+
+ONCE = Step("charge", attempts=1)
+
+
+class DeclinedError(Exception):
+    def __init__(self, *, status):
+        super().__init__("declined")
+        self.status, self.body = status, "insufficient funds"
+
+
+def charge(_=None) -> None:
+    raise DeclinedError(status=402)
+
+
+def described(failure):
+    return type(failure.__cause__), failure.__cause__.status
+
+
+@both_kinds
+def test_a_failed_step_has_its_cause_in_a_replay(sandbox, app, done, kind):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        try:
+            await ctx.step(ONCE, charge)
+        except StepFailed as failure:
+            done.append(described(failure))
+            await ctx.sleep("rest", 60)
+            raise
+
+    handle = order.spawn()
+    sandbox.advance(hours=1)
+    with pytest.raises(TaskFailed) as caught:
+        handle.result()
+    assert [*done, described(caught.value)] == [(DeclinedError, 402)] * 3
+
+
+def test_a_failed_child_has_its_cause(sandbox, app, done):
+    child = app.task(charge, attempts=1)
+
+    @app.task
+    def order(ctx: Context) -> None:
+        for wait in (lambda: child.spawn().result(), lambda: ctx.map("all", child, [1])):
+            with pytest.raises(TaskFailed) as caught:
+                wait()
+            done.append(described(caught.value))
+
+    order.spawn().result()
+    assert set(done) == {(DeclinedError, 402)}
+
+
+@both_kinds
+def test_a_replay_that_needs_what_was_not_stored_stops_and_can_be_undone(sandbox, app, done, kind):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        try:
+            await ctx.step(ONCE, charge)
+        except StepFailed as failure:
+            fallback = (
+                "invoice" if getattr(failure.__cause__, "body", "") == "insufficient funds" else "other bank"
+            )
+            await ctx.step(fallback, done.append, fallback)
+        ctx.on_failure("restock", done.append, "restock")
+        await ctx.sleep("rest", 60)
+
+    handle = order.spawn()
+    sandbox.advance(minutes=2)
+    [(why,)] = stored(app, "SELECT unfit FROM runs")
+    assert "uses DeclinedError.body of the exception of step 'charge'" in why
+    assert (handle.status(), done) == ("sleeping", ["invoice"])
+    handle.cancel()
+    sandbox.advance(minutes=2)
+    assert (handle.status(), done) == ("cancelled", ["invoice", "restock"])
+
+
+@both_kinds
+def test_a_step_can_give_up_on_system_exit(sandbox, app, done, kind):
+    def tool() -> None:
+        done.append("called")
+        sys.exit(2)
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        await ctx.step(Step("tool", give_up_on=SystemExit), tool)
+
+    with pytest.raises(TaskFailed, match="SystemExit: 2"):
+        job.spawn().result()
+    assert done == ["called"]
+
+
+def test_a_task_group_in_a_step_pauses_and_gives_up_like_its_member(sandbox, app):
+    errors = [GiveUp("no"), *[RetryAfter(1)] * 6]
+
+    async def member() -> None:
+        raise errors.pop()
+
+    async def grouped() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(member())
+
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        await ctx.step("call", grouped)
+
+    handle = job.spawn()
+    sandbox.advance(seconds=10)
+    assert (handle.status(), errors) == ("failed", [])

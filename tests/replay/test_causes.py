@@ -1,0 +1,187 @@
+"""What a replay knows of an exception, compared with the exception itself."""
+
+import json
+import subprocess
+import sys
+import traceback
+import types
+from dataclasses import dataclass
+from http import HTTPStatus
+from urllib.error import HTTPError
+
+import pydantic
+import pytest
+
+from dura import GiveUp, RetryAfter
+from dura.app.replay.causes import rebuilt, stored_form
+
+
+class Stopped(BaseException):
+    pass
+
+
+def stop(part):
+    raise Stopped(part)
+
+
+def again(error, missing=stop):
+    return rebuilt(json.loads(json.dumps(stored_form(error, str))), str(error), missing)
+
+
+def raised(call, *args):
+    with pytest.raises(Exception) as caught:  # noqa: PT011
+        call(*args)
+    return caught.value
+
+
+class Response:
+    def __init__(self):
+        self.status_code, self.text, self.headers = 402, "card 4242 declined", {"Set-Cookie": "session=1"}
+
+
+class ApiError(Exception):
+    def __init__(self, url, *, status):
+        super().__init__(f"{url} failed")
+        self.status, self.code, self.retry, self.request_id = status, "declined", None, "r1"
+        self.response, self.body, self.api_key, self.details = Response(), "card 4242", "sk_1", "x" * 201
+
+
+class SlottedError(Exception):
+    __slots__ = ("number",)
+
+    def __init__(self, number):
+        super().__init__()
+        self.number = number
+
+
+@dataclass(frozen=True)
+class FrozenError(Exception):
+    number: int
+
+
+class WordyError(Exception):
+    def __str__(self):
+        return f"{len(self.args[1])} bytes came with {self.args[0]}"
+
+
+@pytest.mark.parametrize(
+    ("error", "attributes"),
+    [
+        (KeyError("k"), ["args"]),
+        (ValueError(), ["args"]),
+        (GiveUp("no"), ["args"]),
+        (RetryAfter(3, "busy"), ["args", "seconds"]),
+        (SystemExit(2), ["args", "code"]),
+        (raised(open, "/no/such/file"), ["args", "errno", "strerror", "filename"]),
+        (raised(json.loads, "{"), ["args", "msg", "pos", "lineno"]),
+        (raised(getattr, 1, "size"), ["args", "name"]),
+        (subprocess.CalledProcessError(3, "make", output="secret"), ["returncode", "cmd"]),
+        (
+            ApiError("/charges", status=HTTPStatus.PAYMENT_REQUIRED),
+            ["args", "status", "code", "retry", "request_id"],
+        ),
+        (SlottedError(7), ["number"]),
+        (FrozenError(7), ["number"]),
+    ],
+    ids=lambda each: type(each).__name__,
+)
+def test_the_class_the_text_and_small_attributes_come_back(error, attributes):
+    cause = again(error)
+    assert (type(cause), str(cause)) == (type(error), str(error))
+    assert [repr(getattr(cause, name)) for name in attributes] == [
+        repr(getattr(error, name)) for name in attributes
+    ]
+    assert str(error) in "".join(traceback.format_exception(cause))
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        WordyError(500, "the body"),
+        raised(bytes.decode, b"\xff"),
+        raised(pydantic.TypeAdapter(int).validate_python, "x"),
+        subprocess.CalledProcessError(3, ["make", "all"]),
+        HTTPError("http://shop/", 404, "Not Found", {}, types.SimpleNamespace(close=lambda: None)),
+    ],
+    ids=lambda each: type(each).__name__,
+)
+def test_a_class_that_needs_its_constructor_is_still_recognised(error):
+    cause = again(error)
+    assert isinstance(cause, type(error))
+    assert (type(cause).__name__, str(cause)) == (type(error).__name__, str(error))
+    assert stored_form(cause, str)["classes"][0] == stored_form(error, str)["classes"][0]
+    assert type(error).__name__ in "".join(traceback.format_exception(cause))
+
+
+def test_bodies_headers_and_secrets_are_not_stored():
+    text = json.dumps(
+        [stored_form(error, str) for error in (ApiError("/", status=402), WordyError(500, "4242"))]
+    )
+    assert [each for each in ("4242", "session", "sk_1", "xxx") if each in text] == []
+
+
+@pytest.mark.parametrize(
+    ("use", "part"),
+    [
+        (lambda error: getattr(error, "body", "") == "", "ApiError.body"),
+        (lambda error: "declined" in error.response.text, "ApiError.response.text"),
+        (lambda error: getattr(error.response, "headers", None), "ApiError.response.headers"),
+        (lambda error: isinstance(error.response, Response), "ApiError.response"),
+        (lambda error: bool(error.details), "ApiError.details"),
+    ],
+)
+def test_code_that_uses_what_was_not_stored_is_stopped(use, part):
+    cause = again(ApiError("/", status=402))
+    assert (cause.response.status_code, getattr(cause, "never_there", 1)) == (402, 1)
+    with pytest.raises(Stopped, match=part):
+        use(cause)
+
+
+def test_where_nothing_may_stop_the_code_the_missing_parts_are_none():
+    cause = again(ApiError("/", status=402), None)
+    assert (cause.body, cause.response.text, cause.response.status_code) == (None, None, 402)
+
+
+def test_a_rebuilt_exception_has_the_same_form_again():
+    error = ApiError("/", status=402)
+    assert stored_form(again(error), str) == stored_form(error, str)
+
+
+def test_members_and_causes_come_back():
+    class LocalError(Exception):
+        pass
+
+    member = LocalError("x")
+    member.__cause__ = KeyError("k")
+    group = again(ExceptionGroup("two", [member, ExceptionGroup("one", [OSError(5, "io")])]))
+    local, rest = group.split(LocalError)
+    assert (repr(local.exceptions[0].__cause__), rest.exceptions[0].exceptions[0].errno) == (
+        "KeyError('k')",
+        5,
+    )
+
+
+def test_a_huge_group_keeps_each_class_and_a_circle_of_causes_ends():
+    last = KeyError("k")
+    last.__cause__ = last
+    group = again(ExceptionGroup("many", [*(OSError(n) for n in range(1000)), last]))
+    assert {type(each) for each in group.exceptions} == {OSError, KeyError}
+    assert len(group.exceptions) < 50
+    assert type(again(last).__cause__) is KeyError
+
+
+def test_a_module_is_never_imported_and_its_class_is_recognised_once_it_is_loaded(tmp_path, monkeypatch):
+    (tmp_path / "late_bank.py").write_text("class Declined(ValueError): ...")
+    monkeypatch.syspath_prepend(tmp_path)
+    cause = rebuilt({"classes": ["late_bank:Declined", "builtins:ValueError"]}, "no funds", stop)
+    assert (isinstance(cause, ValueError), type(cause).__name__, str(cause)) == (True, "Declined", "no funds")
+    assert "late_bank" not in sys.modules
+    try:
+        assert isinstance(cause, __import__("late_bank").Declined)
+    finally:
+        del sys.modules["late_bank"]
+
+
+@pytest.mark.parametrize("form", [None, "boom", {"class": "x"}])
+def test_a_failure_without_a_form_has_no_cause(form):
+    assert rebuilt(form, "", stop) is None
