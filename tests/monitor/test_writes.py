@@ -11,8 +11,9 @@ from dura import ActionRefused, Monitor
 from dura.presentation.cells import plain
 from dura.presentation.detail import facts
 from dura.records import Want
+from dura.records.outcomes import Stored
 from dura.states import OutcomeKind
-from dura.store.lifecycle.outcomes import Stored, write
+from dura.store.lifecycle.outcomes import write
 from support.claims import started
 from support.stores import rows
 

@@ -21,8 +21,8 @@ import pytest
 from dura import DurableEngine, Monitor
 from dura.filters import parse
 from dura.records import Want
+from dura.records.outcomes import Stored
 from dura.store.core.settlement import Settlement
-from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from dura.store.postgres import prepared

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from dura import ClaimedTask, DurableEngine
+from dura.records.outcomes import Stored
 from dura.store.core.transaction import RetryIndividually
-from dura.store.lifecycle.outcomes import Stored
 from dura.store.operations.checkpoints import Result, keep_all
 from support.claims import claim, started
 from support.stores import rows
@@ -87,7 +87,7 @@ import sys
 from pathlib import Path
 from dura import DurableEngine
 from dura.store.operations.checkpoints import Result, keep_all
-from dura.store.lifecycle.outcomes import Stored
+from dura.records.outcomes import Stored
 
 def resident():
     found = next(line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("VmRSS"))

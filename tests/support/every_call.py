@@ -10,10 +10,10 @@ from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, RetryStrategy
 from dura.ids import new_id
+from dura.records.outcomes import CANCELLED, Attempts, Entry, Owed, Stored, of_group
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import holders, mailbox, notices, transitions
-from dura.store.lifecycle.outcomes import CANCELLED, Stored, of_group
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations import (
     attempts,
@@ -232,7 +232,7 @@ def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -
     messages.set_aside(tx, wait, "no")
     events.arrived(tx.connection, [task_id])
     events.wait_for_any(tx, [wait])
-    history.append(tx, task_id, holder, [history.Entry("next", CANCELLED)])
+    history.append(tx, task_id, holder, [Entry("next", CANCELLED)])
     events.wait_for_any(tx, [wait])
     items = [streams.NewItem("s", "answer", None, "1"), streams.NewItem("s", streams.BETWEEN_STEPS, 1, "1")]
     streams.append_all(tx, [streams.Appending([streams.Batch(holder, items, is_needed=False)], {})])
@@ -258,11 +258,11 @@ def _steps(engine: DurableEngine) -> None:
 
     def record(tx: Transaction) -> None:
         definitions.fill_in(tx, holder, definitions.Rules(undoes=False))
-        attempts.postpone(tx, holder, "a", attempts.Attempts(failures=1), 5, "no")
+        attempts.postpone(tx, holder, "a", Attempts(failures=1), 5, "no")
         attempts.abandon(tx, holder, "a")
-        operators.note_late_return(tx, task_id, "a", history.Entry("a", Stored("1")))
-        history.append(tx, task_id, holder, [history.Entry("a", Stored("2"))])
-        history.note_owed(tx, task_id, history.Owed())
+        operators.note_late_return(tx, task_id, "a", Entry("a", Stored("1")))
+        history.append(tx, task_id, holder, [Entry("a", Stored("2"))])
+        history.note_owed(tx, task_id, Owed())
         history.note_unreached_waits(tx, task_id, {"w": True})
         history.read_history(tx.connection, task_id, task.run_id)
         children.first_params(tx.connection, children.Group.read(task_id, "g", of_group("g", 1)))

@@ -6,6 +6,7 @@ import json
 
 from dura import ClaimedTask, Context, DurableEngine, RetryStrategy, Step
 from dura.clock import add_seconds
+from dura.records.outcomes import Attempts
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import note_progress
@@ -98,7 +99,7 @@ def _fail_call(
 
     def operation(tx: Transaction) -> None:
         holder = Holder(task.run_id, task.claim_token or 0, False)
-        attempts.postpone(tx, holder, step, attempts.Attempts(failures=number), delay, error, 5)
+        attempts.postpone(tx, holder, step, Attempts(failures=number), delay, error, 5)
         call = failed_calls.Failure(step, number, add_seconds(tx.now, -took), tx.now, json.dumps(reason))
         failed_calls.record(tx, task.task_id, task.run_id, call)
 

@@ -18,9 +18,9 @@ from dura.checks import (
 from dura.current import current
 from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, WorkflowSuspended
+from dura.records.outcomes import Stored
 from dura.reserved import SLEEP_EVENT
 from dura.store.lifecycle import outcomes
-from dura.store.lifecycle.outcomes import Stored
 from dura.store.operations import checkpoints, events
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.claim import ClaimNotes, claim_notes

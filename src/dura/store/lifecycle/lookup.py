@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
+from dura.records.outcomes import Stored, of_group_end, of_task
 from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
 from dura.states import State
@@ -19,7 +20,6 @@ from dura.store.core.damage import fetch
 from dura.store.core.marks import Mark
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.failure_reasons import sql_is_final, sql_uses_attempt
-from dura.store.lifecycle.outcomes import Stored, of_group_end, of_task
 from dura.stored_json.codec import decode
 
 _MOST_IDS: Final = 500

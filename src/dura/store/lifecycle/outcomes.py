@@ -4,23 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dura.records.outcomes import CANCELLED as CANCELLED
-from dura.records.outcomes import FAILURES as FAILURES
-from dura.records.outcomes import FIRED as FIRED
-from dura.records.outcomes import REMOVED as REMOVED
-from dura.records.outcomes import SPAWNS as SPAWNS
-from dura.records.outcomes import TIMED_OUT as TIMED_OUT
-from dura.records.outcomes import Stored as Stored
-from dura.records.outcomes import child_in as child_in
-from dura.records.outcomes import failed_in as failed_in
-from dura.records.outcomes import failure_in as failure_in
-from dura.records.outcomes import group_in as group_in
-from dura.records.outcomes import of_failure as of_failure
-from dura.records.outcomes import of_group as of_group
-from dura.records.outcomes import of_group_end as of_group_end
-from dura.records.outcomes import of_spawn as of_spawn
-from dura.records.outcomes import of_task as of_task
-from dura.records.outcomes import task_in as task_in
+from dura.records.outcomes import (
+    SPAWNS,
+    Stored,
+    child_in,
+)
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction

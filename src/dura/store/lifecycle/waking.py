@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from dura.records.outcomes import REMOVED, Stored
 from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED, LIMIT_STEP
 from dura.states import State
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.limits import free_place, take_place
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
-from dura.store.lifecycle.outcomes import REMOVED, Stored, write
+from dura.store.lifecycle.outcomes import write
 
 SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
 """What a run with several waits sleeps on, as SQL."""

@@ -12,11 +12,12 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
+from dura.records.outcomes import Stored
 from dura.reserved import WaitKind, wait_target
 from dura.states import LIVE, OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Insert, RetryIndividually, Transaction
-from dura.store.lifecycle.outcomes import Stored, peek, write
+from dura.store.lifecycle.outcomes import peek, write
 from dura.store.lifecycle.transitions import check_claim, renew_lease
 
 

@@ -10,11 +10,12 @@ import json
 from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from dura.records.outcomes import Stored, group_in, of_group, of_spawn
 from dura.reserved import CHILDREN_ENDED
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import group_members, refuse_ending
-from dura.store.lifecycle.outcomes import Stored, group_in, of_group, of_spawn, write
+from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import require_held
 from dura.store.operations import checkpoints

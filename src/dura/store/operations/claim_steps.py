@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dura.errors import LeaseLost
+from dura.records.outcomes import Stored
 from dura.store.core.backend import Backend
 from dura.store.core.transaction import claims_version
-from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.transitions import next_renewal
 from dura.store.operations import checkpoints
 from dura.store.operations.checkpoints import Holder, Result, keep_all

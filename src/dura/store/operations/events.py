@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
 from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
+from dura.records.outcomes import FIRED, REMOVED, TIMED_OUT, Stored
 from dura.reserved import (
     ALL_EVENTS,
     ANY_EVENT,
@@ -40,7 +41,7 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
 from dura.store.lifecycle.notices import report_question
-from dura.store.lifecycle.outcomes import FIRED, REMOVED, TIMED_OUT, Stored, forget, peek, write
+from dura.store.lifecycle.outcomes import forget, peek, write
 from dura.store.lifecycle.transitions import (
     put_to_sleep,
     renew_lease,

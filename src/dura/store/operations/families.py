@@ -10,13 +10,14 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from dura.errors import ActionRefused, DeadlineExceeded, TaskFailed
+from dura.records.outcomes import Stored, group_in, of_spawn
 from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
 from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import sql_step
 from dura.store.lifecycle.lookup import group_members, replacement, task_info
-from dura.store.lifecycle.outcomes import Stored, group_in, has_kind, of_spawn
+from dura.store.lifecycle.outcomes import has_kind
 
 _SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
 _ENDS: Final = (

@@ -10,14 +10,13 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from dura.errors import LeaseLost, TaskNotFound
-from dura.records.outcomes import Attempts, History, Owed
-from dura.records.outcomes import Entry as Entry
+from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
-from dura.store.lifecycle.outcomes import CANCELLED, Stored, forget, write
+from dura.store.lifecycle.outcomes import forget, write
 from dura.store.lifecycle.transitions import fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.checkpoints import Holder, check_holder

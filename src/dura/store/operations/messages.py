@@ -7,10 +7,11 @@ from typing import Any, Final, NamedTuple
 from dura.checks import check_label
 from dura.errors import ActionRefused, NotStorable, TaskNotFound
 from dura.records.conversation import MOST_UNREAD
+from dura.records.outcomes import Stored
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
-from dura.store.lifecycle.outcomes import Stored, forget
+from dura.store.lifecycle.outcomes import forget
 from dura.store.lifecycle.transitions import require_held
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.events import Wait

@@ -17,6 +17,7 @@ from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused, TaskNotFound
 from dura.ids import new_id
 from dura.records import SentMessage, TaskRef
+from dura.records.outcomes import Entry
 from dura.records.steps import NOT_STEPS
 from dura.reserved import StateNamespace, WaitKind, wait_target
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
@@ -35,7 +36,6 @@ from dura.store.operations import attempts, messages, rates, streams
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import Member, follow_replacements, last_failures
-from dura.store.operations.history import Entry
 
 _MOST_WOKEN: Final = 1_000
 """Idle workers that wake when a queue is resumed."""

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any, Final
 
+from dura.records.outcomes import Stored
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.outcomes import Stored
 from dura.store.lifecycle.transitions import Claim
 from dura.store.lifecycle.waking import LIMITED
 from dura.store.operations import claim

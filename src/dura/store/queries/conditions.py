@@ -16,11 +16,12 @@ from dura.clock import add_seconds, to_text
 from dura.errors import InvalidValue
 from dura.ids import ID_LENGTH, SHORT_ID_LENGTH, pasted_id
 from dura.records import Condition, KnownWords
+from dura.records.outcomes import FAILURES
 from dura.records.steps import NOT_STEPS
 from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
 from dura.store.lifecycle.failure_reasons import sql_step
-from dura.store.lifecycle.outcomes import FAILURES, has_kind
+from dura.store.lifecycle.outcomes import has_kind
 from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
 from dura.store.queries.recent import failed_attempts
