@@ -12,6 +12,7 @@ from dura.testing import ReplayDiverged, Sandbox
 from plain_python.behaviour import Behaviour, store_text
 from plain_python.vocabulary import EVENT, SCHEDULE, Hopeless, Locals, World, load
 from support.sandboxes import sandbox_on
+from support.stores import rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -80,8 +81,7 @@ class _Scene:
 
     def read_store(self) -> str:
         schedule = self._app.added_schedule(SCHEDULE)
-        with self._app.transaction() as tx:
-            events = tx.execute("SELECT 1 FROM events WHERE event_name = ?", [EVENT])
+        events = rows(self._app.engine.db_path, "SELECT 1 FROM events WHERE event_name = ?", EVENT)
         return store_text(
             emitted=bool(events),
             scheduled=schedule and schedule.params["what"],
