@@ -7,6 +7,7 @@ import pytest
 
 from app.stored import stored
 from dura import AsyncContext, Context, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
+from dura.testing import ReplayDiverged
 from support.kinds import both_kinds, task_of
 
 ONCE = Step("charge", attempts=1)
@@ -80,6 +81,19 @@ def test_a_replay_that_needs_what_was_not_stored_stops_and_can_be_undone(sandbox
     handle.cancel()
     sandbox.advance(minutes=2)
     assert (handle.status(), done) == ("cancelled", ["invoice", "restock"])
+
+
+@both_kinds
+def test_check_replay_names_the_line_that_needs_what_was_not_stored(sandbox, app, kind):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> bool:
+        try:
+            return await ctx.step(ONCE, charge)
+        except StepFailed as failure:
+            return "funds" in failure.__cause__.body
+
+    with pytest.raises(ReplayDiverged, match=r'(?s)return "funds" in .* uses DeclinedError\.body'):
+        sandbox.check_replay(order)
 
 
 @both_kinds

@@ -2,11 +2,13 @@
 
 import asyncio
 import threading
+from contextlib import suppress
 from contextvars import ContextVar
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, DurableEngine, Step, StoreBusy, TaskFailed
+from dura import AsyncContext, Context, Dura, DurableEngine, Step, StepFailed, StoreBusy, TaskFailed
+from dura.app.running.store import RunStore
 from dura.current import current
 from support.waiting import wait_until
 
@@ -164,3 +166,34 @@ def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, 
     with real.workers(1), pytest.raises(TaskFailed, match="StepTimeout"):
         job.spawn().result(60)
     assert tries[0] is tries[1]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_step_of_on_exit_waits_for_a_step_that_has_timed_out(real, release, done, monkeypatch, is_async):
+    look, step = RunStore.abandoned_steps, Step("use", attempts=1, timeout=0.01)
+
+    def release_at_the_first_look(store):
+        found = look(store)
+        release.set()
+        return found
+
+    monkeypatch.setattr(RunStore, "abandoned_steps", release_at_the_first_look)
+    monkeypatch.setattr("dura.app.running.attempt.ABANDONED_SECONDS", 60)
+
+    def use() -> None:
+        release.wait()
+        done.append("use")
+
+    def ordinary(ctx: Context) -> None:
+        with suppress(StepFailed), ctx.on_exit("stop", done.append, "stop"):
+            ctx.step(step, use)
+
+    async def awaiting(ctx: AsyncContext) -> None:
+        with suppress(StepFailed):
+            async with ctx.on_exit("stop", done.append, "stop"):
+                await ctx.step(step, use)
+
+    job = real.task(awaiting if is_async else ordinary)
+    with real.workers(1):
+        job.spawn().result(60)
+    assert done == ["use", "stop"]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from dura import Context, Dura, EventTimeout, GiveUp, Step, StepFailed
+import pytest
+
+from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Step, StepFailed
 from dura.testing import Sandbox
+from support.kinds import both_kinds, task_of
 
 
 def test_a_step_whose_failure_was_dealt_with_is_not_repeated(
@@ -94,3 +97,24 @@ def test_a_task_that_begins_from_scratch_spawns_others_again(
         app.engine.requeue_task(handle.task_id, keep_checkpoints=False)
     assert handle.result() is None
     assert done == ["part"] * 3
+
+
+@both_kinds
+@pytest.mark.parametrize("end", ["cancelled", "failed"])
+def test_a_task_that_had_nothing_to_undo_keeps_its_steps_after_a_cancellation_or_deadline(
+    sandbox, app, done, kind, end
+):
+    @task_of(app, kind, deadline=60)
+    async def order(ctx: AsyncContext) -> None:
+        await ctx.step("charge", done.append, "charge")
+        await ctx.wait_for_event("packed")
+
+    handle = order.spawn()
+    sandbox.drain()
+    if end == "cancelled":
+        handle.cancel()
+    sandbox.advance(hours=1)
+    assert handle.status() == end
+    assert not app.engine.requeue_task(handle.task_id).created
+    app.emit("packed")
+    assert (handle.result(), done) == (None, ["charge"])

@@ -7,7 +7,7 @@ import traceback
 import types
 from dataclasses import dataclass
 from http import HTTPStatus
-from urllib.error import HTTPError
+from urllib.error import HTTPError, URLError
 
 import pydantic
 import pytest
@@ -135,6 +135,12 @@ def test_code_that_uses_what_was_not_stored_is_stopped(use, part):
     assert (cause.response.status_code, getattr(cause, "never_there", 1)) == (402, 1)
     with pytest.raises(Stopped, match=part):
         use(cause)
+
+
+def test_the_numbers_of_a_wrapped_exception_and_a_flag_with_a_secret_name_come_back():
+    error = URLError(ConnectionRefusedError(111, "refused"))
+    error.token_expired = True
+    assert (again(error).reason.errno, again(error).token_expired) == (111, True)
 
 
 def test_where_nothing_may_stop_the_code_the_missing_parts_are_none():

@@ -27,7 +27,7 @@ from dura.app.lost_changes import Line, LostChange, LostChanges
 from dura.app.running.rate_limiting import is_free
 from dura.app.running.run import current_attempt, run_in_context
 from dura.app.steps import StepCall, Undo, watching_calls
-from dura.errors import InvalidValue
+from dura.errors import InvalidValue, Unfit
 from dura.records import ClaimedTask
 from dura.reserved import RATE_STEP
 from dura.store.core.settlement import Settlement
@@ -78,6 +78,7 @@ class ReplayCheck:
         self._events: list[_Event] = []
         self._lines: list[Line] = []
         self._clock_read: Line | None = None
+        self._stopped: tuple[Line, Unfit] | None = None
         self._own_file = ""
         self._replays, self._ends, self._thread = 0, _REPLAYS, 0
         self._step_at = 0.0
@@ -142,6 +143,13 @@ class ReplayCheck:
             raise ReplayDiverged(
                 name, self._clock_read, "It reads the clock, which shows another time in each run."
             )
+        if self._stopped is not None:
+            raise ReplayDiverged(
+                name,
+                self._stopped[0],
+                "The first run had the real exception.",
+                f"In a replay, {self._stopped[1]}",
+            )
         lost = self._changes.found
         for before, now in zip(self._longest, self._events, strict=False):
             if before[:2] != now[:2]:
@@ -161,7 +169,9 @@ class ReplayCheck:
         self._longest = max(self._longest, self._events, key=len)
 
     def _note_call(self, name: str, arguments: object) -> None:
-        if get_ident() == self._thread:  # Other threads have no fixed order.
+        if isinstance(arguments, Unfit):
+            self._stopped = (self._lines or [(self._own_file, 0)])[-1], arguments
+        elif get_ident() == self._thread:  # Other threads have no fixed order.
             self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
             self._lines = self._lines[-1:]
             self._changes.note_call(arguments, (self._lines or [(self._own_file, 0)])[0])

@@ -32,7 +32,7 @@ _LONGEST_DELAY: Final = 300.0
 watching_calls: Final[ContextVar[Callable[[str, object], None] | None]] = ContextVar(
     "dura_watching_calls", default=None
 )
-"""Is told the name and the arguments of each call of a function. `dura.testing` sets it."""
+"""Is told the name and the arguments of each call of a function, or an `Unfit` that stops it. `dura.testing` sets it."""
 
 NO_TYPE: Final[Any] = object()
 """Stands for a type that is not given, since None is a type too."""

@@ -177,7 +177,7 @@ def _attributes(error: BaseException) -> Iterator[tuple[str, Any]]:
 
     hides = Redaction.from_environment().hides
     for number, (name, value) in enumerate(_fields(error)):
-        is_private = number >= _MOST_PARTS or (value is not None and hides(name))
+        is_private = number >= _MOST_PARTS or (value is not None and type(value) is not bool and hides(name))
         is_payload = issubclass(type(value), str) and _PAYLOAD.search(name)
         yield name, {} if is_private or is_payload else _part(value)
 
@@ -207,7 +207,8 @@ def _part(value: Any) -> Any:
     if kind is _Withheld or kind is _Numbers:
         return value._numbers  # noqa: SLF001
     try:
-        fields = list(object.__getattribute__(value, "__dict__").items())
+        is_error = issubclass(kind, BaseException)
+        fields = list(_fields(value) if is_error else object.__getattribute__(value, "__dict__").items())
     except AttributeError:
         return {}
     numbers = (

@@ -6,12 +6,13 @@ executes, and when it has returned. Undo steps wait for that.
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable
 from inspect import isawaitable
 from threading import Timer, get_ident
 from types import AsyncGeneratorType, GeneratorType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.emitting import dump_result
 from dura.app.hooks import Around, StepInfo
@@ -21,6 +22,7 @@ from dura.app.running.rate_limiting import admit_step
 from dura.app.running.retrying import Retry, forgive, step_failed
 from dura.app.running.run import TaskRun, current_attempt, real_time
 from dura.app.steps import NO_RESULT, StepCall
+from dura.clock import add_seconds
 from dura.errors import NotStorable, StepTimeout
 from dura.locks import Lock
 from dura.records.outcomes import Entry, Stored
@@ -31,6 +33,11 @@ from dura.stored_json.natives import native
 
 if TYPE_CHECKING:
     import asyncio
+
+ABANDONED_SECONDS: Final = 10.0
+"""How long undo steps and the step of an `on_exit` wait for an abandoned step, from when it has overrun its time."""
+
+_LOOK_SECONDS: Final = 0.05
 
 
 class Attempt:
@@ -98,11 +105,14 @@ class Attempt:
         """Whether the function can be called without `prepare`."""
         run, step = self.run, self.step
         may_wait = step.poll is not None or step.demand is not None or step.name in run.replay.history.waits
+        may_wait = may_wait or (step.is_exit and run.store.may_have_abandoned())
         return not may_wait and run.store.is_live() and not run.store.may_have_items(step.first_name)
 
     def prepare(self) -> Stored | Wait | None:
         """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll or for a rate."""
         run, step = self.run, self.step
+        if step.is_exit and run.store.may_have_abandoned():
+            self._wait_for_abandoned()
         found = run.store.find_step(step.name)
         if found is None and step.poll is not None:
             self._polled_at, next_at = run.store.last_poll(step.name)
@@ -235,6 +245,14 @@ class Attempt:
             raise Stop
         if self._spawns is not None:
             self.run.decide(self._spawns)
+
+    def _wait_for_abandoned(self) -> None:
+        """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""
+        run, latest = self.run, time.monotonic() + ABANDONED_SECONDS
+        while (executing := run.store.abandoned_steps()) and time.monotonic() < latest:
+            if run.engine.database.now() >= add_seconds(max(executing.values()), ABANDONED_SECONDS):
+                return
+            time.sleep(_LOOK_SECONDS)
 
 
 def attempt_in(run: TaskRun) -> Attempt | None:

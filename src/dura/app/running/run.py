@@ -297,6 +297,8 @@ class TaskRun:
         )
         if self.is_left or self.is_reported:
             raise Unfit(message)
+        if self._watcher is not None:
+            self._watcher(part, Unfit(message))
         if self.executing() is not None or not self.definition.takes_context:
             # Each worker that tried it would repeat the effects of the code before.
             raise self.fail_for_good(GiveUp(message))

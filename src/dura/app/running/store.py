@@ -91,6 +91,7 @@ class RunStore:
     __slots__ = (
         "_checked_break",
         "_had_items",
+        "_has_abandoned",
         "_known",
         "_live_until",
         "_outboxes",
@@ -120,7 +121,7 @@ class RunStore:
         self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
         self._known = 0
         """How many outcomes earlier runs have stored."""
-        self._had_items = False
+        self._had_items = self._has_abandoned = False
         self._outboxes: list[Outbox] = []
         """The first one counts. It is made on demand, by any thread."""
         self.ordinals = count(1)
@@ -339,16 +340,34 @@ class RunStore:
 
     def abandon(self, step: str) -> None:
         """Record that a call of a step goes on although nobody waits for it. An error is only logged."""
+        self._has_abandoned = True
         self._note_execution(step, lambda tx: attempts.abandon(tx, self.holder, step))
 
     def note_late_return(self, step: str, late: Entry) -> None:
         """Record that an abandoned call has returned. An error is only logged."""
         self._note_execution(step, lambda tx: operators.note_late_return(tx, self.task_id, step, late))
 
-    def is_alive(self, worker_id: str) -> bool | None:
-        """Whether the pool of a worker lives; None if that is not known. Errors are raised as they are."""
-        pool = pool_number(worker_id)
-        return None if pool is None else self.engine.database.living([pool]).get(pool)
+    def may_have_abandoned(self) -> bool:
+        """Whether `abandoned_steps` may find any, without asking the store."""
+        return self._has_abandoned or any(
+            each.abandoned for each in list(self.replay.history.attempts.values())
+        )
+
+    @_ends_run
+    def abandoned_steps(self, known: History | None = None) -> dict[str, str]:
+        """The abandoned steps that may still have an effect, and when they were abandoned: in this history, or else now."""
+        database, found = self.engine.database, {}
+        known = known or database.read(
+            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
+        )
+        for step, counted in known.attempts.items():
+            if counted.abandoned and counted.abandoned_at is not None:
+                pool = pool_number(counted.abandoned_by or "")
+                lives = None if pool is None else database.living([pool]).get(pool)
+                has_succeeded = step in known.outcomes and known.outcomes[step].kind is None
+                if lives or (lives is None and not has_succeeded):
+                    found[step] = counted.abandoned_at
+        return found
 
     # --- waits --------------------------------------------------------------------------------------------------------
 
@@ -581,9 +600,9 @@ class RunStore:
         run_id, token, _ = self.holder
         self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason))
 
-    def fail_intact(self, reason: str) -> None:
-        """Fail a task that had nothing to undo, so that a requeue keeps its steps."""
-        self._end(lambda tx: history.fail_intact(tx, self.holder, reason))
+    def end_intact(self, reason: str | None) -> None:
+        """The same for a task that had nothing to undo, so that a requeue keeps its steps."""
+        self._end(lambda tx: history.end_intact(tx, self.holder, reason))
 
     @_ends_run
     def _end(self, change: Callable[[Transaction], object]) -> None:

@@ -9,6 +9,7 @@ import json
 from typing import Any, Final
 
 from dura.app.replay.failures import decisive
+from dura.app.running.attempt import ABANDONED_SECONDS
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
@@ -21,9 +22,6 @@ from dura.store.lifecycle import failure_reasons
 from dura.stored_json.codec import encode
 
 logger = logger_of("dura.app")
-
-ABANDONED_SECONDS: Final = 10.0
-"""How long undo steps wait for an abandoned step, from when it has overrun its time."""
 
 _LOOK_SECONDS: Final = 1.0
 
@@ -73,7 +71,7 @@ class Undoing:
             if undo.step not in finished and (unfit := self._unfit.passed_to(undo)):
                 self._held[undo.step] = unfit
         undos = [undo for undo in registered if undo.step not in self._held]
-        executing = self._executing()
+        executing = run.store.abandoned_steps(run.replay.history)
         reason = self._ending.reason
         # After a deadline, the result of such a step is kept, and the function may register its undo step then.
         if not executing or not (undos or reason.get("type") == DeadlineExceeded.__name__):
@@ -114,8 +112,8 @@ class Undoing:
             )
             run.error = self.failures[0]
             run.stop(self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts))
-        elif not run.replay.has_undos() and failure_reasons.has_unseen(self._ending.reason):
-            run.store.fail_intact(json.dumps(self._ending.reason))
+        elif not (run.replay.has_undos() or run.replay.unregistered()):
+            run.store.end_intact(None if cancelled else json.dumps(self._ending.reason))
             run.stop()
         else:
             for step in run.replay.unregistered():
@@ -157,17 +155,6 @@ class Undoing:
         error = self._error
         kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
         return error is None or kind == self._ending.reason.get("type")
-
-    def _executing(self) -> dict[str, str]:
-        """The abandoned steps that may still have an effect, and when they were abandoned."""
-        history, found = self._run.replay.history, {}
-        for step, attempts in history.attempts.items():
-            if attempts.abandoned and attempts.abandoned_at is not None:
-                lives = self._run.store.is_alive(attempts.abandoned_by or "")
-                has_succeeded = step in history.outcomes and history.outcomes[step].kind is None
-                if lives or (lives is None and not has_succeeded):
-                    found[step] = attempts.abandoned_at
-        return found
 
     def _failure(self, **reason: Any) -> Settlement:
         task, error = self._run.claim.task, next(iter(self.failures), None)

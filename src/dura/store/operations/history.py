@@ -11,13 +11,13 @@ from typing import Any
 
 from dura.errors import LeaseLost, TaskNotFound
 from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
-from dura.states import OutcomeKind
+from dura.states import OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.outcomes import forget, write
-from dura.store.lifecycle.transitions import fail, require_held
+from dura.store.lifecycle.transitions import cancel, fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.checkpoints import Holder, check_holder
 from dura.store.operations.streams import published_between_steps
@@ -118,11 +118,14 @@ def note_owed(tx: Transaction, task_id: str, owed: Owed) -> None:
     tx.execute("UPDATE tasks SET owed = ? WHERE task_id = ?", (json.dumps(owed._asdict()), task_id))
 
 
-def fail_intact(tx: Transaction, holder: Holder, reason: str) -> None:
-    """Fail a task as if it had had no run for undoing, because it turned out to owe nothing."""
+def end_intact(tx: Transaction, holder: Holder, reason: str | None) -> None:
+    """End a task as if it had had no run for undoing, because it turned out to owe nothing. It fails for a reason (JSON), or is cancelled."""
     run = require_held(tx, holder.run_id, holder.token)
     tx.execute("UPDATE tasks SET ending = NULL WHERE task_id = ?", (run.task_id,))
-    fail(tx, run, reason, retryable=False, undone=True)
+    if reason is None:
+        cancel(tx, run, State.RUNNING)
+    else:
+        fail(tx, run, reason, retryable=False, undone=True)
 
 
 def note_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) -> None:
