@@ -60,6 +60,7 @@ def run_plain(source: str) -> Behaviour:
 
 
 async def _run(main: Callable[..., Any], ctx: _AsyncContext) -> str:
+    asyncio.get_running_loop().set_task_factory(_new_asyncio_task)
     s = Locals()
     try:
         if ctx.is_async:
@@ -240,7 +241,7 @@ class _AsyncContext:
         """Run the steps that were put off, if the function is done with their exceptions: `Rule.EXIT_STEPS_WAIT`."""
         self.app.stop_if_cancelled()
         for clean_up in list(self.put_off):
-            if not _is_being_handled(clean_up.put_off_by):
+            if set(leaves(clean_up.put_off_by)).isdisjoint(_handled()):
                 self.put_off.remove(clean_up)
                 await self.run_exit_step(clean_up)
 
@@ -340,10 +341,21 @@ def _copy(value: object) -> object:
     return [_copy(item) for item in value] if isinstance(value, list) else copy.deepcopy(value)
 
 
-def _is_being_handled(error: BaseException) -> bool:
-    handled = sys.exception()
-    while handled is not None:
-        if set(leaves(handled)) & set(leaves(error)):
-            return True
-        handled = handled.__context__
-    return False
+_handled_by_parents: Final[contextvars.ContextVar[tuple[BaseException, ...]]] = contextvars.ContextVar(
+    "handled_by_parents", default=()
+)
+
+
+def _new_asyncio_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+    """Programs await an asyncio task where they create it, so what they handle there is handled while it runs."""
+    variables = options.pop("context", None) or contextvars.copy_context()
+    variables.run(_handled_by_parents.set, _handled())
+    return asyncio.Task(coroutine, loop=loop, context=variables, **options)
+
+
+def _handled() -> tuple[BaseException, ...]:
+    """The exceptions that the function is handling, and those that led to them."""
+    found, error = _handled_by_parents.get(), sys.exception()
+    while error is not None:
+        found, error = (*found, *leaves(error)), error.__context__
+    return found
