@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from pydantic_ai import (
     ModelRetry,
     ModelUnavailableError,
     RunContext,
+    RunTimedOut,
     TextPart,
     ToolCallPart,
     UsageLimitExceeded,
@@ -28,6 +30,7 @@ from pydantic_ai import (
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+from pydantic_ai.workspaces import WorkspaceTimeoutError
 
 from dura import AsyncContext, Context, Dura, InvalidValue, Rate, RetryStrategy, TaskFailed
 from dura.contrib.pydantic_ai import Approvals, Durability, tool_context
@@ -249,6 +252,28 @@ def test_error_of_the_last_attempt_keeps_its_class_and_fields_in_replays(app: Du
         assert (type(other), other.status_code) == (ModelHTTPError, 500)
 
 
+def test_chain_of_models_is_retried_if_one_of_them_may_recover(app: Dura, sandbox: Sandbox) -> None:
+    refusing, down = Script(ModelHTTPError(401, "a")), Script(ModelHTTPError(503, "b"), "done")
+    handle = start(app, support(FallbackModel(refusing, down))[0])
+    sandbox.advance(minutes=2)
+    assert (handle.result(), len(down.seen)) == ("done", 2)
+
+
+def test_error_in_a_group_that_must_not_be_retried_ends_the_tool(app: Dura, sandbox: Sandbox) -> None:
+    (agent, _), calls = support(Script(["deploy"])), []
+
+    @agent.tool_plain
+    async def deploy(order: str) -> None:
+        calls.append(order)
+        raise ExceptionGroup("commands", [OSError("down"), WorkspaceTimeoutError("too slow")])
+
+    handle = start(app, agent)
+    sandbox.advance(hours=1)
+    with pytest.raises(TaskFailed, match=r"commands|too slow"):
+        handle.result()
+    assert calls == ["o0"]
+
+
 def test_refused_request_fails_at_once_and_is_repeated_by_a_requeue(app: Dura, sandbox: Sandbox) -> None:
     model = Script(ModelHTTPError(401, "a", "bad key"), "done")
     handle = start(app, support(model)[0])
@@ -310,6 +335,93 @@ def test_tools_have_options_and_model_retry_costs_no_attempt(app: Dura, sandbox:
     assert calls == ["picky", "flaky", "flaky", "fragile"]
     with pytest.raises(TaskFailed, match="OSError"):
         handle.result()
+
+
+@pytest.mark.parametrize("call_id", ["c" * 1500, "c" * 3000, "c\0"], ids=["long", "very long", "NUL"])
+def test_id_of_a_tool_call_may_be_any_text(app: Dura, sandbox: Sandbox, server: Any, call_id: str) -> None:
+    def reply(messages: Any, _: object) -> ModelResponse:
+        calls = [ToolCallPart(tool, {"order": n}, call_id + n) for n, tool in zip("123", tools, strict=True)]
+        return ModelResponse(parts=calls if len(messages) == 1 else [TextPart("done")])
+
+    tools = ["voucher", "voucher", "refund"]
+    agent, done = support(FunctionModel(reply), Approvals())
+    handle = start(app, agent)
+    sandbox.drain()
+    app.answer(handle, True)
+    sandbox.advance(minutes=1)
+    assert (handle.result(), sorted(done)) == ("done", ["refund 3", "voucher 1", "voucher 2"])
+    if server is None or len(call_id) == 1500:  # Running tasks have this name.
+        assert f"support/1/voucher {call_id}1/call" in steps(app)
+
+
+@pytest.fixture
+def pass_real_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
+    """Moves the system's clock by two hours, as Pydantic AI and the capability read it."""
+
+    def later() -> datetime:
+        return datetime.now(UTC) + timedelta(hours=2)  # noqa: TID251 - a run's deadline is in real time
+
+    def move() -> None:
+        for clock in ("pydantic_ai._utils.now_utc", "dura.contrib.pydantic_ai._now"):
+            monkeypatch.setattr(clock, later)
+
+    return move
+
+
+def test_run_that_has_ended_in_time_does_not_time_out_in_a_replay(
+    app: Dura, sandbox: Sandbox, pass_real_time: Any
+) -> None:
+    handle = start(app, support(Script(["voucher"], "done"))[0], timeout=3600)
+    sandbox.drain()
+    pass_real_time()
+    sandbox.advance(hours=2)
+    assert handle.result() == "done"
+
+
+def test_run_times_out_while_it_waits_and_at_the_same_place_in_replays(
+    app: Dura, sandbox: Sandbox, pass_real_time: Any
+) -> None:
+    agent, done = support(Script(["voucher"], ["refund"]), Approvals())
+    responses = []
+
+    @app.task
+    async def talk(ctx: AsyncContext) -> None:
+        try:
+            await agent.run("broken", timeout=3600)
+        except RunTimedOut as error:
+            responses.append(sum(isinstance(each, ModelResponse) for each in error.all_messages()))
+        await ctx.sleep("rest", 60)
+
+    handle = talk.spawn()
+    sandbox.advance(minutes=59)
+    assert (responses, len(app.engine.open_questions())) == ([], 1)
+    pass_real_time()
+    sandbox.advance(minutes=3)
+    assert (handle.status(), responses, done) == ("completed", [2, 2], ["voucher o0"])
+
+
+def test_no_call_begins_after_the_deadline(app: Dura, sandbox: Sandbox, pass_real_time: Any) -> None:
+    agent, done = support(Script(["refund"]), Approvals())
+    handle = start(app, agent, timeout=3600)
+    sandbox.drain()
+    pass_real_time()
+    app.answer(handle, True)
+    with pytest.raises(TaskFailed, match="RunTimedOut"):
+        handle.result()
+    assert done == []
+
+
+def test_run_says_that_its_background_work_ends_at_a_wait(app: Dura, sandbox: Sandbox) -> None:
+    model = Script(["watch"], "done")
+    agent, _ = support(model)
+
+    @agent.tool(durable=False)
+    async def watch(run: RunContext[Any], order: str) -> bool:
+        return run.durability.keeps_tasks_across_waits
+
+    start(app, agent)
+    sandbox.drain()
+    assert model.told() == [False]
 
 
 def test_tool_that_is_no_step_asks_spawns_and_runs_agents(app: Dura, sandbox: Sandbox) -> None:

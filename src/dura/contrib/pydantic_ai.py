@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterable, AsyncIterator, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from copy import deepcopy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any, ClassVar, Final, TypedDict
+from hashlib import sha256
+from typing import Any, ClassVar, Final, NoReturn, TypedDict
 
 import pydantic_ai as ai
 from pydantic_ai import durable_exec as durable
@@ -28,13 +30,23 @@ from dura import (
     InvalidValue,
     Question,
     Rate,
+    RetryAfter,
     RetryStrategy,
     Step,
     StepFailed,
     StepTimeout,
     current_context,
 )
-from dura.contrib.pydantic_ai_errors import AGENT_ERRORS, AgentError, is_final, original
+from dura.contrib.pydantic_ai_deps import Deps
+from dura.contrib.pydantic_ai_errors import (
+    AGENT_ERRORS,
+    AgentError,
+    application_error,
+    attach,
+    detach,
+    is_final,
+    original,
+)
 
 __all__ = ["Approvals", "Durability", "StepOptions", "tool_context"]
 
@@ -45,6 +57,16 @@ _LONGEST_PAUSE: Final = 300.0
 
 _LONGEST_TEXT: Final = 8000
 """Characters in an item of the stream. It fits even if JSON escapes all of them."""
+
+_LONGEST_NAME: Final = 200
+"""Characters that are kept of a name that the store refuses."""
+
+_PRIVATE_TRAITS: Final[dict[str, Any]] = {
+    each.name: True
+    for each in fields(durable.DurabilityEngineSpec)
+    if each.name in ("_suspends_by_ending_run", "_records_unit_failures")
+}
+"""Pydantic AI has no public way to declare these, so a later version may lack them."""
 
 _agent_run: Final[ContextVar[str]] = ContextVar("dura_agent_run", default="")
 """The name of the agent's run."""
@@ -94,6 +116,7 @@ class Durability(durable.BaseDurabilityCapability[Any]):
         tool_config_key="dura",
         # Parking cancels the function, which must leave a job at the provider running.
         control_flow_error_types=(asyncio.CancelledError,),
+        **_PRIVATE_TRAITS,
     )
 
     def __init__(
@@ -142,15 +165,23 @@ class Durability(durable.BaseDurabilityCapability[Any]):
         """An id that is the same in each replay."""
         return durable.conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
+    def get_run_clock(self) -> Callable[[], datetime] | None:
+        """The clock for a run's `timeout`, which shows the same time in each replay."""
+        return _clock().now if self.in_durable_context else None
+
     async def get_run_start_time(self, run_id: str) -> datetime | None:
         """When a run with a `timeout` first began."""
         if not self.in_durable_context:
             return None
-        return await _task().step(_unique(f"{run_id.removesuffix(_round())}/start"), _now)
+        start = await _task().step(_unique(f"{run_id.removesuffix(_round())}/start"), _now)
+        _clock().move_to(start)
+        return start
 
     async def durable_sleep(self, seconds: float) -> None:
         """Wait without occupying a worker."""
+        end = _clock().now() + timedelta(seconds=max(seconds, 0))
         await _task().sleep(_unique(f"{_agent_run.get()}/pause"), max(seconds, 0))
+        _clock().move_to(end)
 
     async def wrap_run(self, ctx: ai.RunContext[Any], *, handler: Any) -> ai.AgentRunResult[Any]:
         """Refuse a run that could not be replayed, and keep replays out of the traces."""
@@ -169,11 +200,17 @@ class Durability(durable.BaseDurabilityCapability[Any]):
         finally:
             _agent_run.reset(reset)
 
+    async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:
+        """The agent has seen an application's error itself. The task gets the failed step, which another attempt would only replay."""
+        if self.in_durable_context and (failed := _failures().get(id(error))) is not None:
+            raise failed from error
+        raise error
+
     async def wrap_tool_execute(self, ctx: ai.RunContext[Any], *, call: ai.ToolCallPart, **rest: Any) -> Any:
         """Name what a tool does after its call."""
         if not self.in_durable_context:
             return await super().wrap_tool_execute(ctx, call=call, **rest)
-        reset = _tool_call.set(_unique(f"{_turn(ctx)}/{call.tool_name} {call.tool_call_id}") + "/")
+        reset = _tool_call.set(_unique(f"{_turn(ctx)}/{call.tool_name} {call.tool_call_id}", "/call") + "/")
         try:
             return await super().wrap_tool_execute(ctx, call=call, **rest)
         finally:
@@ -302,7 +339,7 @@ class _Operation:
         kind, task = self.operation.operation_id, _task()
         if isinstance(kind, durable.EventStreamHandlerId) and not self.steps.handles_events:
             return None
-        run = params.ctx if hasattr(params, "ctx") else params.run_context
+        run = _run_of(params)
         step = Step(self._name(run), **self._options(run, config))
         # A tool may have had effects before its error, so each of its calls costs an attempt.
         may_pause = step.attempts > 1 and self.operation.config_role == "model"
@@ -311,8 +348,8 @@ class _Operation:
         for pauses in range(1, _MOST_PAUSES + 1):
             if "retry_after" not in stored:
                 break
-            await task.sleep(f"{step.name}/pause {pauses}", stored["retry_after"])
-            again = replace(step, name=f"{step.name}/again {pauses}")
+            await task.sleep(_storable(f"{step.name}/pause {pauses}"), stored["retry_after"])
+            again = replace(step, name=_storable(f"{step.name}/again {pauses}"))
             stored = await self._call(again, params, may_pause=pauses < _MOST_PAUSES)
         if "usage" in stored:
             run.usage.incr(durable.JSON_CODEC.load(ai.RunUsage, stored["usage"]))
@@ -337,35 +374,76 @@ class _Operation:
         return self.steps.model_step
 
     async def _call(self, step: Step, params: Any, *, may_pause: bool) -> Any:
-        executed = False
+        run, executed, final = _run_of(params), False, None
+        # Only an event handler is given the run's context in a model's step.
+        sees_deps = self.operation.config_role != "model" or self.steps.handles_events
+        deps = _deps(run.deps if run is not None and sees_deps else None)
+        deadline = None if run is None else run.deadline
+
+        def traces() -> dict[str, Any]:
+            """What the step leaves behind beside its outcome."""
+            found = {"deps": deps.changes(), "ended_at": deadline and _now().isoformat()}
+            return {key: value for key, value in found.items() if value}
+
+        def follow(stored: dict[str, Any]) -> None:
+            if not executed:
+                deps.restore(step.name, stored.get("deps", []))
+            if "ended_at" in stored:
+                _clock().move_to(datetime.fromisoformat(stored["ended_at"]))
 
         async def call() -> Any:
-            nonlocal executed
+            nonlocal executed, final
             executed = True
+            deps.begin(step.name)
             try:
-                return await self._execute(params)
-            except AGENT_ERRORS as error:
-                attempt = _task().current_step
-                is_hopeless = is_final(error) or _matches(step.give_up_on, error)
+                # After a crash, the timer of the deadline may have begun anew.
+                if deadline is not None and deadline <= _now() and not self._cleans_up():
+                    raise ai.RunTimedOut("The run has reached its deadline.")
+                return await self._execute(params) | traces()
+            except Exception as error:
+                attempt, is_own = _task().current_step, isinstance(error, AGENT_ERRORS)
+                is_hopeless = is_final(error)
+                with suppress(Exception):  # The step calls a broken function too, and logs its error.
+                    is_hopeless = is_hopeless or _matches(step.give_up_on, error)
                 seconds = durable.model_error_retry_after(error, maximum=_LONGEST_PAUSE)
-                if seconds is not None and may_pause and not is_hopeless:
+                if is_own and seconds is not None and may_pause and not is_hopeless:
                     await asyncio.to_thread(_task().withdraw)
-                    return {"retry_after": max(seconds, 1)}
-                if is_hopeless or (attempt is not None and attempt.is_last):
-                    raise AgentError(error) from error
+                    return {"retry_after": max(seconds, 1)} | traces()
+                is_last = is_hopeless or (attempt is not None and attempt.is_last)
+                if not is_last or isinstance(error, RetryAfter):
+                    raise
+                if is_own:
+                    raise attach(AgentError(error), traces()) from error
+                final = attach(error, traces())
                 raise
 
+        def gives_up(error: BaseException) -> bool:
+            return error is final or _matches(step.give_up_on, error)
+
         try:
-            return await _task().step(step, call)
+            stored = await _task().step(replace(step, give_up_on=gives_up), call)
         except StepFailed as failed:
+            follow(detach(failed))
             kind = self.operation.operation_id
             if failed.kind == StepTimeout.__name__ and isinstance(kind, durable.ModelRequestId):
                 raise ai.ModelTimeoutError(kind.model_name, failed.message) from failed
             if (error := original(failed)) is not None:
                 raise error from failed
-            raise
+            if (error := application_error(failed)) is None:
+                raise
+            _failures()[id(error)] = failed
+        else:
+            follow(stored)
+            return stored
         finally:
+            deps.end(step.name)
             durable.record_durable_unit(executed=executed)
+        raise error
+
+    def _cleans_up(self) -> bool:
+        """Whether this is also done for a run that has timed out."""
+        kind = self.operation.operation_id
+        return not isinstance(kind, durable.ModelRequestId | durable.ToolsetCallToolId)
 
     async def _execute(self, params: Any) -> dict[str, Any]:
         stored, before = {}, None
@@ -380,6 +458,20 @@ class _Operation:
         return stored
 
 
+@dataclass
+class _Clock:
+    """Between steps, it shows when the agents' last step or pause has ended. Inside a step, it shows the real time."""
+
+    task: AsyncContext
+    time: datetime
+
+    def now(self) -> datetime:
+        return self.time if self.task.current_step is None else _now()
+
+    def move_to(self, time: datetime) -> None:
+        self.time = max(self.time, time)
+
+
 def _checked(options: StepOptions | None, what: str) -> StepOptions:
     known = list(StepOptions.__annotations__)
     if options is not None and not (isinstance(options, dict) and set(options) <= set(known)):
@@ -391,6 +483,9 @@ def _checked(options: StepOptions | None, what: str) -> StepOptions:
 
 
 def _matches(give_up_on: Any, error: BaseException) -> bool:
+    """Whether a step with this option gives up, which it also does for a member of a group."""
+    if isinstance(error, BaseExceptionGroup) and any(_matches(give_up_on, each) for each in error.exceptions):
+        return True
     return isinstance(error, give_up_on) if isinstance(give_up_on, type | tuple) else bool(give_up_on(error))
 
 
@@ -417,10 +512,43 @@ def _task() -> AsyncContext:
     return task
 
 
-def _unique(name: str) -> str:
+def _run_of(params: Any) -> Any:
+    return params.ctx if hasattr(params, "ctx") else params.run_context
+
+
+def _clock() -> _Clock:
+    clock: _Clock = _task().locals.setdefault(_Clock, _Clock(_task(), datetime.min.replace(tzinfo=UTC)))
+    return clock
+
+
+def _deps(value: object) -> Deps:
+    known: dict[int, Deps] = _task().locals.setdefault(Deps, {})
+    if id(value) not in known:
+        known[id(value)] = Deps(value)
+    return known[id(value)]
+
+
+def _failures() -> dict[int, StepFailed]:
+    """The failed steps of this run, by the ids of their causes."""
+    failures: dict[int, StepFailed] = _task().locals.setdefault((__name__, StepFailed), {})
+    return failures
+
+
+def _unique(name: str, suffix: str = "") -> str:
     counts = _task().locals.setdefault(__name__, Counter())
     counts[name] += 1
-    return name if counts[name] == 1 else f"{name} #{counts[name]}"
+    return _storable(name if counts[name] == 1 else f"{name} #{counts[name]}", suffix)
+
+
+def _storable(name: str, suffix: str = "") -> str:
+    """A provider chooses the ids of tool calls. A name is shortened only if the store refuses it, since running tasks have the others."""
+    if len(name) > _LONGEST_NAME or not name.isprintable():
+        try:
+            _task().step_key(name + suffix)
+        except InvalidValue:
+            digest = sha256(name.encode(errors="backslashreplace")).hexdigest()[:32]
+            return f"{''.join(filter(str.isprintable, name[:_LONGEST_NAME]))}...{digest}"
+    return name
 
 
 def _round() -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import zlib
+from base64 import b85decode, b85encode
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any, Final
@@ -11,7 +13,9 @@ from pydantic_ai import exceptions
 from pydantic_ai.capabilities import TRANSIENT_MODEL_ERRORS
 from pydantic_ai.durable_exec import is_non_retryable
 
-from dura import GiveUp, StepFailed
+from dura import GiveUp, StepFailed, StepTimeout
+from dura.contrib.pydantic_ai_classes import class_named, name_of
+from dura.contrib.pydantic_ai_deps import as_lost
 
 AGENT_ERRORS: Final = (exceptions.AgentRunError, exceptions.UserError, exceptions.FallbackExceptionGroup)
 
@@ -21,6 +25,13 @@ _LONGEST_MESSAGE: Final = 2000
 """Characters that the store keeps of a failure's message."""
 
 _MOST_MEMBERS: Final = 5
+
+_TRACES: Final = "_dura_traces_"
+"""What the names of some attributes of an exception begin with."""
+
+_LONGEST_ATTRIBUTE: Final = 200
+_MOST_ATTRIBUTES: Final = 15
+"""Half of those that the store keeps of an exception."""
 
 
 class AgentError(GiveUp):
@@ -39,10 +50,48 @@ def original(failed: StepFailed) -> Exception | None:
     return None
 
 
+def application_error(failed: StepFailed) -> Exception | None:
+    """The exception of a tool or a model with which a step has failed, if the store knows its class."""
+    error = failed.__cause__
+    if not isinstance(error, Exception) or isinstance(error, StepTimeout | AgentError):
+        return None
+    # Pydantic AI acts on the notes that it leaves on an exception, and a replay would lack them.
+    for key in [key for key in vars(error) if key.startswith("_pydantic_ai_")]:
+        del vars(error)[key]
+    return error
+
+
+def attach(error: Exception, traces: dict[str, Any]) -> Exception:
+    """Let the stored failure carry what a result holds beside its value. A failure keeps only short attributes, so it takes several."""
+    if not traces:
+        return error
+    text = b85encode(zlib.compress(json.dumps(traces).encode())).decode()
+    if len(text) > _LONGEST_ATTRIBUTE * _MOST_ATTRIBUTES and "deps" in traces:
+        lost = as_lost(
+            traces["deps"], "the tool has failed, and its changes were too large to be stored with the error"
+        )
+        text = b85encode(zlib.compress(json.dumps(traces | {"deps": lost}).encode())).decode()
+    for start in range(0, len(text), _LONGEST_ATTRIBUTE):
+        vars(error)[f"{_TRACES}{start:05}"] = text[start : start + _LONGEST_ATTRIBUTE]
+    return error
+
+
+def detach(failed: StepFailed) -> dict[str, Any]:
+    """Take from a failure what `attach` was given."""
+    attributes = getattr(failed.__cause__, "__dict__", {})
+    text = "".join(str(attributes.pop(key)) for key in sorted(attributes) if key.startswith(_TRACES))
+    traces: dict[str, Any] = json.loads(zlib.decompress(b85decode(text))) if text else {}
+    return traces
+
+
 def is_final(error: BaseException) -> bool:
     """Whether another attempt would fail in the same way."""
+    if isinstance(error, GiveUp | exceptions.RunCancelled):
+        return True
     if isinstance(error, exceptions.FallbackExceptionGroup):
         return all(map(is_final, error.exceptions))
+    if isinstance(error, ExceptionGroup):
+        return any(map(is_final, error.exceptions))
     if isinstance(error, exceptions.ModelHTTPError) and error.provider_retry_hint is not None:
         return not error.provider_retry_hint
     if isinstance(error, exceptions.ModelRequestRejectedError | exceptions.ModelQuotaExceededError):
@@ -59,17 +108,19 @@ def is_final(error: BaseException) -> bool:
 
 
 def _dump(error: BaseException, longest: int) -> dict[str, Any]:
-    """An exception as the nearest public class of Pydantic AI. Fields of more than `longest` characters are cut."""
+    """An exception as its own class, and as the nearest public one of Pydantic AI. Fields of more than `longest` characters are cut."""
     names = [kind.__name__ for kind in type(error).__mro__ if kind.__module__ == exceptions.__name__]
     name = next((name for name in names if not name.startswith("_")), exceptions.AgentRunError.__name__)
     if isinstance(error, exceptions.FallbackExceptionGroup):
         members = [_dump(each, longest) for each in error.exceptions[:_MOST_MEMBERS]]
         return {"type": name, "message": error.message, "errors": members}
     fields: dict[str, Any] = {"type": name, "message": str(error)}
-    for key, value in vars(error).items() if names else ():
-        if not key.startswith("_") and key != "type":
+    for key, value in vars(error).items():
+        is_kept = names or isinstance(value, int | float)
+        if is_kept and not key.startswith("_") and key not in ("type", "class"):
             fields[key] = None if key == "headers" else value  # They may hold cookies.
-    return {
+    own = {} if type(error).__module__ == exceptions.__name__ else {"class": name_of(type(error))}
+    return own | {
         key: value if len(str(value)) <= longest else f"{str(value)[:longest]}..."
         for key, value in fields.items()
     }
@@ -82,7 +133,16 @@ def _load(fields: dict[str, Any]) -> Exception:
     if "status_code" in fields and kind is not exceptions.ModelHTTPError:
         with suppress(TypeError):  # Only some categories have a class that is also a ModelHTTPError.
             kind = type(exceptions.ModelHTTPError.for_category(kind, status_code=0, model_name=""))
+    own = class_named(fields.pop("class")) if "class" in fields else None
+    if own is not None and issubclass(own, Exception) and not issubclass(own, ExceptionGroup):
+        kind = own
+    if kind is exceptions.RunTimedOut:
+        return exceptions.RunTimedOut(fields["message"])
     # Each class has other parameters, so its constructor is passed over.
-    error: Exception = kind.__new__(kind, fields["message"])
+    builtin = kind
+    while builtin.__module__ != "builtins":
+        builtin = builtin.__base__
+    error: Exception = builtin.__new__(kind)
+    error.args = (fields["message"],)
     vars(error).update(fields)
     return error
