@@ -18,8 +18,7 @@ from dura import (
     TaskCancelledError,
     TaskNotFound,
 )
-from engine.holding import holding
-from support.claims import claim, started
+from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, InvalidValue, StepConflict, WorkflowSuspended
-from dura.current import holding
-from support.claims import claim, started
+from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, InvalidRunState, InvalidValue, NotStorable
-from dura.current import holding
-from support.claims import claim, started
+from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 

@@ -12,10 +12,9 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
-from dura.current import holding
 from dura.store.core.transaction import claims_version
 from dura.store.operations import claim as claim_module
-from support.claims import claim, started
+from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows, trace
 

@@ -16,8 +16,7 @@ from dura import (
     StepConflict,
     WorkflowSuspended,
 )
-from dura.current import holding
-from support.claims import claim, started
+from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, plain, rows
 

@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.current import holding
 from dura.monitor import Monitor
 from model import tasks
 from model.choices import GHOST, Who
 from model.rows import Store
+from support.claims import holding
 from support.clocks import ManualClock
 from support.stores import Address, NewStore, plain
 

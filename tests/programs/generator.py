@@ -23,6 +23,7 @@ FEATURES: Final = {
     "bursts": "debounced spawns",
     "messages": "sends and receives",
     "streams": "publishing",
+    "exits": "blocks of on_exit",
 }
 """What can be left out of programs, to narrow down a fault."""
 
@@ -77,14 +78,23 @@ class _Writer:
     def function(self, name: str, length: int) -> None:
         lines = []
         for _ in range(length):
-            lines += self.statement()
+            some = self.statement()
             if self.chance(0.04):
-                lines.append(f"run.fail_once({self.name('between')!r})")
+                some.append(f"run.fail_once({self.name('between')!r})")
+            lines += self.cleaned_up(f"exit{len(lines)}", some)
         if self.chance(0.12):
             lines += _under("if not run.job.endswith('+'):", [f"{self.wait}ctx.restart(run.job + '+')"])
         if self.chance(0.25):
             lines.append(f"raise {self.random.choice(['GiveUp', 'Fatal'])}('no')")
         self.functions.append("\n".join(_under(f"{'async ' * self.is_async}def {name}(ctx, run):", lines)))
+
+    def cleaned_up(self, name: str, lines: Lines) -> Lines:
+        """Perhaps the lines in a block of `on_exit`. The choice has its own seed, so the rest of a program does not depend on it."""
+        if Random("".join(lines)).random() >= 0.2 or "exits" in self.without:
+            return lines
+        head = f"{'async ' * self.is_async}with ctx.on_exit({name!r}, run.effect({name!r}).call):"
+        use = f"{self.wait}ctx.step('use of {name}', run.effect('use of {name}').call)"
+        return _under(head, [f"run.holds({name!r})", *lines, use])
 
     def block(self) -> Lines:
         inner = replace(self, depth=self.depth + 1)

@@ -275,6 +275,10 @@ class Run:
         if not self.ended:
             self.write("owes", name)
 
+    def holds(self, name: str) -> None:
+        if not self.ended:
+            self.write("holds", name)
+
     def fail_once(self, name: str) -> None:
         if not self.count("raise", name):
             self.write("raise", name, "Flaky")

@@ -40,7 +40,7 @@ def judge(ledger: Sequence[Entry]) -> list[str]:
     for job in dict.fromkeys(entry.job for entry in ledger):
         task = _Task(job, ledger)
         for rules in (
-            task.steps, task.branches, task.children, task.undos, task.ending,
+            task.steps, task.branches, task.children, task.undos, task.exits, task.ending,
             task.bursts, task.hooks, task.notices, task.policy, task.messages, task.streams,
         ):  # fmt: skip
             faults += [f"{fault} ({job})" for fault in rules()]
@@ -82,7 +82,7 @@ class _Task:
 
     def ends_once(self) -> bool:
         """A task that has failed because a step still hung is requeued when that returns."""
-        return not (self.of("hang") and self.of("owes"))
+        return not (self.of("hang") and self.of("owes", "holds"))
 
     def awaits_hung_step(self) -> bool:
         """Whether the end that was noted is such a failure. On a slow machine, the step outlasts the patience of the undo steps."""
@@ -291,13 +291,22 @@ class _Task:
         if undone != sorted(undone, reverse=True):
             yield "undo: the latest one did not run first"
         for before, name in pairwise(work):
-            if "undo" in before and "undo" not in name:
+            if "undo" in before and "undo" not in name and not name.startswith("exit"):
                 yield f"undo: {name} executed after {before} had begun"
         if states & {"failed", "cancelled"} and not self.awaits_hung_step():
             earned = [entry.name for entry in self.of("earns") if not self.was_killed(entry)]
             for name in registered + earned:
                 if not self.of("return", name=name) and not self.gave_up(name):
                     yield f"undo: {name} is owed, and has not finished"
+
+    def exits(self) -> Iterator[str]:
+        has_ended = self.of("end") or any(entry.job == f"{self.job}+" for entry in self.ledger)
+        calls = [entry.name for entry in self.of("call")]
+        for name in dict.fromkeys(entry.name for entry in self.of("holds")):
+            if name in calls and f"use of {name}" in calls[calls.index(name) :]:
+                yield f"exit: {name} ran before the last step of its block"
+            if has_ended and not self.of("return", name=name) and not self.awaits_hung_step():
+                yield f"exit: {name} has not finished"
 
     def gave_up(self, name: str) -> bool:
         return any(entry.value == "GiveUp" for entry in self.of("raise", name=name))

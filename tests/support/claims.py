@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from dura import ClaimedTask, DurableEngine
+from dura.current import CurrentClaim, current
 
 R = TypeVar("R")
 
@@ -30,3 +32,14 @@ def at_once(engine: DurableEngine, call: Callable[[], R]) -> R:
     result: list[R] = []
     engine.update_state(namespace="test", key="at once", fn=lambda _: result.append(call()))
     return result[0]
+
+
+@contextmanager
+def holding(engine, task):
+    """Make the task's claim the current one inside the block, as it is for a handler."""
+    before = current.set(held := CurrentClaim(engine, task))
+    try:
+        yield held
+    finally:
+        held.notes.forget_steps()
+        current.reset(before)
