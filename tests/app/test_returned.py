@@ -117,6 +117,11 @@ def test_the_timeouts_and_task_groups_of_a_step_stay_inside_it(sandbox, app):
             async with asyncio.TaskGroup() as group:
                 group.create_task(fail())
                 await asyncio.Event().wait()
+        with suppress(
+            ExceptionGroup
+        ):  # On Python 3.11, this leaves the task with a cancellation on its count.
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
         return "done"
 
     @app.task
@@ -162,3 +167,33 @@ def test_a_scope_around_a_step_interrupts_it_and_then_ends_as_usual(sandbox, app
         return asyncio.current_task().cancelling()
 
     assert (job.spawn().result(), done) == (0, ["cleaned up", "after"])
+
+
+@pytest.mark.parametrize("scope", ["timeout", "group", "anyio", "shielded"])
+def test_a_step_that_sets_off_a_scope_of_its_function_is_called_once(sandbox, app, done, scope):
+    async def fail() -> None:
+        raise OSError
+
+    async def use(set_off) -> None:
+        done.append("called")
+        with anyio.CancelScope(shield=scope == "shielded"):
+            set_off()
+            await asyncio.sleep(0)
+        await asyncio.Event().wait()
+
+    @app.task
+    async def job(ctx: AsyncContext) -> int:
+        if scope == "timeout":
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(None) as limit:
+                    await ctx.step("use", use, lambda: limit.reschedule(0))
+        elif scope == "group":
+            with pytest.raises(ExceptionGroup):
+                async with asyncio.TaskGroup() as group:
+                    await ctx.step("use", use, lambda: group.create_task(fail()))
+        else:
+            with anyio.CancelScope() as outer:
+                await ctx.step("use", use, outer.cancel)
+        return asyncio.current_task().cancelling()
+
+    assert (job.spawn().result(), done) == (0, ["called"])

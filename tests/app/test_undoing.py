@@ -361,3 +361,26 @@ def test_a_requeue_that_goes_on_undoing_finds_what_followed_a_failed_step(
     app.engine.requeue_task(handle.task_id)
     sandbox.drain()
     assert done == ["motel", "no motel"]
+
+
+def test_undo_steps_that_finally_registers_have_all_their_attempts(app, sandbox, done):
+    errors = [OSError()]
+
+    def flaky() -> None:
+        if errors:
+            raise errors.pop()
+        done.append("a")
+
+    @app.task
+    def job(ctx: Context) -> None:
+        try:
+            ctx.wait_for_event("never")
+        finally:
+            ctx.on_failure("a", flaky)
+            ctx.on_failure("b", done.append, "b")
+
+    handle = job.spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.advance(hours=1)
+    assert (handle.status(), done) == ("cancelled", ["b", "a"])

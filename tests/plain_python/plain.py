@@ -61,7 +61,7 @@ def run_plain(source: str) -> Behaviour:
 
 async def _run(main: Callable[..., Any], ctx: _AsyncContext) -> str:
     asyncio.get_running_loop().set_task_factory(_new_asyncio_task)
-    s = Locals()
+    s, ctx.main = Locals(), asyncio.current_task()
     try:
         if ctx.is_async:
             await main(ctx, s)
@@ -185,6 +185,7 @@ class _CleanUp:
     call: Callable[[], object]
     variables: contextvars.Context
     put_off_by: BaseException | None = None
+    put_off_in: asyncio.Task[Any] | None = None
 
 
 class _AsyncContext:
@@ -194,6 +195,7 @@ class _AsyncContext:
         self.stream: list[int] = []
         self.undo_steps: list[_CleanUp] = []
         self.put_off: list[_CleanUp] = []
+        self.main: asyncio.Task[Any] | None = None
 
     async def step(self, step: Step, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         await self.begin_call()
@@ -241,7 +243,9 @@ class _AsyncContext:
         """Run the steps that were put off, if the function is done with their exceptions: `Rule.EXIT_STEPS_WAIT`."""
         self.app.stop_if_cancelled()
         for clean_up in list(self.put_off):
-            if set(leaves(clean_up.put_off_by)).isdisjoint(_handled()):
+            caller, owner = asyncio.current_task(), clean_up.put_off_in
+            goes_on = caller is owner or (caller is self.main and owner.done())
+            if goes_on and set(leaves(clean_up.put_off_by)).isdisjoint(_handled()):
                 self.put_off.remove(clean_up)
                 await self.run_exit_step(clean_up)
 
@@ -270,7 +274,7 @@ class _ExitBlock:
             await self.ctx.begin_call()
             await self.ctx.run_exit_step(self.clean_up)
         else:  # `Rule.EXIT_STEPS_WAIT`
-            self.clean_up.put_off_by = error
+            self.clean_up.put_off_by, self.clean_up.put_off_in = error, asyncio.current_task()
             self.ctx.put_off.append(self.clean_up)
 
     def __enter__(self) -> None:

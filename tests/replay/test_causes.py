@@ -59,6 +59,10 @@ class FrozenError(Exception):
     number: int
 
 
+class TwoBasesError(RuntimeError, TimeoutError):
+    pass
+
+
 class WordyError(Exception):
     def __str__(self):
         return f"{len(self.args[1])} bytes came with {self.args[0]}"
@@ -80,6 +84,7 @@ class WordyError(Exception):
             ApiError("/charges", status=HTTPStatus.PAYMENT_REQUIRED),
             ["args", "status", "code", "retry", "request_id"],
         ),
+        (TwoBasesError("late"), ["args"]),
         (SlottedError(7), ["number"]),
         (FrozenError(7), ["number"]),
     ],
@@ -137,10 +142,15 @@ def test_code_that_uses_what_was_not_stored_is_stopped(use, part):
         use(cause)
 
 
-def test_the_numbers_of_a_wrapped_exception_and_a_flag_with_a_secret_name_come_back():
+def test_a_wrapped_exception_and_a_flag_with_a_secret_name_come_back():
     error = URLError(ConnectionRefusedError(111, "refused"))
     error.token_expired = True
-    assert (again(error).reason.errno, again(error).token_expired) == (111, True)
+    cause = again(error)
+    assert (type(cause.reason), cause.reason.errno, cause.token_expired) == (
+        ConnectionRefusedError,
+        111,
+        True,
+    )
 
 
 def test_where_nothing_may_stop_the_code_the_missing_parts_are_none():
@@ -170,9 +180,10 @@ def test_members_and_causes_come_back():
 def test_a_huge_group_keeps_each_class_and_a_circle_of_causes_ends():
     last = KeyError("k")
     last.__cause__ = last
-    group = again(ExceptionGroup("many", [*(OSError(n) for n in range(1000)), last]))
-    assert {type(each) for each in group.exceptions} == {OSError, KeyError}
-    assert len(group.exceptions) < 50
+    inner = [ExceptionGroup("inner", [error]) for error in (OSError(), last)]
+    group = again(ExceptionGroup("many", [*(OSError(n) for n in range(1000)), *inner]))
+    assert group.subgroup(KeyError) is not None
+    assert [each.args[0] for each in group.exceptions[:-2]] == list(range(199))
     assert type(again(last).__cause__) is KeyError
 
 

@@ -47,7 +47,8 @@ class Sentry:
         with self.running(ctx):
             if isinstance(error, StepFailed):
                 sentry_sdk.set_tag("dura.step.name", error.step)
-                error = error.__cause__
+                # A replay has rebuilt the exception, without its frames.
+                error = error.__cause__ if getattr(error.__cause__, "__traceback__", None) else None
             if error is None or (isinstance(error, TaskFailed) and error.task_id == info.task_id):
                 sentry_sdk.capture_event(_stored_failure(info.runs[-1]))
             else:

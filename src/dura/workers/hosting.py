@@ -7,7 +7,8 @@ to the run first, which interrupts the step once and lets it clean up.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Any, Final
 
@@ -24,13 +25,15 @@ class Host(asyncio.Task[Any]):
     def cancel(self, msg: Any | None = None) -> bool:
         """Cancel the task, or tell the run if that comes from outside of the step that it executes."""
         guest = self.guest
-        if guest is None or _executing.get() is guest or not guest.cancelled():
+        if guest is not None and guest.is_exposed and _executing.get() is guest:
+            guest.own.append(msg)
+            return super().cancel(msg)
+        if guest is None or not guest.cancelled():
             return super().cancel(msg)
         guest.put_off.append(msg)
         # anyio cancels until the task has left its scope, and its own calls in the step spin until that arrives.
-        if guest.has_begun and "cancel scope" in str(msg):
-            guest.passed_on += 1
-            super().cancel(msg)
+        if guest.is_exposed and "cancel scope" in str(msg):
+            cancel_step(self, msg)
         return True
 
 
@@ -54,10 +57,13 @@ class Guest(Generator[Any, Any, None]):
         self.coroutine, self.cancelled = coroutine, cancelled
         self.put_off: list[Any] = []
         """The messages of the cancellations from outside."""
-        self.passed_on = 0
-        """How many of them the step has got too."""
-        self.has_begun = False
-        self._host, self._variables = host, variables
+        self.own: list[Any] = []
+        """Those of the cancellations that came from the step's own code, timers and callbacks."""
+        self.interruptions = 0
+        """How often the step was cancelled on behalf of others."""
+        self.is_exposed = False
+        """Whether the application's code is executing, and not dura's before or after it."""
+        self.host, self._variables = host, variables
         variables.run(_executing.set, self)
         host.guest = self
 
@@ -66,7 +72,6 @@ class Guest(Generator[Any, Any, None]):
 
     def send(self, value: Any) -> Any:
         """Resume the step."""
-        self.has_begun = True
         return self._variables.run(self.coroutine.send, value)
 
     def throw(self, *error: Any) -> Any:
@@ -75,14 +80,39 @@ class Guest(Generator[Any, Any, None]):
 
     def leave(self) -> None:
         """Give the host back to the function."""
-        self._host.guest = None
+        self.host.guest = None
         self._variables.run(_executing.set, None)  # It would refer to this object in a circle.
-        for _ in range(self.passed_on):
-            self._host.uncancel()
         for message in self.put_off:
-            self._host.cancel(message)
+            self.host.cancel(message)
 
 
-def cancel_step(task: asyncio.Task[Any]) -> None:
+@contextmanager
+def exposed() -> Iterator[None]:
+    """Surround the application's code in a step. Afterwards, its host counts as many cancellations as before."""
+    guest = _executing.get()
+    if guest is None or guest.host is not asyncio.current_task():
+        yield
+        return
+    before, guest.is_exposed = guest.host.cancelling(), True
+    try:
+        yield
+    except asyncio.CancelledError:
+        # No scope inside the step has taken these back. So the step has set off one of its function, for example by failing a TaskGroup.
+        if (
+            (left := guest.host.cancelling() - before - guest.interruptions) > 0
+            and guest.own
+            and guest.cancelled()
+        ):
+            guest.put_off += guest.own[-left:]
+        raise
+    finally:
+        guest.is_exposed = False
+        for _ in range(guest.host.cancelling() - before):
+            guest.host.uncancel()
+
+
+def cancel_step(task: asyncio.Task[Any], message: Any = None) -> None:
     """Interrupt the step that a task executes."""
-    asyncio.Task.cancel(task)
+    if isinstance(task, Host) and task.guest is not None:
+        task.guest.interruptions += 1
+    asyncio.Task.cancel(task, message)

@@ -28,8 +28,11 @@ _LONGEST_TEXT: Final = 200
 _MOST_PARTS: Final = 30
 """Attributes or arguments of one exception whose values are stored."""
 
-_MOST_EXCEPTIONS: Final = 20
-"""In one form: the members of groups, and causes."""
+_MOST_EXCEPTIONS: Final = 200
+"""In one form: the members of groups, causes, and attributes that are exceptions."""
+
+_MOST_LINKS: Final = 5
+"""The length of a chain of causes and such attributes."""
 
 _PAYLOAD: Final = re.compile(
     r"header|cookie|body|content|payload|response|request(?!_?id)|(?:^|_)(?:text|data|doc|json|output|stdout|stderr|params)$",
@@ -41,7 +44,12 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
     """What is kept of an exception, as JSON values, without its own message. `message_of` returns that of any exception."""
     left = _MOST_EXCEPTIONS
 
-    def form_of(each: BaseException) -> Form:
+    def part_of(value: Any, links: int) -> Any:
+        if issubclass(type(value), BaseException) and links < _MOST_LINKS and left > 0:
+            return {"exception": form_of(value, links + 1)}
+        return _part(value)
+
+    def form_of(each: BaseException, links: int = 0) -> Form:
         nonlocal left
         left -= 1
         message = message_of(each)
@@ -53,15 +61,19 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
             kinds: set[type] = set()
             form["members"] = []
             for member in each.exceptions:
-                if left > 0 or (type(member) not in kinds and left > -_MOST_EXCEPTIONS) or not kinds:
+                is_new = type(member) not in kinds or isinstance(member, BaseExceptionGroup)
+                if left > 0 or (is_new and left > -_MOST_EXCEPTIONS) or not kinds:
                     kinds.add(type(member))
-                    form["members"].append(form_of(member))
+                    form["members"].append(form_of(member, links))
         elif not _has_only_message(each):
-            form["args"] = [_argument(value, message) for value in each.args[:_MOST_PARTS]]
-        if attributes := dict(_attributes(each)):
+            form["args"] = [
+                {} if _is_unshown(value, message) else part_of(value, links)
+                for value in each.args[:_MOST_PARTS]
+            ]
+        if attributes := {name: part_of(value, links) for name, value in _attributes(each)}:
             form["attributes"] = attributes
-        if each.__cause__ is not None and left > 0:
-            form["cause"] = form_of(each.__cause__)
+        if each.__cause__ is not None and links < _MOST_LINKS and left > 0:
+            form["cause"] = form_of(each.__cause__, links + 1)
         return form
 
     form = form_of(error)
@@ -94,6 +106,8 @@ def rebuilt(form: Any, message: str, missing: Missing | None) -> BaseException |
             stored = {}
         if not isinstance(stored, dict):
             return stored
+        if isinstance(inner := stored.get("exception"), dict):
+            return rebuilt(inner, inner["message"], missing)
         if missing is None:
             return _Numbers(stored) if stored else None
         return _Withheld(f"{name}.{part}", stored, used)
@@ -165,21 +179,20 @@ def _has_only_message(error: BaseException) -> bool:
     )
 
 
-def _argument(value: object, message: str) -> Any:
+def _is_unshown(argument: object, message: str) -> bool:
     """An argument has no name that could say what it is. So a text is only kept if the message shows it anyway."""
-    if type(value) is str and value not in message and repr(value) not in message:
-        return {}
-    return _part(value)
+    return type(argument) is str and argument not in message and repr(argument) not in message
 
 
 def _attributes(error: BaseException) -> Iterator[tuple[str, Any]]:
+    """The attributes, with an empty dict in place of each that must not be stored."""
     from dura.redaction import Redaction  # Takes long to load, and is only needed for errors.
 
     hides = Redaction.from_environment().hides
     for number, (name, value) in enumerate(_fields(error)):
         is_private = number >= _MOST_PARTS or (value is not None and type(value) is not bool and hides(name))
         is_payload = issubclass(type(value), str) and _PAYLOAD.search(name)
-        yield name, {} if is_private or is_payload else _part(value)
+        yield name, {} if is_private or is_payload else value
 
 
 def _fields(error: BaseException) -> Iterator[tuple[str, object]]:
@@ -192,8 +205,10 @@ def _fields(error: BaseException) -> Iterator[tuple[str, object]]:
             if isinstance(slot, MemberDescriptorType | GetSetDescriptorType) and not name.startswith("__"):
                 with suppress(Exception):  # It is not set.
                     value = slot.__get__(error)
-                    # Python reads those of its own classes to print a traceback, so they cannot be placeholders.
-                    if kind.__module__ != "builtins" or (value is not None and _is_scalar(value)):
+                    # Python reads most of those of its own classes to print a traceback, so they cannot be placeholders.
+                    if kind.__module__ != "builtins" or (
+                        value is not None and (kind is OSError or _is_scalar(value))
+                    ):
                         yield name, value
 
 
@@ -207,8 +222,7 @@ def _part(value: Any) -> Any:
     if kind is _Withheld or kind is _Numbers:
         return value._numbers  # noqa: SLF001
     try:
-        is_error = issubclass(kind, BaseException)
-        fields = list(_fields(value) if is_error else object.__getattribute__(value, "__dict__").items())
+        fields = list(object.__getattribute__(value, "__dict__").items())
     except AttributeError:
         return {}
     numbers = (
@@ -253,7 +267,9 @@ def _find_class(path: str, base: type) -> type | None:
 def _instance(kind: Any, args: list[Any], attributes: dict[str, Any]) -> BaseException | None:
     """An instance of a class; None if it cannot be made without its constructor."""
     try:
-        builtin = next(each for each in kind.__mro__ if each.__module__ == "builtins")
+        builtin = kind
+        while builtin.__module__ != "builtins":
+            builtin = builtin.__base__  # Of several bases, this one has the layout.
         error: BaseException = builtin.__new__(kind, *(args if issubclass(kind, BaseExceptionGroup) else ()))
         BaseException.args.__set__(error, tuple(args))  # type: ignore[attr-defined]
         for name, value in attributes.items():
@@ -278,7 +294,8 @@ def _stand_in(
 
     def absent(_: object, attribute: str) -> NoReturn:
         # The real class may have it as a method or a property.
-        if used is not None and not attribute.startswith("_"):
+        real = _find_class(paths[0], BaseException)
+        if used is not None and not attribute.startswith("_") and (real is None or hasattr(real, attribute)):
             used(f"{name}.{attribute}")
         raise AttributeError(attribute)
 

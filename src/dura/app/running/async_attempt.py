@@ -21,7 +21,7 @@ from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait
 from dura.workers import django_connections
 from dura.workers.async_runs import Call
-from dura.workers.hosting import cancel_step
+from dura.workers.hosting import cancel_step, exposed
 
 R = TypeVar("R")
 
@@ -29,18 +29,17 @@ R = TypeVar("R")
 class AsyncAttempt(Attempt):
     """An attempt that can be interrupted while it awaits something."""
 
-    __slots__ = ("_awaiting", "_has_cancelled", "_interrupted", "_store")
+    __slots__ = ("_awaiting", "_interrupted", "_store")
 
     def __init__(self, run: TaskRun, step: StepCall, call: Call) -> None:
         super().__init__(run, step)
         self._store = call
-        self._interrupted = self._has_cancelled = False
+        self._interrupted = False
         self._awaiting: asyncio.Task[Any] | None = None
 
     def interrupt(self) -> None:
         """Cancel async code, once. A thread goes on, and its result is kept."""
         if self._awaiting is not None and not self._interrupted:
-            self._has_cancelled = True
             cancel_step(self._awaiting)
         self._interrupted = True
 
@@ -106,17 +105,18 @@ class AsyncAttempt(Attempt):
                 result.close()
                 raise asyncio.CancelledError
             self.thread = threading.get_ident()
-            self._awaiting = self.async_task = asyncio.current_task()
-            async with limit:
-                return (outcome := self.outcome_of(await result))
+            with exposed():
+                self._awaiting = self.async_task = asyncio.current_task()
+                try:
+                    async with limit:
+                        return (outcome := self.outcome_of(await result))
+                finally:
+                    self._awaiting = self.async_task = None
         except TimeoutError:
             if seconds is not None and limit.expired():
                 raise self.too_slow(seconds) from None
             raise
         finally:
-            if self._has_cancelled and self._awaiting is not None:
-                self._awaiting.uncancel()  # The function's own timeouts count the cancellations of their task.
-            self._awaiting = self.async_task = None
             self.note_return(outcome)
 
 

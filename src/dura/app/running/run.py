@@ -441,7 +441,11 @@ class TaskRun:
     def begin_undoing(self) -> list[Undo]:
         """End the replay. Returns the undo steps, the latest first."""
         self.misused, self.exits = False, None
-        return self.replay.begin_undoing()
+        undos, owed = self.replay.begin_undoing(), self.replay.history.owed
+        # Some are only registered now, as in `finally`. The next run must not take their outcomes for those of the function's steps.
+        if owed is not None and (late := [each.step for each in undos[::-1] if each.step not in owed.steps]):
+            self.store.note_owed(owed._replace(steps=[*owed.steps, *late]))
+        return undos
 
     def stop(self, settlement: Settlement | None = None) -> Stop:
         """End the run. Returns the exception that ends the function."""
