@@ -63,6 +63,10 @@ class TwoBasesError(RuntimeError, TimeoutError):
     pass
 
 
+class OtherArgsError(Exception):
+    args = None
+
+
 class WordyError(Exception):
     def __str__(self):
         return f"{len(self.args[1])} bytes came with {self.args[0]}"
@@ -85,6 +89,7 @@ class WordyError(Exception):
             ["args", "status", "code", "retry", "request_id"],
         ),
         (TwoBasesError("late"), ["args"]),
+        (OtherArgsError("no"), ["args"]),
         (SlottedError(7), ["number"]),
         (FrozenError(7), ["number"]),
     ],

@@ -259,9 +259,8 @@ class Scheduling(ABC):
                 return _WATCH_SECONDS
             for name, registered in list(scheduler.definitions.items()):
                 if self.schedules.get(name, registered) is not registered:
-                    del scheduler.definitions[
-                        name
-                    ]  # The code has replaced it, so `extend` registers it again.
+                    # The code has replaced it, so `extend` registers it again.
+                    del scheduler.definitions[name]
             scheduler.extend(self.schedules)
             return scheduler.turn()
 

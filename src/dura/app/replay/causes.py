@@ -68,7 +68,7 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
         elif not _has_only_message(each):
             form["args"] = [
                 {} if _is_unshown(value, message) else part_of(value, links)
-                for value in each.args[:_MOST_PARTS]
+                for value in _args(each)[:_MOST_PARTS]
             ]
         if attributes := {name: part_of(value, links) for name, value in _attributes(each)}:
             form["attributes"] = attributes
@@ -173,10 +173,13 @@ def _is_worth_naming(kind: type) -> bool:
     return issubclass(kind, BaseException) and kind is not BaseException
 
 
+def _args(error: BaseException) -> tuple[Any, ...]:
+    """A class may use the name `args` for something else."""
+    return BaseException.args.__get__(error)  # type: ignore[attr-defined, no-any-return]
+
+
 def _has_only_message(error: BaseException) -> bool:
-    return (
-        len(error.args) == 1 and type(error.args[0]) is str and type(error).__str__ is BaseException.__str__
-    )
+    return list(map(type, _args(error))) == [str] and type(error).__str__ is BaseException.__str__
 
 
 def _is_unshown(argument: object, message: str) -> bool:
