@@ -18,8 +18,8 @@ DURA = [sys.executable, "-m", "dura"]
 
 
 @pytest.fixture
-def store(ready_file: Path) -> Path:
-    return ready_file
+def store(ready_store: Path) -> Path:
+    return ready_store
 
 
 def refused(store: Path, capsys: pytest.CaptureFixture[str], file: str | Path, *words: str) -> None:

@@ -68,6 +68,14 @@ def record(kind: type, facts: Facts) -> Values:
     return draw_all()
 
 
+def one_part(facts: Facts) -> Values:
+    """A `Want` with one field. Of many random fields, one is usually refused, and then no query runs."""
+    hints = get_type_hints(Want)
+    return st.sampled_from([field.name for field in fields(Want)]).flatmap(
+        lambda name: _of(hints[name], name, facts).map(lambda value: Want(**{name: value}))
+    )
+
+
 _MEANT: Final = {
     "period": ["10m", "1h", "24h"],
     "sort": [
@@ -174,7 +182,7 @@ def test_look_answers_or_refuses_by_name_and_changes_nothing(
             ends["done" if end is None else end.__name__] += 1
 
         # Apart, since in one strategy the many kinds of wild values would crowd out the records.
-        for wants in (record(Want, facts), WILD):
+        for wants in (one_part(facts), record(Want, facts), WILD):
             _FEW(given(wants)(fuzz))()
 
         @SETTINGS

@@ -126,7 +126,7 @@ def claim_and_steps(stage: Stage, worker: str, names: list[str], value: Any) -> 
     def real(engine: DurableEngine) -> ClaimedTask | None:
         task = engine.claim_task(worker_id=worker, timeout_secs=LEASE)
         if task is not None:
-            stage.claims[worker] = current.holding(engine, task)._claim
+            stage.claims[worker] = current.CurrentClaim(engine, task)
         return task
 
     claims = claims_by(worker, LEASE, None)

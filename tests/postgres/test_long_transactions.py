@@ -116,7 +116,7 @@ def test_a_pool_renews_its_other_leases_while_one_task_is_locked(
     clock.advance(60)
     with closing(AsyncRuns(options)) as async_runs, other.database.transaction():
         other.cancel_task(locked.task_id)
-        keeper = LeaseKeeper(engine, workers, async_runs, 0.1)
+        keeper = LeaseKeeper(engine, workers, async_runs, set(), 0.1)
 
         def renewed() -> object:
             keeper.look()
