@@ -352,7 +352,8 @@ _handled_by_parents: Final[contextvars.ContextVar[tuple[BaseException, ...]]] = 
 
 def _new_asyncio_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
     """Programs await an asyncio task where they create it, so what they handle there is handled while it runs."""
-    variables = options.pop("context", None) or contextvars.copy_context()
+    if (variables := options.pop("context", None)) is None:  # An empty one is false.
+        variables = contextvars.copy_context()
     variables.run(_handled_by_parents.set, _handled())
     return asyncio.Task(coroutine, loop=loop, context=variables, **options)
 
