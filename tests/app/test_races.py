@@ -290,6 +290,34 @@ def test_steps_and_transactions_are_replayed_in_the_order_of_the_first_run(path,
     assert sorted(done[0]) == list(range(20))
 
 
+def test_a_transaction_has_its_turn_even_if_its_thread_is_slow_after_the_commit(path, done):
+    app, committed, seen = Dura(path), threading.Event(), threading.Event()
+
+    class Slow:
+        def stepping(self, ctx, step):
+            yield
+            if step.name == "transaction":
+                committed.set()
+                seen.wait(60)
+
+    app.hook(Slow())
+
+    def after_the_commit() -> str:
+        committed.wait(60)
+        return "step"
+
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        calls = [ctx.transaction("transaction", lambda tx: "transaction"), ctx.step("step", after_the_commit)]
+        for each in asyncio.as_completed(calls):
+            done.append(await each)
+            seen.set()
+
+    with app.workers(1):
+        job.spawn().result(60)
+    assert done == ["transaction", "step"]
+
+
 def test_a_run_stays_at_short_waits_unless_its_queue_is_limited(path):
     app, runs = Dura(path), Counter()
     app.queue("narrow", concurrency=1)

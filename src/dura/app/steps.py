@@ -127,6 +127,8 @@ class StepCall:
     """What each call needs of the step's rate."""
     is_exit: bool = False
     """Whether it is the step of an `on_exit`, whose name was taken when the block was entered."""
+    is_transaction: bool = False
+    """Whether its function stores the outcome itself, so that the outcome exists before the call has ended."""
 
     @property
     def attempts(self) -> int:

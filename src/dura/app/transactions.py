@@ -236,7 +236,7 @@ def as_step(run: TaskRun, step: StepCall) -> StepCall:
             f"step {step.name!r} holds the write lock until its function returns, so it cannot be async or have a timeout. "
             "Do what takes time in a step before it."
         )
-    return replace(step, fn=partial(_in_transaction, run, step))
+    return replace(step, fn=partial(_in_transaction, run, step), is_transaction=True)
 
 
 def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) -> Stored:

@@ -187,7 +187,9 @@ class Calls:
             self._open(call)
         waiter: asyncio.Future[Any] = self.activity.loop.create_future()
         call.waiters.append(waiter)
-        if call.step is not None and isinstance(task := asyncio.current_task(), Host):
+        # The outcome of a transaction may have its turn before the call has ended. A host would get it late, out of order.
+        may_host = call.step is not None and not call.step.is_transaction
+        if may_host and isinstance(task := asyncio.current_task(), Host):
             call.host = task
         try:
             while isinstance(found := await waiter, Guest):
