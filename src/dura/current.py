@@ -80,6 +80,7 @@ class CurrentClaim:
         "listening",
         "logged_at",
         "notes",
+        "policy",
         "pool",
         "run",
         "signalled",
@@ -95,6 +96,8 @@ class CurrentClaim:
         self.abandon: Callable[[], None] | None = None
         """Starts another thread for the worker, if the claim has ended and the handler's thread hangs."""
         self.pool: Pool | None = None
+        self.policy: Any = None
+        """The `Policy` of a run that is not a worker's."""
         self.run: Run | None = None
         """If the handler is a function of an application: while that executes, and until its final hooks have been called."""
         self.ended = False

@@ -279,7 +279,7 @@ class Sandbox:
         definition, claim = handler.definition, CurrentClaim(engine, task)
         execute = partial(_run_async if definition.is_async else run_handler, claim, handler)
         if self._checks is not None and definition.takes_context and not claim.notes.ending:
-            claim.pool = check = self._checks.setdefault(task.run_id, ReplayCheck())
+            claim.pool = claim.policy = check = self._checks.setdefault(task.run_id, ReplayCheck())
             execute = partial(check.watch, task, definition, execute)
         execute = partial(self._watching_failures, claim, execute)
         # On a thread of its own, since the test may have an event loop itself.

@@ -24,9 +24,9 @@ from typing import Any, Final, NamedTuple
 
 from dura.app.definition import Definition
 from dura.app.lost_changes import Line, LostChange, LostChanges
-from dura.app.running.rate_limiting import is_free
+from dura.app.running.policy import Policy
 from dura.app.running.run import current_attempt, run_in_context
-from dura.app.steps import StepCall, Undo, watching_calls
+from dura.app.steps import StepCall, Undo
 from dura.errors import InvalidValue, Unfit
 from dura.records import ClaimedTask
 from dura.reserved import RATE_STEP
@@ -70,7 +70,7 @@ class _Event(NamedTuple):
     """The lines since the event before."""
 
 
-class ReplayCheck:
+class ReplayCheck(Policy):
     """Checks the replays of one run. To them, it is a pool that drains."""
 
     def __init__(self) -> None:
@@ -108,8 +108,7 @@ class ReplayCheck:
         """
         self._events, self._lines, self._step_at, self._thread = [], [], 0.0, get_ident()
         self._own_file = getattr(getattr(unwrap(definition.fn), "__code__", None), "co_filename", "")
-        tracer, profiler, reset = sys.gettrace(), sys.getprofile(), watching_calls.set(self._note_call)
-        paying = is_free.set(self._is_free)
+        tracer, profiler = sys.gettrace(), sys.getprofile()
         hooks = definition.app.hooks
         hooks.stepping += (self._changes.stepping,)
         self._changes.begin_run()
@@ -121,8 +120,6 @@ class ReplayCheck:
             sys.settrace(tracer)
             sys.setprofile(profiler)
             hooks.stepping = tuple(each for each in hooks.stepping if each != self._changes.stepping)
-            watching_calls.reset(reset)
-            is_free.reset(paying)
         has_returned = settlement is not None and settlement.result is not None
         if settlement is not None and has_returned:
             self._events.append(_Event("returned", json.loads(settlement.result or ""), self._lines))
@@ -134,7 +131,18 @@ class ReplayCheck:
             return Settlement.of(task, interrupted=True)
         return settlement
 
-    def _is_free(self, step: str) -> bool:
+    def note_call(self, name: str, arguments: object) -> None:
+        """Note a call, with the lines that have led to it."""
+        if get_ident() == self._thread:  # Other threads have no fixed order.
+            self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
+            self._lines = self._lines[-1:]
+            self._changes.note_call(arguments, (self._lines or [(self._own_file, 0)])[0])
+
+    def note_missing(self, error: Unfit) -> None:
+        """Note the line at which the replay has stopped."""
+        self._stopped = (self._lines or [(self._own_file, 0)])[-1], error
+
+    def is_free(self, step: str) -> bool:
         """Under a rate, the task pays for its first call only, and a step only in a run that lets it begin."""
         return bool(self._longest if step == RATE_STEP else self._replays)
 
@@ -167,14 +175,6 @@ class ReplayCheck:
         if lost is not None:
             raise ReplayDiverged(name, lost.line, _loss_in_words(lost), _ADVICE_ON_CHANGES)
         self._longest = max(self._longest, self._events, key=len)
-
-    def _note_call(self, name: str, arguments: object) -> None:
-        if isinstance(arguments, Unfit):
-            self._stopped = (self._lines or [(self._own_file, 0)])[-1], arguments
-        elif get_ident() == self._thread:  # Other threads have no fixed order.
-            self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
-            self._lines = self._lines[-1:]
-            self._changes.note_call(arguments, (self._lines or [(self._own_file, 0)])[0])
 
     def _is_own(self, file: str) -> bool:
         return file == self._own_file or not file.startswith(_LIBRARIES)

@@ -28,12 +28,6 @@ _DELAY_FACTOR: Final = 4.0
 _LONGEST_DELAY: Final = 300.0
 """Seconds between attempts: 1, 4, 16, 64. So a service may be down for a minute and a half."""
 
-
-watching_calls: Final[ContextVar[Callable[[str, object], None] | None]] = ContextVar(
-    "dura_watching_calls", default=None
-)
-"""Is told the name and the arguments of each call of a function, or an `Unfit` that stops it. `dura.testing` sets it."""
-
 NO_TYPE: Final[Any] = object()
 """Stands for a type that is not given, since None is a type too."""
 

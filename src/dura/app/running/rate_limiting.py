@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
@@ -18,9 +17,6 @@ from dura.store.operations.rates import Demand, Turn
 _PATIENCE: Final = 0.05
 """Seconds for which a thread waits for a slot itself, since parking the run would not be more exact."""
 
-is_free: Final[ContextVar[Callable[[str], bool]]] = ContextVar("dura_is_free", default=lambda _: False)
-"""Whether a step, or with `RATE_STEP` the task, need not pay in this run. `dura.testing` sets it for the replays that it adds."""
-
 
 def admit_task(run: TaskRun, demand: Demand) -> None:
     """Let a task's function begin. One that resumes, with steps or waits behind it, has paid before.
@@ -30,7 +26,7 @@ def admit_task(run: TaskRun, demand: Demand) -> None:
     """
     replay = run.replay
     replay.pass_rate()
-    if not (replay.history.outcomes or replay.history.waits or is_free.get()(RATE_STEP)):
+    if not (replay.history.outcomes or replay.history.waits or _is_free(run, RATE_STEP)):
         has_begun = replay.history.owed is not None or replay.has_begun()
         start = partial(rates.start_or_park, demand=demand, has_begun=has_begun)
         turn = _take(run, demand, start)
@@ -41,13 +37,17 @@ def admit_task(run: TaskRun, demand: Demand) -> None:
 
 def admit_step(run: TaskRun, step: str, demand: Demand) -> Wait | None:
     """Let a step's function be called now, or return the wait for its turn."""
-    if is_free.get()(step):
+    if _is_free(run, step):
         return None
     # It may be one of many that wait, and a read is cheaper.
     turn = run.store.waiting_turn(step, demand) if step in run.replay.history.waits else None
     if turn is None:
         turn = _take(run, demand, partial(rates.take_slot, step=step, demand=demand))
     return run.wanted(step, demand.event, turn.seconds) if turn.position is None else None
+
+
+def _is_free(run: TaskRun, step: str) -> bool:
+    return run.policy is not None and run.policy.is_free(step)
 
 
 def _take(run: TaskRun, demand: Demand, take: Callable[..., Turn]) -> Turn:

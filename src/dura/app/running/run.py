@@ -20,9 +20,10 @@ from dura.app.replay.matching import plain
 from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Stop
+from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
 from dura.app.running.store import RunStore
-from dura.app.steps import Undo, watching_calls
+from dura.app.steps import Undo
 from dura.checks import check_wait_name
 from dura.clock import seconds_between, system_clock
 from dura.current import CurrentClaim
@@ -122,6 +123,7 @@ class TaskRun:
 
     def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
         self.definition, self.engine, self.claim = definition, engine, claim
+        self.policy: Policy | None = claim.policy
         self.store = store = RunStore(engine, claim, ref(self))
         self.replay, self.task_id = store.replay, store.task_id
         self.spawns = Spawns(self.replay, "", None if definition.takes_context else real_time)
@@ -154,7 +156,7 @@ class TaskRun:
         self._unfit: Exception | None = None
         self._hung = self._has_unseen = False
         self._process = os.getpid()
-        self._watcher, self._failure_watcher = watching_calls.get(), watching_failures.get()
+        self._failure_watcher = watching_failures.get()
 
     @property
     def stopped(self) -> bool:
@@ -201,8 +203,8 @@ class TaskRun:
                 block.call()
         if self.claim.notes.deadline_at and phase is WORKING:
             self.check_deadline()
-        if self._watcher is not None:
-            self._watcher(name, arguments)
+        if self.policy is not None:
+            self.policy.note_call(name, arguments)
 
     def begin(
         self,
@@ -297,8 +299,8 @@ class TaskRun:
         )
         if self.is_left or self.is_reported:
             raise Unfit(message)
-        if self._watcher is not None:
-            self._watcher(part, Unfit(message))
+        if self.policy is not None:
+            self.policy.note_missing(Unfit(message))
         if self.executing() is not None or not self.definition.takes_context:
             # Each worker that tried it would repeat the effects of the code before.
             raise self.fail_for_good(GiveUp(message))
