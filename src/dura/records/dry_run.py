@@ -1,0 +1,98 @@
+"""What a dry run predicts: the findings of `dura replay` and `dura.testing.check_deploy`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+
+class FindingKind(StrEnum):
+    """What would happen to a task under the code in hand."""
+
+    RENAMED = "renamed"
+    """A new call would be made, and a finished one is never reached."""
+    INSERTED = "inserted"
+    """A new call would be made before outcomes or waits that are recorded."""
+    PAST_ROUNDS = "past_rounds"
+    """The same line would do that several times, as in a loop."""
+    REMOVED = "removed"
+    """A finished call is never reached, and nothing takes its place."""
+    ASKED_AGAIN = "asked_again"
+    """People would be asked a question again."""
+    WAITS_AGAIN = "waits_again"
+    """A sleep would begin again, because it has another name."""
+    STRANDED = "stranded"
+    """The task waits for an event or a message that the code does not wait for."""
+    LOST_UNDO = "lost_undo"
+    """The task owes an undo step that the code does not register."""
+    OTHER_ARGUMENTS = "other_arguments"
+    """A spawn would get the task that an earlier call has spawned with other arguments."""
+    UNKNOWN_NAME = "unknown_name"
+    """The application has no task of this name."""
+    UNFIT = "unfit"
+    """The task's parameters, or a stored result, do not fit."""
+    UNFIT_MESSAGE = "unfit_message"
+    """An unread message does not fit."""
+    RAISES = "raises"
+    """The function raises an exception before it comes to where the task is."""
+    NEEDS_RESULT = "needs_result"
+    """The function needs the result of a call that was not made, so the rest is unknown."""
+    WRITES = "writes"
+    """The function changes the store between its steps in a way that a dry run cannot follow."""
+    HANGS = "hangs"
+    """The function does not come to its next call."""
+    UNREADABLE = "unreadable"
+    """The task's rows cannot be read."""
+
+
+class Judgement(StrEnum):
+    """What a finding means for the deploy."""
+
+    UNSAFE = "unsafe"
+    UNDECIDED = "undecided"
+    ALLOWED = "allowed"
+    """It would be unsafe, but the caller has allowed its step."""
+    SAFE = "safe"
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Finding:
+    """The same thing would happen to these tasks. A task can be in several findings."""
+
+    kind: FindingKind
+    judgement: Judgement
+    task_name: str
+    count: int
+    example: str
+    """The id of one of the tasks. The fields below are of that one."""
+    step: str | None
+    """The call that the code makes."""
+    recorded: str | None
+    """The name in the task's history that it concerns."""
+    message: str
+    """A sentence that begins with the count, such as "412 tasks of `order` would run `pay`, and ..."."""
+    advice: str
+    """What to do; may be empty."""
+    file: str | None
+    line: int | None
+    source: str | None
+    """The text of that line."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class DeployReport:
+    """What would happen to the tasks of a store under the code in hand."""
+
+    replayed: int
+    """How many tasks were replayed."""
+    unsafe: int
+    """How many of them have an unsafe finding."""
+    undecided: int
+    """How many others have an undecided one."""
+    findings: tuple[Finding, ...]
+    """In the order of `Judgement`, and then the largest first."""
+
+    @property
+    def is_safe(self) -> bool:
+        """Whether all tasks would go on as they should."""
+        return not (self.unsafe or self.undecided)
