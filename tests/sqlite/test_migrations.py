@@ -55,6 +55,7 @@ ADDED = {
     ),
     11: (("tasks", "has_items"),),
     13: (("checkpoints", "unused_params"), ("checkpoints", "unused_at")),
+    14: (("step_attempts", "begun_at"), ("step_attempts", "result_form"), ("checkpoints", "given_by")),
 }
 """Columns by the version that has added them."""
 

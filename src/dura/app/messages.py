@@ -72,6 +72,21 @@ class Misfit(Exception):  # noqa: N818 - it never reaches the application
     """A message does not fit the type of its receive."""
 
 
+def load_message(codec: Codec, payload: Any) -> Any:
+    """A stored message as the type of a receive.
+
+    Raises:
+        Unfit: It does not fit that type.
+    """
+    value, note = split_note(payload)
+    if (name := note.get(_TYPE)) is not None:
+        payload = with_note(value, {key: each for key, each in note.items() if key != _TYPE})
+        if name != codec.wanted and name in codec.wanted.split(" | "):
+            with suppress(Unfit):  # The union needs no name for this member.
+                return codec.load_payload({f"${name}": payload})
+    return read_payload(codec, payload)
+
+
 def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
     """A message as its type.
 
@@ -80,7 +95,7 @@ def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
         Unfit: It does not fit, but earlier code has gone on with it.
     """
     try:
-        return _load(codec, payload)
+        return load_message(codec, payload)
     except Unfit as error:
         if run.replay.has_used(step):
             raise
@@ -107,13 +122,3 @@ def _with_type(message: Any) -> Any:
         return stored
     value, note = split_note(stored)
     return with_note(value, note | {_TYPE: codec_of(type(message)).wanted})
-
-
-def _load(codec: Codec, payload: Any) -> Any:
-    value, note = split_note(payload)
-    if (name := note.get(_TYPE)) is not None:
-        payload = with_note(value, {key: each for key, each in note.items() if key != _TYPE})
-        if name != codec.wanted and name in codec.wanted.split(" | "):
-            with suppress(Unfit):  # The union needs no name for this member.
-                return codec.load_payload({f"${name}": payload})
-    return read_payload(codec, payload)

@@ -88,6 +88,7 @@ _ADDED: Final = {
     10: ("tasks", "has_items"),
     11: ("dura_series", "task_name"),
     12: ("checkpoints", "unused_at"),
+    13: ("checkpoints", "given_by"),
 }
 """By version: a table and a column of it that the next version has added."""
 
