@@ -16,6 +16,7 @@ from dura.checks import check_integer, check_name, seconds_of
 from dura.errors import InvalidValue, shown
 from dura.retry import RetryStrategy
 from dura.store.operations.rates import Demand
+from dura.stored_json.codec import encode
 from dura.text.durations import Duration
 from dura.values import Codec, codec_of
 from dura.values.annotations import signature_of
@@ -128,6 +129,14 @@ class StepCall:
     def attempts(self) -> int:
         """How many attempts the step has."""
         return ATTEMPTS if self.options is None else self.options.attempts
+
+    def result_form(self) -> str | None:
+        """The form (JSON) against which a result that is given by hand can be checked; None if its type is unknown or has no form."""
+        try:
+            form = self.codec.schema()
+            return encode(form, "the form of a result") if form else None
+        except Exception:  # noqa: BLE001 - the classes of the application make it
+            return None
 
 
 class Undo(NamedTuple):

@@ -61,11 +61,11 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
     if verdict.next is Next.PAUSE:
         seconds = _seconds(run, verdict)
         logger.info("%s: step %r of task %s is tried again in %.3g s: %s", *named, seconds, verdict.pause)
-        return Retry(_pause(run, step.first_name, verdict, seconds, attempts))
+        return Retry(_pause(run, step, verdict, seconds))
     if verdict.next is Next.GIVE_UP:
         said = message_of(error) or type(error).__name__
         logger.warning("%s: step %r of task %s failed for good: %s", *named, said, exc_info=trace(error))
-        run.store.last_calls[step.name] = call
+        run.store.last_calls[step.name] = call, step.result_form()
         return outcome_of_failure(error, made, undoes=run.replay.ending is not None)
     delay = max(
         run.store.step_retry_delay(made, None if options is None else options.retry), _seconds(run, verdict)
@@ -76,21 +76,26 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
         *(*named, made, attempts, delay, line),
     )
     counted = before._replace(failures=made)
-    due_at = run.store.postpone(step.first_name, counted, delay, printable(line), attempts, call)
+    due_at = run.store.postpone(
+        step.first_name, counted, delay, printable(line), attempts, call, step.result_form()
+    )
     return Retry(due_at, failure(task, error, failure_reasons.of_step(step.name)))
 
 
 def cancelled_step_failed(run: TaskRun, step: StepCall, error: BaseException) -> None:
     """Note the exception of a call that was cancelled. It uses up no attempt, but people should see it."""
     if not all(isinstance(each, RetryAfter) for each in members(error)):
-        run.store.last_calls[step.name] = run.store.failed_call(step.name, step.first_name, error)
+        call = run.store.failed_call(step.name, step.first_name, error)
+        run.store.last_calls[step.name] = call, step.result_form()
 
 
 def forgive(run: TaskRun, step: StepCall) -> None:
     """Give a poll all its attempts again, after a call that did not fail."""
     before = run.replay.attempts(step.first_name)
     if before.failures:
-        run.store.postpone(step.first_name, before._replace(failures=0), 0, None, step.attempts)
+        run.store.postpone(
+            step.first_name, before._replace(failures=0), 0, None, step.attempts, None, step.result_form()
+        )
 
 
 def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
@@ -119,7 +124,7 @@ def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
     elif verdict.next is Next.PAUSE:
         seconds = _seconds(run, verdict)
         logger.info("%s: task %s is tried again in %.3g s: %s", task.name, task.task_id, seconds, error)
-        run.pause(_pause(run, _BETWEEN_STEPS, verdict, seconds, None))
+        run.pause(_pause(run, None, verdict, seconds))
     else:
         run.fail_attempt(error, attempts, _seconds(run, verdict))
     if run.definition.takes_context and run.error is None and is_working:
@@ -153,6 +158,12 @@ def _seconds(run: TaskRun, verdict: Verdict) -> float:
     return max((asked.until - run.engine.now()).total_seconds(), _LEAST_PAUSE)
 
 
-def _pause(run: TaskRun, name: str, verdict: Verdict, seconds: float, allowed: int | None) -> str:
+def _pause(run: TaskRun, step: StepCall | None, verdict: Verdict, seconds: float) -> str:
+    """Store the pause of a step, or of the code between the steps. Returns when it ends."""
+    name, allowed, form = _BETWEEN_STEPS, None, None
+    if step is not None:
+        name, allowed, form = step.first_name, step.attempts, step.result_form()
     before, reason = run.replay.attempts(name), printable(in_one_line(verdict.pause or verdict.error))
-    return run.store.postpone(name, before._replace(pauses=before.pauses + 1), seconds, reason, allowed)
+    return run.store.postpone(
+        name, before._replace(pauses=before.pauses + 1), seconds, reason, allowed, None, form
+    )

@@ -13,12 +13,12 @@ from datetime import datetime
 from functools import partial, wraps
 from itertools import count
 from time import monotonic
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from dura.app.replay.state import Replay, Stop
 from dura.app.running.outbox import MOST_WAITING, Outbox
 from dura.app.running.reasons import error_of_call, outcome_of_failure
-from dura.app.steps import retry_delay
+from dura.app.steps import StepCall, retry_delay
 from dura.clock import FOREVER, add_seconds
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
@@ -70,6 +70,12 @@ class Owner(Protocol):
 
     def lose(self, error: BaseException) -> Stop:
         """End the run because of an error of the store."""
+
+
+class _Call(Protocol):
+    """A call of a step's function."""
+
+    step: StepCall
 
 
 def _ends_run(method: Callable[Concatenate[RunStore, P], R]) -> Callable[Concatenate[RunStore, P], R]:
@@ -126,8 +132,8 @@ class RunStore:
         """The first one counts. It is made on demand, by any thread."""
         self.ordinals = count(1)
         """Numbers the items that the function publishes between its steps."""
-        self.last_calls: dict[str, failed_calls.Failure] = {}
-        """By step: a failed call that no other follows. `keep_all` records it together with the step's outcome."""
+        self.last_calls: dict[str, tuple[failed_calls.Failure, str | None]] = {}
+        """By step: a failed call that no other follows, and the form of its result. `keep_all` records them with the step's outcome."""
         self._checked_break = engine.database.last_break()
         self._restarts = 0 if task.attempt == 1 else None
         self.replay = Replay(
@@ -217,7 +223,11 @@ class RunStore:
                 raise
             logger.warning("%s: task %s: %s", self.claim.task.name, self.task_id, error)
             refusal = NotStorable(str(error))
-            self.last_calls[entry.step] = self.failed_call(entry.step, entry.was or entry.step, refusal)
+            call = cast("_Call | None", self.claim.steps.get(entry.step))
+            self.last_calls[entry.step] = (
+                self.failed_call(entry.step, entry.was or entry.step, refusal),
+                None if call is None else call.step.result_form(),
+            )
             failed = outcome_of_failure(refusal, 1, undoes=self.holder.undoing)
             return self.keep_all([entry._replace(outcome=failed)])
 
@@ -303,6 +313,7 @@ class RunStore:
         reason: str | None,
         allowed: int | None,
         call: failed_calls.Failure | None = None,
+        result_form: str | None = None,
     ) -> str:
         """Store a step's attempts and the call that has failed, insisting. Returns when the next attempt is due."""
         database = self.engine.database
@@ -310,7 +321,9 @@ class RunStore:
         stored = self._insisting(
             step,
             lambda: database.write(
-                lambda tx: attempts.postpone(tx, self.holder, step, counted, delay, reason, allowed, call)
+                lambda tx: attempts.postpone(
+                    tx, self.holder, step, counted, delay, reason, allowed, call, result_form
+                )
             ),
         )
         self.replay.record_attempts(step, stored)
@@ -654,8 +667,8 @@ class RunStore:
             if notes.lease_seconds is not None:
                 transitions.renew_lease(tx, self.holder.run_id, self.holder.token, notes.lease_seconds)
             stored = history.append(tx, self.task_id, self.holder, entries, took)
-            for call in calls:
-                failed_calls.record(tx, self.task_id, self.holder.run_id, call)
+            for call, result_form in calls:
+                attempts.note_last_call(tx, self.task_id, self.holder.run_id, call, result_form)
             return stored
 
         self._flush()

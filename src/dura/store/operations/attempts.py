@@ -22,26 +22,43 @@ def postpone(
     reason: str | None,
     allowed: int | None = None,
     call: failed_calls.Failure | None = None,
+    result_form: str | None = None,
 ) -> Attempts:
     """Store a step's counts, and let it be due after `delay` seconds. Repeating the call counts nothing twice.
 
     `allowed`: how many attempts the step has; None for the code between the steps, whose failures are counted by runs.
     `call`: the call whose failure is counted.
+    `result_form`: the form (JSON) of the step's result, if it is known.
     """
     run = require_held(tx, holder.run_id, holder.token)
     due_at = add_seconds(tx.now, delay) if delay > 0 else None
     tx.execute(
         """
-        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason, allowed) VALUES (?, ?, ?, ?, ?, ?, ?)
+        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason, allowed, result_form)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?)
         ON CONFLICT (task_id, step_name) DO UPDATE SET
             failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason,
-            allowed = excluded.allowed
+            allowed = excluded.allowed, result_form = excluded.result_form
         """,
-        (run.task_id, step, counted.failures, counted.pauses, due_at, reason, allowed),
+        (run.task_id, step, counted.failures, counted.pauses, due_at, reason, allowed, result_form),
     )
     if call is not None:
         failed_calls.record(tx, run.task_id, holder.run_id, call)
     return counted._replace(due_at=due_at)
+
+
+def note_last_call(
+    tx: Transaction, task_id: str, run_id: str, call: failed_calls.Failure, result_form: str | None
+) -> None:
+    """Record a failed call that no other follows, for a task that the caller has locked. An operator may still give the step a result."""
+    failed_calls.record(tx, task_id, run_id, call)
+    tx.execute(
+        """
+        INSERT INTO step_attempts (task_id, step_name, result_form) VALUES (?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET result_form = excluded.result_form
+        """,
+        (task_id, call.step, result_form),
+    )
 
 
 def abandon(tx: Transaction, holder: Holder, step: str) -> None:
