@@ -6,11 +6,12 @@ import json
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from functools import partial
 from importlib import import_module
 from os import fspath
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, overload
 from weakref import WeakValueDictionary, finalize
 
 from dura.address import without_password
@@ -56,8 +57,24 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+class Isolation(Protocol):
+    """During a dry run, this stands between applications and their stores."""
+
+    def engine_of(self, app: Dura) -> DurableEngine:
+        """An engine that only reads."""
+
+    def endings_of(self, app: Dura) -> WaitsForTasks:
+        """They do not wait."""
+
+
+isolation_of_context: Final[ContextVar[Isolation | None]] = ContextVar("dura_isolation", default=None)
+isolation_of_process: Isolation | None = None
+
+
 def open_store(app: Dura) -> DurableEngine:
     """Open the store of an application. `dura.testing` replaces this function."""
+    if isolation_of_context.get() or isolation_of_process:
+        return DurableEngine._read_only(app.path, None)  # noqa: SLF001
     return DurableEngine(app.path, adopt=app.adopt, upgrade=app.upgrade)
 
 
@@ -138,6 +155,8 @@ class Dura(Scheduling, Serving):
     @property
     def engine(self) -> DurableEngine:
         """The store as a `DurableEngine`, for everything that this class does not offer. It is opened when it is first used."""
+        if isolation := isolation_of_context.get() or isolation_of_process:
+            return isolation.engine_of(self)
         if self._engine is None:
             with self._lock:
                 if self._engine is None:
@@ -149,6 +168,8 @@ class Dura(Scheduling, Serving):
     @property
     def endings(self) -> WaitsForTasks:
         """Reports when tasks have ended."""
+        if isolation := isolation_of_context.get() or isolation_of_process:
+            return isolation.endings_of(self)
         if self._endings is None:
             self._endings = Endings(self.engine)
         return self._endings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 from dura.address import is_server, without_password
 from dura.checks import (
@@ -52,6 +52,9 @@ def actor_of(actor: str | BulkAction | None, reason: str | None) -> Actor:
 
 class OpenedStore:
     """An open store file."""
+
+    _only_reads = False
+    """Whether it refuses writes. `dura replay` sets this for the class."""
 
     def __init__(
         self,
@@ -104,7 +107,12 @@ class OpenedStore:
         }
         self.database: Backend
         """The store; for the worker pool."""
-        if is_server(where):
+        report: tuple[str, ...] = ()
+        if self._only_reads:
+            from dura.store.read_only import ReadOnlyDatabase
+
+            self.database = ReadOnlyDatabase(where if is_server(where) else absolute(where), clock)
+        elif is_server(where):
             from dura.store.postgres.database import ServerDatabase
 
             self.database = ServerDatabase(where, **options)
@@ -116,6 +124,14 @@ class OpenedStore:
         """What an upgrade or an adoption changed, one line for each change."""
         for line in self.upgrade_report:
             logger.warning("%s: %s", without_password(where), line)
+
+    @classmethod
+    def _read_only(cls, address: str, clock: Clock | None) -> Self:
+        """One that refuses writes, and opens the store when it first reads."""
+        engine = cls.__new__(cls)
+        engine._only_reads = True  # noqa: SLF001 - of this class
+        cls.__init__(engine, address, clock=clock)
+        return engine
 
     @property
     def db_path(self) -> str:

@@ -10,7 +10,7 @@ import json
 import os
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import closing, suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from itertools import chain
 from time import monotonic
 from typing import Any, Final, TypeVar
@@ -25,6 +25,7 @@ from dura.store.core.statement import for_postgres
 from dura.store.postgres import schema, sessions
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.faults import Conflict, StatementCancelledError, reporting_damage
+from dura.store.postgres.prepared import Prepared
 from dura.store.postgres.server import Server
 from dura.store.postgres.write_faults import ServerFaults
 from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
@@ -81,9 +82,41 @@ class ServerReader:
         Raises:
             StoreError: The store cannot be read; the class and the message say why. The next call tries again.
         """
+        return self._on_connection(lambda connection: self._read(connection, query))
+
+    def read_as_engine(self, query: Callable[[ServerConnection], R]) -> R:
+        """`read`, for a query of the engine, which has no time limit."""
+
+        def run(connection: ServerConnection) -> R:
+            if connection.keeps_session and (not connection.prepared or connection.prepared.has_expired()):
+                if connection.prepared:
+                    connection.execute("DEALLOCATE ALL")
+                connection.prepared = Prepared()
+            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            name = self._server.schema
+            connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, _OPENING_LOCK_MS))
+            result = query(connection)
+            connection.execute("COMMIT")
+            connection.send()
+            return result
+
+        return self._on_connection(run)
+
+    def read_any_version(self, query: Callable[[ServerConnection, int, datetime], R]) -> R:
+        """Run a query that is given the store's version and the server's time. It may use the tables, but not the store's functions."""
+        with reporting_damage(self._server.path), closing(self._server.connect()) as connection:
+            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            connection.execute(f"SET LOCAL lock_timeout = {_OPENING_LOCK_MS}")
+            version = schema.require_store(connection, self._server, upgrade=True)
+            connection.execute(f'SET LOCAL search_path = "{self._server.schema}"')
+            (now,) = connection.execute("SELECT extract(epoch FROM clock_timestamp())::float8").fetchone()
+            with connection.without_timeouts():
+                return query(connection, version, datetime.fromtimestamp(now, UTC))
+
+    def _on_connection(self, work: Callable[[ServerConnection], R]) -> R:
         with self._lock, reporting_damage(self._server.path):
             try:
-                return self._read(self._connected(), query)
+                return work(self._connected())
             except Conflict as error:
                 self.close()
                 if holder := self._lock_holder():

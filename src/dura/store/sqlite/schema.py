@@ -89,7 +89,7 @@ def prepare(
         try:
             # An upgrade counts the tasks by itself, and a new store has none.
             tx = Transaction(connection, database.now(), database.due_timer, counted_by_triggers=True)
-            report = _migrate(connection, tx, path, adopt=adopt)
+            report = migrate_to_newest(connection, tx, path, adopt=adopt)
             connection.execute("COMMIT")
         finally:
             if connection.in_transaction:
@@ -135,7 +135,9 @@ def _refuse_taken_names(connection: sqlite3.Connection, path: str) -> None:
         )
 
 
-def _migrate(connection: sqlite3.Connection, tx: Transaction, path: str, *, adopt: bool) -> tuple[str, ...]:
+def migrate_to_newest(
+    connection: sqlite3.Connection, tx: Transaction, path: str, *, adopt: bool
+) -> tuple[str, ...]:
     """Upgrade the file to the newest version, unless another process has done it since the first check."""
     version = _usable_version(connection, path, adopt=adopt)
     if version == schema_version.VERSION:

@@ -190,9 +190,9 @@ def refuse_write(connection: sqlite3.Connection, path: str, *, ignores_mark: boo
         raise mark.refusal(path)
 
 
-def migrate(connection: sqlite3.Connection, version: int) -> None:
+def migrate(connection: sqlite3.Connection, version: int, *, until: int | None = None) -> None:
     """Run the migrations that follow a version: 0, for a file without tables, or 2 and later."""
-    for number in range(max(version + 1, 2), schema_version.VERSION + 1):
+    for number in range(max(version + 1, 2), (until or schema_version.VERSION) + 1):
         for statement in statements(f"migrations/{number:04}.sql"):
             connection.execute(statement)
 

@@ -1,0 +1,1 @@
+"""Replaying stored tasks without calling a step or writing: `dura replay`."""

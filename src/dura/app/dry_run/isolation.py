@@ -1,0 +1,186 @@
+"""Keeps a dry run from changing any store, also through the code between a function's steps."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import closing, contextmanager
+from functools import cache
+from os.path import realpath
+from tempfile import SpooledTemporaryFile
+from typing import IO, Final, cast
+
+from dura import filters
+from dura.address import is_server
+from dura.app import application
+from dura.app.application import Dura
+from dura.app.definition import WaitsForTasks
+from dura.checks import check_path, check_text
+from dura.clock import Clock
+from dura.engine import DurableEngine
+from dura.engine.base import OpenedStore
+from dura.locks import RLock
+from dura.records import TaskRow
+from dura.states import TERMINAL
+from dura.store.queries.task_ids import ids_to_replay
+from dura.store.queries.tasks import StepTotals, find_tasks
+from dura.store.read_only import ReadOnlyDatabase, WriteRefused, all_rows
+
+__all__ = [
+    "WaitRefused",
+    "WriteRefused",
+    "process_reading_only",
+    "read_only_engine",
+    "reading_only",
+    "task_ids",
+    "tasks_with_id",
+]
+
+_IDS_IN_MEMORY: Final = 1 << 16
+"""In bytes. A longer list of ids goes to a temporary file."""
+
+
+class WaitRefused(WriteRefused):
+    """Code has tried to wait for a task in another way than through its context, as a thread of its own may."""
+
+
+def read_only_engine(address: str, clock: Clock | None = None) -> DurableEngine:
+    """An engine that raises `WriteRefused` for every write. Any thread may use it. Close it afterwards.
+
+    A store of an older format is copied now, and later changes to it are not seen.
+
+    Raises:
+        StoreError: The store does not exist, or cannot be read.
+    """
+    engine = _unopened(address, clock)
+    engine.database.read(lambda _: None)
+    return engine
+
+
+@contextmanager
+def reading_only(app: Dura, engine: DurableEngine) -> Iterator[None]:
+    """For the code in this context and its copies, `app.engine` is this engine, and other applications only read their own stores."""
+    of_process = application.isolation_of_process
+    with closing(_Isolation({_place(app.path): engine})) as isolation:
+        before = application.isolation_of_context.set(isolation)
+        try:
+            application.isolation_of_process = of_process and isolation
+            yield
+        finally:
+            application.isolation_of_process = of_process
+            application.isolation_of_context.reset(before)
+
+
+@contextmanager
+def process_reading_only() -> Iterator[None]:
+    """For all threads, every application and every new `DurableEngine` only reads its store, which is opened by the first read.
+
+    A `reading_only` inside the block holds for all threads too.
+    """
+    before = application.isolation_of_process, OpenedStore._only_reads  # noqa: SLF001
+    with closing(_Isolation({})) as isolation:
+        try:
+            application.isolation_of_process, OpenedStore._only_reads = isolation, True  # noqa: SLF001
+            yield
+        finally:
+            application.isolation_of_process, OpenedStore._only_reads = before  # noqa: SLF001
+
+
+def task_ids(store: str | DurableEngine, filter: str = "") -> tuple[int, Iterator[str]]:  # noqa: A002
+    """How many unfinished tasks match a filter line, and their ids. A filter on the state may also choose tasks that have ended.
+
+    The ids are those of one moment. A task may have ended, or been removed, when its turn comes.
+
+    Args:
+        store: An address; or better a `read_only_engine`, since an older format is copied for each opening.
+        filter: The line.
+
+    Raises:
+        InvalidValue: The line is not a filter.
+        StoreError: The store cannot be read.
+    """
+    conditions = filters.parse(check_text(filter, "filter"))
+    if isinstance(store, str):
+        with closing(read_only_engine(store)) as engine:
+            return task_ids(engine, filter)
+    database = cast("ReadOnlyDatabase", store.database)
+    sql, values = database.read_as_monitor(lambda tx: ids_to_replay(tx, conditions))
+
+    def total_and_ids() -> Iterator[int | str]:
+        with SpooledTemporaryFile(_IDS_IN_MEMORY, "w+") as file:
+            yield database.read(lambda connection: _write_lines(file, all_rows(connection, sql, values)))
+            file.seek(0)
+            yield from map(json.loads, file)
+
+    # Once it has begun, the generator closes the file also if nobody takes the ids.
+    ids = total_and_ids()
+    return cast("int", next(ids)), cast("Iterator[str]", ids)
+
+
+def tasks_with_id(engine: DurableEngine, part: str, limit: int) -> tuple[TaskRow, ...]:
+    """`Monitor.find_tasks` on a `read_only_engine`, which also reads an older format on a server. Nothing is hidden."""
+    database = cast("ReadOnlyDatabase", engine.database)
+    return database.read_as_monitor(lambda tx: find_tasks(tx, part, limit, StepTotals()))
+
+
+def _write_lines(file: IO[str], rows: Iterator[tuple[str]]) -> int:
+    file.seek(0)  # The read may be repeated.
+    file.truncate()
+    count = 0
+    for (task_id,) in rows:
+        file.write(json.dumps(task_id) + "\n")
+        count += 1
+    return count
+
+
+def _unopened(address: str, clock: Clock | None) -> DurableEngine:
+    return DurableEngine._read_only(check_path(address, "store"), clock)  # noqa: SLF001
+
+
+def _place(path: str) -> str:
+    """The same for the applications that share a store."""
+    return path if is_server(path) else realpath(path)
+
+
+class _Isolation:
+    """Gives each application a read-only engine: the one that is `given` for the place of its store, or else one on that store."""
+
+    def __init__(self, given: dict[str, DurableEngine]) -> None:
+        self._given = given
+        self._place = cache(_place)
+        self._lock = RLock()
+        self._opened: dict[str, DurableEngine] = {}
+
+    def engine_of(self, app: Dura) -> DurableEngine:
+        if (engine := self._given.get(self._place(app.path))) is not None:
+            return engine
+        with self._lock:
+            return self._own_store(app)
+
+    def endings_of(self, app: Dura) -> WaitsForTasks:
+        return _NoWaiting(app.engine)
+
+    def close(self) -> None:
+        for engine in list(self._opened.values()):
+            engine.close()
+
+    def _own_store(self, app: Dura) -> DurableEngine:
+        # The application may have been given another engine than one on its path, for example by a sandbox.
+        own = (app._engine or application.open_store(app)).database  # noqa: SLF001
+        if own.address not in self._opened:
+            self._opened[own.address] = _unopened(own.address, own.options["clock"])
+        return self._opened[own.address]
+
+
+class _NoWaiting:
+    def __init__(self, engine: DurableEngine) -> None:
+        self._engine = engine
+
+    def future(self, task_id: str, _after: int | None = None, /) -> Future[None]:
+        future: Future[None] = Future()
+        if self._engine.get_task(task_id).state in TERMINAL:
+            future.set_result(None)
+        else:
+            future.set_exception(WaitRefused(f"task {task_id} has not ended, and a dry run does not wait."))
+        return future

@@ -1,0 +1,22 @@
+"""The tasks that a dry run replays."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from dura.records import Condition
+from dura.store.core.statement import Statement, with_fragments
+from dura.store.queries.conditions import matches
+from dura.store.queries.read_transaction import ReadTransaction
+
+
+def ids_to_replay(tx: ReadTransaction, conditions: Sequence[Condition]) -> tuple[Statement, dict[str, Any]]:
+    """A query for the ids of the tasks that match, and its values. Tasks that have ended count only if a condition is on the state."""
+    matching, values = matches(tx, conditions)
+    if any(condition.names_states for condition in conditions):
+        among = with_fragments("TRUE ORDER BY rowid")
+    else:
+        among = with_fragments("@in_tasks_live ORDER BY task_name, enqueue_at")
+    select = f"SELECT task_id FROM tasks t WHERE {matching} AND "  # noqa: S608 - the conditions bind their values
+    return Statement(sqlite=select + among, postgres=select + among.postgres), values

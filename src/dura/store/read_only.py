@@ -1,0 +1,184 @@
+"""A backend that reads a store with the monitor's readers, and refuses every write.
+
+The shared operations are written for the newest schema. A store of an older version is therefore read once into a `PrivateCopy`, which
+goes through the real migrations.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, closing
+from datetime import datetime, timedelta
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
+
+from dura.address import is_server
+from dura.clock import Clock, system_clock
+from dura.locks import RLock
+from dura.store.core.backend import Backend, ReadOnly
+from dura.store.core.connection import Connection, Values
+from dura.store.core.marks import mark_of
+from dura.store.core.schema_version import VERSION
+from dura.store.core.statement import for_postgres
+from dura.store.core.transaction import Transaction
+from dura.store.core.write_queue import WriteRequest
+from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
+from dura.store.sqlite import versions
+from dura.store.sqlite.faults import translating_errors
+from dura.store.sqlite.private_copy import PrivateCopy
+from dura.store.sqlite.read_transaction import in_read_transaction
+from dura.store.sqlite.reading import Reader
+
+if TYPE_CHECKING:
+    from dura.store.postgres.reading import ServerReader
+
+R = TypeVar("R")
+
+_BUSY_SECONDS: Final = 30
+
+_BATCH_ROWS: Final = 500
+
+
+class WriteRefused(BaseException):
+    """Code has tried to change a store that is only read. It is no `Exception`, so that nothing retries or swallows it."""
+
+
+class ReadOnlyDatabase(Backend):
+    """Reads one store of any version, from any thread, one call at a time. The first read opens it."""
+
+    def __init__(self, address: str, clock: Clock) -> None:
+        super().__init__(address, clock=self._time, busy_timeout_ms=_BUSY_SECONDS * 1000, synchronous="FULL")
+        self._given_clock = clock
+        self._server_ahead = timedelta()
+        self._lock = RLock()
+        self._reader: Reader | PrivateCopy | ServerReader | None = None
+        self._connection: Connection | None = None
+        """That of the read in progress, which a read inside it joins."""
+
+    def read(self, query: Callable[[Connection], R]) -> R:
+        """Run a query in one read transaction. It may be run again if the file changes meanwhile.
+
+        Raises:
+            StoreError: As from `Monitor.snapshot`; or `StoreMoved`, if `dura copy` has taken the tasks elsewhere.
+        """
+        with self._lock:
+            if self._connection is not None:
+                return query(self._connection)
+            try:
+                return _read(self._opened(), partial(self._lending, query))
+            finally:
+                self._connection = None
+
+    def read_as_monitor(self, query: Callable[[ReadTransaction], R]) -> R:
+        """Run one of the monitor's queries."""
+        with self._lock:
+            reader = self._opened()
+            if isinstance(reader, Reader | PrivateCopy):
+                return reader.read(in_read_transaction(lambda tx, _: query(tx), self.path, self._time))
+            return reader.read(lambda tx, _: query(tx))
+
+    def close(self) -> None:
+        """Close the store. The next read opens it again."""
+        with self._lock:
+            reader, self._reader = self._reader, None
+            if reader is not None:
+                reader.close()
+
+    def write_on(self, connection: object, operation: Callable[[Transaction], R]) -> R:  # noqa: ARG002
+        """Refuse the operation, unless it is `ReadOnly`."""
+        if not isinstance(operation, ReadOnly):
+            self._refuse()
+        return self.read(cast("ReadOnly[R]", operation).query)
+
+    def in_transaction(self) -> bool:
+        """No write transaction is ever open."""
+        return False
+
+    def living(self, numbers: Collection[str]) -> dict[str, bool]:
+        """Whether the lock of each of these pools is held."""
+        return self.read_as_monitor(lambda tx: tx.living(numbers))
+
+    def _serve(self, request: WriteRequest[R]) -> R:  # noqa: ARG002
+        self._refuse()
+
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise WriteRefused(f"{self.path}: a dry run only reads the store. Nothing was written.")
+
+    transaction = require_open = watcher = pool_lock = findings = compact = _refuse
+
+    def _time(self) -> datetime:
+        return self._given_clock() + self._server_ahead
+
+    def _lending(self, query: Callable[[Connection], R], connection: Connection) -> R:
+        self._connection = connection
+        return query(connection)
+
+    def _opened(self) -> Reader | PrivateCopy | ServerReader:
+        if self._reader is None:
+            with ExitStack() as unless_opened, translating_errors(self.path):
+                reader = (self._open_server if is_server(self.address) else self._open_file)(unless_opened)
+                if isinstance(reader, PrivateCopy):
+                    reader.upgrade(self.now())
+                if (mark := _read(reader, mark_of)) is not None and mark.stage != "leaving":
+                    raise mark.refusal(self.path)
+                unless_opened.pop_all()
+            self._reader = reader
+        return self._reader
+
+    def _open_file(self, unless_opened: ExitStack) -> Reader | PrivateCopy:
+        reader = unless_opened.enter_context(closing(Reader(self.path, busy_timeout=_BUSY_SECONDS)))
+        reader.read(in_read_transaction(lambda *_: None, self.path, self._time))  # Refuses what is no store.
+        if reader.read(lambda connection, _: versions.store_version(connection, self.path)) == VERSION:
+            return reader
+        copy = unless_opened.enter_context(closing(PrivateCopy(self.path)))
+        reader.read(lambda connection, _: copy.take_file(connection))
+        reader.close()
+        return copy
+
+    def _open_server(self, unless_opened: ExitStack) -> ServerReader | PrivateCopy:
+        from dura.store.postgres.reading import ServerReader
+
+        reader = unless_opened.enter_context(closing(ServerReader(self.address, self._time)))
+
+        def look(connection: Connection, version: int, now: datetime) -> PrivateCopy | None:
+            if self._given_clock is system_clock:
+                self._server_ahead = now - system_clock()
+            if version == VERSION:
+                return None
+            copy = unless_opened.enter_context(closing(PrivateCopy(self.path)))
+            copy.take_rows(
+                version,
+                lambda table, columns: all_rows(connection, f"SELECT {', '.join(columns)} FROM {table}"),  # noqa: S608 - names
+            )
+            return copy
+
+        return reader.read_any_version(look) or reader
+
+
+def all_rows(connection: Connection, sql: str, values: Values = ()) -> Iterator[Any]:
+    """The rows of a query, of which only a few are in memory at a time. Take them all before the next call."""
+    if isinstance(connection, sqlite3.Connection):
+        yield from connection.execute(sql, values)
+        return
+    connection.execute(f"DECLARE all_rows NO SCROLL CURSOR FOR {for_postgres(sql)}", values)
+    batches = iter(lambda: connection.execute(f"FETCH {_BATCH_ROWS} FROM all_rows").fetchall(), [])
+    yield from chain.from_iterable(batches)
+    connection.execute("CLOSE all_rows")
+
+
+def _read(reader: Reader | PrivateCopy | ServerReader, query: Callable[[Connection], R]) -> R:
+    if not isinstance(reader, Reader | PrivateCopy):
+        return reader.read_as_engine(query)
+
+    def as_engine(connection: sqlite3.Connection, _: ReadStatus) -> R:
+        # The monitor shows damaged values somehow. A worker would refuse them, and so must its prediction.
+        shown = connection.text_factory
+        connection.row_factory, connection.text_factory = None, str
+        try:
+            return query(connection)
+        finally:
+            connection.text_factory = shown
+
+    return reader.read(as_engine)

@@ -1,0 +1,95 @@
+"""A store of an older version as an upgrade would leave it, in a temporary database that only this process sees."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
+
+from dura.errors import StoreError
+from dura.locks import RLock
+from dura.store.core.counts import rebuild
+from dura.store.core.damage import TABLES
+from dura.store.core.transaction import DueCheckTimer, Transaction
+from dura.store.queries.read_transaction import ReadStatus
+from dura.store.sqlite import versions
+from dura.store.sqlite.faults import translating_errors
+from dura.store.sqlite.schema import migrate_to_newest
+from dura.text.letters import search
+
+R = TypeVar("R")
+
+
+class PrivateCopy:
+    """It is filled once, upgraded, and then read like a `Reader`. Its file has no name, so nothing remains if the process is killed.
+
+    Args:
+        path: Names the original in errors.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._lock = RLock()
+        self._connection = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+        self._connection.create_function("regexp", 2, search, deterministic=True)
+
+    def take_file(self, source: sqlite3.Connection) -> None:
+        """Copy what the open read transaction of a file sees."""
+        (page_size,) = source.execute("PRAGMA page_size").fetchone()
+        self._connection.execute(f"PRAGMA page_size={page_size}")
+        self._filling(lambda: source.backup(self._connection))
+
+    def take_rows(self, version: int, rows_of: Callable[[str, list[str]], Iterable[Sequence[Any]]]) -> None:
+        """Copy a store of this version from a server. `rows_of` is given a table and its columns."""
+
+        def fill() -> None:
+            self._connection.execute("BEGIN")
+            versions.migrate(self._connection, 0, until=version)
+            for table in TABLES:
+                if names := [row[1] for row in self._connection.execute(f"PRAGMA table_info({table})")]:
+                    columns = ["rowid", *names]
+                    self._connection.executemany(
+                        f"INSERT INTO {table} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})",  # noqa: S608 - names
+                        rows_of(table, columns),
+                    )
+            self._connection.execute("COMMIT")
+
+        self._filling(fill)
+
+    def upgrade(self, now: str) -> None:
+        """Run the migrations. A server keeps its counters elsewhere, so the tasks are counted again."""
+
+        def migrate() -> None:
+            self._connection.execute("BEGIN")
+            tx = Transaction(self._connection, now, DueCheckTimer(), counted_by_triggers=True)
+            migrate_to_newest(self._connection, tx, self._path, adopt=False)
+            rebuild(tx)
+            self._connection.execute("COMMIT")
+
+        self._filling(migrate)
+
+    def read(self, query: Callable[[sqlite3.Connection, ReadStatus], R]) -> R:
+        """Run a query in a transaction that is rolled back."""
+        with self._lock, translating_errors(self._path):
+            try:
+                self._connection.execute("BEGIN")
+                return query(self._connection, ReadStatus(reading="copy", size=0, wal_size=0))
+            finally:
+                self._connection.rollback()
+
+    def close(self) -> None:
+        """Drop the copy."""
+        with self._lock:
+            self._connection.close()
+
+    def _filling(self, work: Callable[[], object]) -> None:
+        try:
+            work()
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN):
+                raise
+            raise StoreError(
+                f"{self._path}: this store has an older format, so it is read from a temporary copy, which cannot be written "
+                f"({error}). Name a folder with enough room in TMPDIR.",
+                path=self._path,
+            ) from error

@@ -1,0 +1,69 @@
+"""A dry run reads the stores of releases in their own formats, and leaves them as they are."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from dura import DurableEngine
+from dura.app.dry_run.isolation import read_only_engine, task_ids
+from dura.records.outcomes import History
+from dura.store.operations.history import read_history
+from released.dumps import restore
+from released.test_unfinished_tasks import store_of
+from released.world import RELEASES
+from support.old_store import RELEASE_1_3_0
+from support.stores import Address, dump, files_beside, rows
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "f67ff24")), *RELEASES]
+
+
+def put(release: str, path: Address, server: LocalServer | None) -> str:
+    """Restore a store, and return an address with which it can only be read, if it is on a server."""
+    if release == "1.3.0":
+        shutil.copyfile(RELEASE_1_3_0, path)
+    else:
+        restore(store_of(release, server), path)
+    if server is None:
+        return str(path)
+    schema = str(path).rpartition("=")[2]
+    rows(path, f"CREATE ROLE reader_{schema} LOGIN")
+    rows(path, f"GRANT USAGE ON SCHEMA {schema} TO reader_{schema}")
+    rows(path, f"GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO reader_{schema}")
+    return str(path).replace("dura@", f"reader_{schema}@")
+
+
+def content(path: Address) -> object:
+    return (path.read_bytes(), files_beside(path)) if isinstance(path, Path) else dump(path)
+
+
+def histories(engine: DurableEngine, ids: list[str]) -> list[tuple[History, list[str]]]:
+    """Each with the order of its outcomes."""
+    sql = "SELECT task_id, last_attempt_run FROM tasks WHERE task_id = ?"
+    found = engine.database.read(
+        lambda store: [read_history(store, *store.execute(sql, (each,)).fetchone()) for each in ids]
+    )
+    return [(history, list(history.outcomes)) for history in found]
+
+
+@pytest.mark.parametrize("release", FORMATS)
+def test_an_old_store_is_read_as_its_upgrade_would_be(
+    path: Address, server: LocalServer | None, release: str
+) -> None:
+    address = put(release, path, server)
+    before = content(path)
+    with closing(read_only_engine(address)) as reader:
+        ids = sorted(task_ids(reader)[1])
+        seen = histories(reader, ids), reader.task_counts_by_state()
+    assert content(path) == before
+    with closing(DurableEngine(path)) as upgraded, closing(read_only_engine(address)) as reader:
+        assert ids == sorted(task_ids(reader)[1]) != []
+        assert seen == (histories(upgraded, ids), upgraded.task_counts_by_state())
+        assert seen == (histories(reader, ids), reader.task_counts_by_state())
