@@ -62,7 +62,7 @@ def read_only_engine(address: str, clock: Clock | None = None) -> DurableEngine:
 def reading_only(app: Dura, engine: DurableEngine) -> Iterator[None]:
     """For the code in this context and its copies, `app.engine` is this engine, and other applications only read their own stores."""
     of_process = application.isolation_of_process
-    with closing(_Isolation({_place(app.path): engine})) as isolation:
+    with closing(_Isolation((app, engine))) as isolation:
         before = application.isolation_of_context.set(isolation)
         try:
             application.isolation_of_process = of_process and isolation
@@ -79,7 +79,7 @@ def process_reading_only() -> Iterator[None]:
     A `reading_only` inside the block holds for all threads too.
     """
     before = application.isolation_of_process, OpenedStore._only_reads  # noqa: SLF001
-    with closing(_Isolation({})) as isolation:
+    with closing(_Isolation(None)) as isolation:
         try:
             application.isolation_of_process, OpenedStore._only_reads = isolation, True  # noqa: SLF001
             yield
@@ -144,17 +144,17 @@ def _place(path: str) -> str:
 
 
 class _Isolation:
-    """Gives each application a read-only engine: the one that is `given` for the place of its store, or else one on that store."""
+    """Gives each application a read-only engine: the `given` one if it shares the given application's store, or else one on its own."""
 
-    def __init__(self, given: dict[str, DurableEngine]) -> None:
+    def __init__(self, given: tuple[Dura, DurableEngine] | None) -> None:
         self._given = given
         self._place = cache(_place)
         self._lock = RLock()
         self._opened: dict[str, DurableEngine] = {}
 
     def engine_of(self, app: Dura) -> DurableEngine:
-        if (engine := self._given.get(self._place(app.path))) is not None:
-            return engine
+        if self._given and self._place(app.path) == self._place(self._given[0].path):
+            return self._given[1]
         with self._lock:
             return self._own_store(app)
 

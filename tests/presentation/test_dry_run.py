@@ -1,0 +1,57 @@
+"""The report of a dry run in words."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dura.presentation.dry_run import report_lines
+from dura.records.dry_run import DeployReport, Finding, FindingKind, Judgement
+
+RENAMED = Finding(
+    kind=FindingKind.RENAMED,
+    judgement=Judgement.UNSAFE,
+    task_name="order",
+    count=412,
+    example="0199",
+    step="pay",
+    recorded="charge",
+    message="412 tasks of `order` would run `pay`.",
+    advice='If you renamed it, add `was="charge"`.',
+    file=str(Path.cwd() / "shop.py"),
+    line=12,
+    source='    ctx.step("pay", pay)',
+)
+
+
+def test_findings_come_before_the_verdict() -> None:
+    odd = replace(
+        RENAMED, judgement=Judgement.UNDECIDED, message="\x1b[2J\n", advice="", file=None, source=None
+    )
+    assert report_lines(DeployReport(replayed=2000, unsafe=412, undecided=1, findings=(RENAMED, odd))) == [
+        "UNSAFE  412 tasks of `order` would run `pay`.",
+        '  → If you renamed it, add `was="charge"`.',
+        "  example: task 0199, at shop.py:12",
+        '    ctx.step("pay", pay)',
+        "",
+        r"UNDECIDED  \x1b[2J\n",
+        "  example: task 0199",
+        "",
+        "Unsafe: 412 of 2,000 tasks would go wrong, and 1 more could not be judged.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("replayed", "undecided", "verdict"),
+    [
+        (0, 0, "Safe: there is no task to replay."),
+        (1, 0, "Safe: 1 task replayed, and none would repeat an effect or get stuck."),
+        (3, 2, "Undecided: 2 of 3 tasks could not be judged."),
+    ],
+)
+def test_the_verdict_is_one_line(replayed: int, undecided: int, verdict: str) -> None:
+    assert report_lines(DeployReport(replayed=replayed, unsafe=0, undecided=undecided, findings=())) == [
+        verdict
+    ]
