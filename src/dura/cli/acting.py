@@ -18,6 +18,7 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import abandon_result, ask, complain, is_terminal, note, say, say_json
+from dura.errors import ActionRefused
 from dura.monitor import Monitor
 from dura.records import TaskQuery, TaskRow, Want
 from dura.states import State
@@ -41,6 +42,8 @@ class Matching:
     applies: Callable[[TaskRow], bool]
     about: str
     """Continues `3 tasks`, for the audit."""
+    goal: tuple[State, ...] = ()
+    """A task that has reached one of these states since the search needs nothing more, and counts as done."""
 
 
 def act(args: Namespace, request: Request) -> Outcome:
@@ -84,7 +87,11 @@ def act_on_tasks(
             named = list(targets.items())
 
             def report(outcome: Outcome, counts: Counts) -> None:
-                results.append(_result(action.name, *named[counts.tried - 1], outcome))
+                part, found = named[counts.tried - 1]
+                refusal = outcome.error
+                if matching and isinstance(refusal, ActionRefused) and refusal.present in matching.goal:
+                    outcome = Outcome(f"{found.task.name} {part} is already {refusal.present}")
+                results.append(_result(action.name, part, found, outcome))
                 _report(results[-1], json=args.json)
 
             requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
@@ -138,7 +145,10 @@ def _find_targets(
 
 
 def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
-    """The tasks by id. They are all read first, so that those that match later are left alone."""
+    """The tasks by id, the oldest first, so that parents come before their children.
+
+    They are all read first, so that those that match later, or again, are left alone.
+    """
     targets: dict[str, Found] = {}
     query = replace(matching.query, limit=_PAGE)
     while (page := monitor.snapshot(Want(tasks=query)).tasks) is not None:
@@ -150,7 +160,7 @@ def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
         note("note: the search ended early, so there may be more: repeat the command")
     if not targets:
         raise CommandFailed(f"{monitor.path} has no tasks {matching.about}: nothing was done")
-    return targets
+    return dict(sorted(targets.items()))
 
 
 def _confirm(args: Namespace, name: str, targets: list[Found]) -> None:

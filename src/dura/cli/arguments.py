@@ -48,10 +48,14 @@ def operator(parser: argparse.ArgumentParser, wait: str = "5s") -> None:
     lock_timeout(parser, wait)
 
 
-def ids(parser: argparse.ArgumentParser) -> None:
-    """Add the ids of one or more tasks."""
+def ids(parser: argparse.ArgumentParser, *, or_filter: str = "") -> None:
+    """Add the ids of one or more tasks. With `or_filter`, which is its help, `--filter` may take their place."""
     help_text = "a task: at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
-    add(parser, "ids", "ID", help_text, nargs="+")
+    # With nargs="*", argparse would not find ids that follow both an option and `--`.
+    named = parser.add_argument("ids", metavar="ID", type=values.text, help=help_text, nargs="+", default=())
+    if or_filter:
+        named.required = False
+        add(parser, "--filter", "LINE", or_filter, values.conditions, default=())
 
 
 def yes(parser: argparse.ArgumentParser) -> None:

@@ -145,3 +145,5 @@ class UndoStatus:
     """A step that the task has never run, and that a requeue runs first because the undo steps need it."""
     unknown: tuple[str, ...]
     """The steps that still executed when it ended. A requeue does not wait for them."""
+    replaced_by: str | None = None
+    """The task that a requeue has spawned in its place. It cannot be requeued again."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
+from collections.abc import Callable, Sequence
+from typing import Final
 
 from dura.actions.tasks import Acknowledge, Cancel, Extend, Release, Requeue, Wake
 from dura.cli import arguments, values
@@ -11,8 +13,11 @@ from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.opening import open_engine
 from dura.filters import to_line
-from dura.records import TaskQuery
-from dura.states import State
+from dura.records import Condition, TaskQuery, TaskRow
+from dura.states import LIVE, WAKEABLE, State
+
+_CHANGED_BY_CLAIM: Final = frozenset({"state", "step", "worker", "event"})
+"""Fields of a filter that a task may stop matching when a worker takes it."""
 
 
 def _extend_arguments(parser: ArgumentParser) -> None:
@@ -44,7 +49,8 @@ def extend(args: Namespace) -> Exit:
 
 
 def _requeue_arguments(parser: ArgumentParser) -> None:
-    arguments.ids(parser)
+    help_text = "all failed tasks that match; cancelled ones only with a term such as 'state:cancelled'"
+    arguments.ids(parser, or_filter=help_text)
     steps = parser.add_mutually_exclusive_group()
     help_text = "repeat this step and those that finished after it (default: keep all finished steps)"
     arguments.add(steps, "--from-step", "STEP", help_text)
@@ -69,20 +75,25 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
         "The tasks get at least one more attempt, whatever their limit. Finished steps are kept, "
         "unless an option says otherwise. The children that made a task fail are requeued with it."
     ),
-    takes="ID [ID ...]",
+    takes="(ID [ID ...] | --filter LINE)",
     arguments=_requeue_arguments,
     examples=(
         "dura requeue orders.db 7f3a9c12 --reason 'bank is back'",
         "dura requeue orders.db 7f3a9c12 --from-step charge",
-        "dura tasks orders.db --state failed --json | jq -r '.tasks[].task_id' |\n"
-        "    xargs dura requeue orders.db",
+        "dura requeue orders.db --filter 'name:charge_* error:timeout'",
     ),
 )
 def requeue(args: Namespace) -> Exit:
     """Give failed or cancelled tasks a new attempt."""
+    # Somebody has stopped the cancelled ones on purpose.
+    names_state = any(each.field == "state" and not each.negated for each in args.filter)
+    states = (State.FAILED, State.CANCELLED) if names_state else (State.FAILED,)
     return act_on_tasks(
         args,
         Requeue,
+        matching=_matching(
+            args, states, "to requeue", lambda task: not (task.undo and task.undo.replaced_by)
+        ),
         keep_checkpoints=not args.from_scratch,
         from_step=args.from_step,
         children=args.children or "causes",
@@ -128,7 +139,7 @@ def acknowledge(args: Namespace) -> Exit:
 
 
 def _cancel_arguments(parser: ArgumentParser) -> None:
-    arguments.ids(parser)
+    arguments.ids(parser, or_filter="all live tasks that match, for example 'name:import_* state:pending'")
     parser.add_argument("--no-undo", action="store_true", help="cancel at once, and undo no steps")
     parser.add_argument(
         "--keep-children", action="store_true", help="let the tasks that it has spawned go on"
@@ -145,19 +156,33 @@ def _cancel_arguments(parser: ArgumentParser) -> None:
         "A running handler is stopped at its next call to the engine. Nothing that it does after that "
         "is stored. A task that can undo its finished steps does so first. Its children are cancelled too."
     ),
-    takes="ID [ID ...]",
+    takes="(ID [ID ...] | --filter LINE)",
     arguments=_cancel_arguments,
-    examples=("dura cancel orders.db 7f3a9c12 0b6de2f4 --reason 'ordered twice'",),
+    examples=(
+        "dura cancel orders.db 7f3a9c12 0b6de2f4 --reason 'ordered twice'",
+        "dura cancel orders.db --filter 'queue:mail age>2d'",
+    ),
 )
 def cancel(args: Namespace) -> Exit:
     """Cancel live tasks."""
+    matching = _matching(
+        args, LIVE, "to cancel", lambda task: args.no_undo or task.ending is None, goal=(State.CANCELLED,)
+    )
     return act_on_tasks(
-        args, Cancel, claims="if named", undo=not args.no_undo, children=not args.keep_children
+        args,
+        Cancel,
+        claims="always" if any(each.field in _CHANGED_BY_CLAIM for each in args.filter) else "if named",
+        matching=matching,
+        undo=not args.no_undo,
+        children=not args.keep_children,
     )
 
 
 def _wake_arguments(parser: ArgumentParser) -> None:
-    arguments.ids(parser)
+    arguments.ids(parser, or_filter="all such tasks that match, for example 'step:charge error:timeout'")
+    parser.add_argument(
+        "--yes", action="store_true", help="with --filter: do not ask before waking several tasks"
+    )
     arguments.operator(parser)
 
 
@@ -169,13 +194,18 @@ def _wake_arguments(parser: ArgumentParser) -> None:
         "Ends a delay, a backoff or a deferral. To wake a task that waits for an event, emit the "
         "event. A sleep inside a step cannot be ended."
     ),
-    takes="ID [ID ...]",
+    takes="(ID [ID ...] | --filter LINE)",
     arguments=_wake_arguments,
-    examples=("dura wake orders.db 7f3a9c12",),
+    examples=("dura wake orders.db 7f3a9c12", "dura wake orders.db --filter 'step:charge'"),
 )
 def wake(args: Namespace) -> Exit:
     """Make delayed, backed-off or deferred tasks due now."""
-    return act_on_tasks(args, Wake)
+    args.yes = args.yes or not args.filter
+    awake = (State.PENDING, State.RUNNING, State.COMPLETED)
+    matching = _matching(
+        args, [State.SLEEPING], "to wake", lambda task: task.sleep_cause in WAKEABLE, goal=awake
+    )
+    return act_on_tasks(args, Wake, matching=matching)
 
 
 def _release_arguments(parser: ArgumentParser) -> None:
@@ -199,3 +229,20 @@ def _release_arguments(parser: ArgumentParser) -> None:
 def release(args: Namespace) -> Exit:
     """Take running tasks away from their workers."""
     return act_on_tasks(args, Release, claims="always")
+
+
+def _matching(
+    args: Namespace,
+    states: Sequence[State],
+    purpose: str,
+    applies: Callable[[TaskRow], bool],
+    *,
+    goal: tuple[State, ...] = (),
+) -> Matching | None:
+    """The tasks in these states that match `--filter`; None if the command line has ids instead."""
+    if bool(args.ids) == bool(args.filter):
+        raise CommandFailed("give either the ids of tasks, or --filter with at least one term", Exit.USAGE)
+    if args.ids:
+        return None
+    query = TaskQuery(where=(*args.filter, Condition(field="state", values=tuple(states))))
+    return Matching(query, applies, f"{purpose} that match {to_line(args.filter)}", goal)

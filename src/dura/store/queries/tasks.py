@@ -167,6 +167,7 @@ def _undo(row: Row) -> UndoStatus | None:
         done=bool(ending.get("undone")),
         needs=needs if isinstance(needs, str) else None,
         unknown=tuple(map(str, unknown)) if isinstance(unknown, list) else (),
+        replaced_by=str(ending["replaced_by"]) if "replaced_by" in ending else None,
     )
 
 
