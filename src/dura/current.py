@@ -131,6 +131,12 @@ class CurrentClaim:
 current: Final[ContextVar[CurrentClaim | None]] = ContextVar("dura_current_claim", default=None)
 
 
+def is_dry_run() -> bool:
+    """Whether the calling code belongs to a run that only pretends."""
+    claim = current.get()
+    return claim is not None and claim.policy is not None and claim.policy.is_dry
+
+
 def once(tasks: list[NewTask]) -> list[NewTask]:
     """These tasks, with keys that keep a later run of the executing function from spawning them again."""
     claim = current.get()

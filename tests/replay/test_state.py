@@ -64,7 +64,7 @@ def test_a_run_that_collects_undo_steps_only_makes_calls_that_an_operator_has_al
 def test_an_inserted_step_is_skipped_only_on_the_way_to_an_owed_undo_step():
     replay = Replay("t", history("charge", owed=Owed(["refund"], "charge")), CANCELLING)
     assert replay.skip("inserted")
-    replay.begin("charge"), replay.note_delivery(), replay.register(undo("refund"))
+    replay.begin("charge"), replay.note_delivery("charge"), replay.register(undo("refund"))
     assert not replay.skip("ship")
     assert replay.begin_undoing() == [undo("refund")]
     assert (replay.allows("refund"), replay.allows("ship")) == (True, False)

@@ -42,7 +42,7 @@ class _Awaited:
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._ctx, name)
-        return partial(_call, found) if callable(found) and name != "on_failure" else found
+        return partial(_call, found) if callable(found) and name not in ("on_failure", "patched") else found
 
 
 async def _call(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -105,6 +105,16 @@ class BaseContext:
             raise InvalidValue('outside of a step, step_key needs the name of one: ctx.step_key("charge")')
         return run.store.key_of(first_name)
 
+    def patched(self, name: str) -> bool:
+        """Whether new code applies to this task: True, unless the task had already passed this place under older code.
+
+        The answer is stored, so it is the same in every replay. The call is not awaited.
+
+        Args:
+            name: Unique among the task's patches. In a loop, put the round into it.
+        """
+        return self._run.patched(self._name(name, "the name of a patch"))
+
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
         """Report the task's progress to the monitor. Call it as often as you like: the latest report is written about once a second.
 

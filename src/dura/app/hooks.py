@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 
 from dura.app.metadata import meta_in, stored_meta
 from dura.app.origin import Origin, origin_of
+from dura.current import is_dry_run
 from dura.errors import InvalidValue, shown
 from dura.log import logger_of
 from dura.records import FullTaskInfo
@@ -144,7 +145,7 @@ class Around:
 
     def open(self, hooks: Sequence[Callable[..., Any]], *args: object, may_fail: bool = True) -> None:
         """Enter hooks. Without `may_fail`, their exceptions are only logged."""
-        for hook in hooks:
+        for hook in () if hooks and is_dry_run() else hooks:
             try:
                 if (manager := hook(*args)) is None:
                     continue

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import linecache
 import sys
-import sysconfig
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,17 +16,17 @@ from copy import deepcopy
 from datetime import date
 from inspect import unwrap
 from itertools import takewhile
-from pathlib import Path
 from threading import get_ident
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from dura.app.definition import Definition
 from dura.app.lost_changes import Line, LostChange, LostChanges
+from dura.app.own_code import is_library
 from dura.app.running.policy import Policy
 from dura.app.running.run import current_attempt, run_in_context
 from dura.app.steps import StepCall, Undo
-from dura.errors import InvalidValue, Unfit
+from dura.errors import InvalidValue
 from dura.records import ClaimedTask
 from dura.reserved import RATE_STEP
 from dura.store.core.settlement import Settlement
@@ -40,12 +39,6 @@ _FIRST_CALLS: Final = 10
 
 _DRAIN_SECONDS: Final = 1.0
 """After this time, other steps may begin beside one that does not end. It may be waiting for them."""
-
-_LIBRARIES: Final = (
-    "<",
-    f"{Path(__file__).parents[1]}/",
-    *(sysconfig.get_path(each) for each in ("stdlib", "purelib", "platlib")),
-)
 
 _ADVICE: Final = "The code between steps runs again after each wait and each crash. Put what depends on chance, the clock or a global into a step."
 
@@ -78,7 +71,7 @@ class ReplayCheck(Policy):
         self._events: list[_Event] = []
         self._lines: list[Line] = []
         self._clock_read: Line | None = None
-        self._stopped: tuple[Line, Unfit] | None = None
+        self._stopped: tuple[Line, Exception] | None = None
         self._own_file = ""
         self._replays, self._ends, self._thread = 0, _REPLAYS, 0
         self._step_at = 0.0
@@ -131,14 +124,14 @@ class ReplayCheck(Policy):
             return Settlement.of(task, interrupted=True)
         return settlement
 
-    def note_call(self, name: str, arguments: object) -> None:
+    def note_call(self, name: str, what: str, arguments: object) -> None:  # noqa: ARG002
         """Note a call, with the lines that have led to it."""
         if get_ident() == self._thread:  # Other threads have no fixed order.
             self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
             self._lines = self._lines[-1:]
             self._changes.note_call(arguments, (self._lines or [(self._own_file, 0)])[0])
 
-    def note_missing(self, error: Unfit) -> None:
+    def note_missing(self, error: Exception) -> None:
         """Note the line at which the replay has stopped."""
         self._stopped = (self._lines or [(self._own_file, 0)])[-1], error
 
@@ -177,7 +170,7 @@ class ReplayCheck(Policy):
         self._longest = max(self._longest, self._events, key=len)
 
     def _is_own(self, file: str) -> bool:
-        return file == self._own_file or not file.startswith(_LIBRARIES)
+        return file == self._own_file or not is_library(file)
 
     def _is_between_steps(self, frame: FrameType) -> bool:
         if not self._is_own(frame.f_code.co_filename):

@@ -76,6 +76,12 @@ def note_activity(claim: CurrentClaim, activity: str) -> None:
         _journal(claim).activity = activity
 
 
+def drop_journal(claim: CurrentClaim) -> None:
+    """Forget what a run has reported."""
+    with _lock:
+        _journals.pop(id(claim), None)
+
+
 class RunLog(logging.Handler):
     """Keeps what handlers log with their runs, except for dura's own messages."""
 

@@ -215,6 +215,8 @@ class Spawns:
         if series.shared is not None and self._now is not None:
             series.shared.subtract(traits(series.earlier[position], self._now()))
         step = self._ask(series.step(position))
+        if not self.scope:
+            self._replay.note_spawned_before(step)
         spawn.step, spawn.task_id = step, child_in(step, self._outcomes()[step])
 
     def _ask(self, step: str) -> str:

@@ -11,7 +11,7 @@ skipped, and a placeholder stands for its result. If the function needs the real
 
 from __future__ import annotations
 
-from collections.abc import Iterator, KeysView
+from collections.abc import Iterable, Iterator, KeysView
 from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
@@ -87,8 +87,8 @@ class Replay:
     """
 
     __slots__ = (
-        "_asked", "_counts", "_exits", "_finished", "_key_names", "_undos", "_withdrawn", "ending", "history", "phase", "skipping",
-        "task_id",
+        "_asked", "_counts", "_delivered", "_exits", "_finished", "_key_names", "_undos", "_withdrawn", "ending", "history", "phase",
+        "skipping", "task_id",
     )  # fmt: skip
 
     def __init__(self, task_id: str, history: History, ending: Ending | None = None) -> None:
@@ -97,6 +97,8 @@ class Replay:
         self.skipping = None if ending is None else Skipping()
         self._asked: set[str] = set()
         """The steps that the function has called."""
+        self._delivered: dict[str, None] = {}
+        """Those whose outcomes it has got, in that order."""
         self._finished: dict[str, str | None] = {}
         """The kinds of the outcomes that this run has stored, in order. Their values can be large."""
         self._withdrawn: set[str] = set()
@@ -118,7 +120,7 @@ class Replay:
 
     def collect_again(self) -> None:
         """Prepare a second call of a function that is replayed for its undo steps."""
-        for calls in (self._asked, self._undos, self._exits, self._counts, self._withdrawn):
+        for calls in (self._asked, self._delivered, self._undos, self._exits, self._counts, self._withdrawn):
             calls.clear()
         self.skipping = Skipping()
 
@@ -153,6 +155,12 @@ class Replay:
     def has_asked(self, name: str) -> bool:
         """Whether the function has called a step."""
         return name in self._asked
+
+    def has_reached(self, name: str) -> bool:
+        """Whether the function has come to a recorded call, also under a new name. The step of an `on_exit` is at the end of its block."""
+        if name in self._asked:
+            return name in self._delivered or name not in self._undos
+        return name in self._key_names.values()
 
     def stored_name(self, name: str, was: str | None = None) -> str:
         """The name under which earlier runs know a step. They may have had older code, or newer."""
@@ -214,6 +222,30 @@ class Replay:
         follows_skipped = skipping is not None and bool(skipping.in_a_row or skipping.is_past_the_end)
         return SKIP if follows_skipped or self.phase is ENDED or self.phase is UNDOING else RUN
 
+    def patch(self, name: str, step: str) -> Stored | None:
+        """Note a call of `ctx.patched`. Returns the answer that an earlier run has stored as the write `step`.
+
+        Raises:
+            InvalidValue: The name was used before.
+        """
+        if self.numbered(step) != step:
+            raise called_twice("patch", name, self.task_id)
+        return self.history.writes.get(step)
+
+    def is_past_history(self, retrying: Iterable[str]) -> bool:
+        """Whether no earlier run has come further than the function is now. `retrying`: the steps that have begun and not finished."""
+        history = self.history
+        if self._finished:
+            return True
+        for step, outcome in reversed(history.outcomes.items()):
+            if step in self._delivered:
+                break
+            # An async function may have called those that it has not got yet.
+            if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
+                return False
+        waits = (step for step in self.waits() if not history.waits[step])
+        return all(map(self.has_reached, waits)) and all(map(self.has_reached, retrying))
+
     def earlier(self, name: str) -> Stored | None:
         """The outcome that an earlier run has stored, also for a call that it has cancelled."""
         return None if name in self._withdrawn else self.history.outcomes.get(name)
@@ -236,6 +268,15 @@ class Replay:
     def finished(self) -> KeysView[str]:
         """The steps whose outcomes this run has stored."""
         return self._finished.keys()
+
+    @property
+    def delivered(self) -> KeysView[str]:
+        """The steps whose outcomes the function has got, in that order."""
+        return self._delivered.keys()
+
+    def note_spawned_before(self, step: str) -> None:
+        """Note that a call has got the task that an earlier run has spawned."""
+        self._delivered[step] = None
 
     def attempts(self, step: str) -> Attempts:
         """The counts of a step, by its first name."""
@@ -386,8 +427,9 @@ class Replay:
             skipping.inserted.append(name)
         return len(skipping.in_a_row) <= _MOST_SKIPPED
 
-    def note_delivery(self) -> None:
-        """Note that a call has returned what an earlier run has stored."""
+    def note_delivery(self, name: str) -> None:
+        """Note that a call has returned what is stored."""
+        self._delivered[name] = None
         if self.skipping is not None:
             self.skipping.in_a_row.clear()
 

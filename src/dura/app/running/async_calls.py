@@ -61,7 +61,8 @@ class Calls:
         self.restart: Callable[[], None] | None = None
         self.step_timeouts: set[str] = set()
         """The timers that have interrupted a step, or code between steps, since the function's last call."""
-        self.moved_at = monotonic()
+        self.stopwatch = monotonic if run.policy is None else run.policy.stopwatch
+        self.moved_at = self.stopwatch()
         """When the function last got an outcome."""
         self.is_stuck = False
         """Whether a branch has made a call that never returns."""
@@ -320,7 +321,7 @@ class Calls:
 
     def awaits_request(self) -> bool:
         """Whether a branch awaits input or output between its steps, and is worth waiting for."""
-        return bool(self.activity.requests) and monotonic() < self.moved_at + _REQUEST_SECONDS
+        return bool(self.activity.requests) and self.stopwatch() < self.moved_at + _REQUEST_SECONDS
 
     def fire_harmless(self) -> bool:
         """Deliver a timer that interrupts no call, without recording it. Returns whether there was one."""
@@ -346,11 +347,12 @@ class Calls:
         if not (is_patient and self._is_patient and activity.has_branches and (self.open or activity.named)):
             return None
         expected, is_on_its_way = self._order.expected(), activity.unnamed or self.awaits_request()
-        if expected in self._cancelled_before and not is_on_its_way:
+        may_come = self._run.policy is None or self._run.policy.may_await_input()
+        if not is_on_its_way and (expected in self._cancelled_before or not may_come):
             return None
         if self._patient_until is None or is_on_its_way:
-            self._patient_until = monotonic() + _PATIENCE
-        left = self._patient_until - monotonic()
+            self._patient_until = self.stopwatch() + _PATIENCE
+        left = self._patient_until - self.stopwatch()
         self._is_patient = left > 0
         if not self._is_patient:
             logger.warning(
@@ -409,8 +411,8 @@ class Calls:
 
     def _take(self, name: str) -> Stored:
         self.activity.resumed()
-        self._fired, self._patient_until, self.moved_at = None, None, monotonic()
-        self._run.replay.note_delivery()
+        self._fired, self._patient_until, self.moved_at = None, None, self.stopwatch()
+        self._run.replay.note_delivery(name)
         return self._order.take(name)
 
     def _return(self, name: str, outcome: Stored | Exception) -> None:

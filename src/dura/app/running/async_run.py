@@ -178,7 +178,7 @@ class AsyncRun:
             patience = _REPLAY_SECONDS
         else:
             patience = _LOOK_SECONDS if self._activity.has_branches and run.replay.unregistered() else 0.0
-        left = calls.moved_at + patience - monotonic()
+        left = calls.moved_at + patience - calls.stopwatch()
         return left if left > 0 else None
 
     async def _wind_down(self) -> float | None:

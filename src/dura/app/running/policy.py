@@ -2,18 +2,47 @@
 
 from __future__ import annotations
 
-from dura.errors import Unfit
+from collections.abc import Callable
+from time import monotonic
+from typing import ClassVar
+
+from dura.app.running.store import Owner, RunStore
+from dura.current import CurrentClaim
+from dura.engine import DurableEngine
 
 
 class Policy:
-    """Watches one run. Subclasses override what they need."""
+    """Watches one run, and may change what it does. Subclasses override what they need."""
 
-    def note_call(self, name: str, arguments: object) -> None:
-        """Note that the function makes a call."""
+    is_dry: ClassVar[bool] = False
+    """Whether the run only pretends, so that no hook is called and dura logs nothing."""
 
-    def note_missing(self, error: Unfit) -> None:
+    def open_store(
+        self, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]
+    ) -> RunStore:
+        """The run's way to the store."""
+        return RunStore(engine, claim, owner)
+
+    def note_call(self, name: str, what: str, arguments: object) -> None:
+        """Note that the function makes a call. `what` is its kind, as messages name it: `step`, `sleep`, `task` and so on."""
+
+    def note_need(self, name: str) -> None:
+        """Note that the function uses the result of a call that was skipped."""
+
+    def note_missing(self, error: Exception) -> None:
         """Note that the function uses a part of an exception that is not stored."""
+
+    def note_unfit(self, error: Exception) -> None:
+        """Note that the run ends because a stored value does not fit the code."""
 
     def is_free(self, step: str) -> bool:  # noqa: ARG002
         """Whether a step, or with `RATE_STEP` the task, need not pay under its rate."""
         return False
+
+    def stopwatch(self) -> float:
+        """The seconds by which an async run measures how long it has waited for the function."""
+        return monotonic()
+
+    def may_await_input(self) -> bool:
+        """Whether a branch of an async function may be waiting for input that the run cannot see."""
+        return True

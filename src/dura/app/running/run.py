@@ -42,7 +42,7 @@ from dura.errors import (
 )
 from dura.locks import Lock
 from dura.log import logger_of
-from dura.records.outcomes import Stored
+from dura.records.outcomes import Stored, write_in
 from dura.states import State
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
@@ -124,7 +124,9 @@ class TaskRun:
     def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
         self.definition, self.engine, self.claim = definition, engine, claim
         self.policy: Policy | None = claim.policy
-        self.store = store = RunStore(engine, claim, ref(self))
+        self.store = store = (RunStore if self.policy is None else self.policy.open_store)(
+            engine, claim, ref(self)
+        )
         self.replay, self.task_id = store.replay, store.task_id
         self.spawns = Spawns(self.replay, "", None if definition.takes_context else real_time)
         """Those between the steps."""
@@ -204,7 +206,7 @@ class TaskRun:
         if self.claim.notes.deadline_at and phase is WORKING:
             self.check_deadline()
         if self.policy is not None:
-            self.policy.note_call(name, arguments)
+            self.policy.note_call(name, what, arguments)
 
     def begin(
         self,
@@ -222,6 +224,27 @@ class TaskRun:
         except InvalidValue:
             self.misused = True
             raise
+
+    def patched(self, name: str) -> bool:
+        """See `Context.patched`. Only a run that could go on from here stores an answer."""
+        if self.executing() is not None:
+            raise self.asked_in_step(name, "patch")
+        # With the syntax of a call, so that no step has this name.
+        replay, step = self.replay, self.engine.database.storable_step(f"patched({name!r})")
+        with suppress(Stop):  # The function ends at its next step.
+            self.allow(name, "patch")
+        try:
+            if (found := replay.patch(name, step)) is not None:
+                return bool(write_in(found)[0])
+        except InvalidValue:
+            self.misused = True
+            raise
+        if replay.phase is WORKING:
+            with suppress(Stop):
+                answer = replay.is_past_history(self.store.retrying_steps())
+                self.store.keep_answer(step, answer)
+                return answer
+        return False
 
     def register(self, undo: Undo) -> None:
         """Register an undo step."""
@@ -249,7 +272,7 @@ class TaskRun:
         """The outcome that an earlier run has stored for a call, or `SKIPPED`; None if the call has to be made now."""
         found = self.replay.call(name)
         if found is not RUN and found is not SKIP:
-            self.replay.note_delivery()
+            self.replay.note_delivery(name)
             return found  # type: ignore[return-value]
         if self.spawns.undecided:
             self.decide(self.spawns)
@@ -280,6 +303,8 @@ class TaskRun:
     def needs(self, name: str) -> NoReturn:
         """End the function or the undo step that uses the result of a skipped call."""
         self.replay.note_need(name)
+        if self.policy is not None:
+            self.policy.note_need(name)
         if self.replay.ending is None or self.collects_undos:
             raise Stop
         raise GiveUp(f"it needs the result of {name!r}, which this task has never run")
@@ -495,6 +520,8 @@ class TaskRun:
         """Leave the run to workers with a version of the code that the stored values fit."""
         if not self.stopped:
             self._unfit = why
+            if self.policy is not None:
+                self.policy.note_unfit(why)
         return self.stop()
 
     def check_deadline(self) -> None:

@@ -42,6 +42,7 @@ from dura.store.operations import (
     history,
     messages,
     operators,
+    positions,
     rates,
     streams,
 )
@@ -280,7 +281,19 @@ class RunStore:
             self.note_stored({step: stored})
         return stored
 
+    @_ends_run
+    def keep_answer(self, step: str, answer: bool) -> None:
+        """Store the answer of `ctx.patched`."""
+        self.write_once(step, lambda _: answer, None)
+
     # --- attempts -----------------------------------------------------------------------------------------------------
+
+    @_ends_run
+    def retrying_steps(self) -> Sequence[str]:
+        """See `positions.retrying_steps`."""
+        if self.replay.finished or not self.replay.history.attempts:
+            return ()
+        return self.engine.database.read(partial(positions.retrying_steps, task_id=self.task_id))
 
     def durations(self, steps: Iterable[str]) -> dict[str, int]:
         """For how many microseconds the functions of these steps have been executing. A poll counts as a wait."""

@@ -1,0 +1,191 @@
+"""Reads where a task stands, for `ctx.patched` and for dry runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from dura.records.outcomes import History
+from dura.reserved import RATE_STEP
+from dura.states import OutcomeKind
+from dura.store.core.connection import Connection
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations.history import read_history
+
+_MOST_CHILDREN: Final = 1_000
+"""Completed children of one task whose results are read."""
+
+_MOST_WITNESSES: Final = 2_000
+"""Unfinished tasks, and completed ones, in which `occur_together` looks."""
+
+
+class OpenWait(NamedTuple):
+    """A row of `waits`."""
+
+    event: str
+    timeout_at: str | None
+    question: str | None
+
+
+class ChildResult(NamedTuple):
+    """What a child has returned."""
+
+    task_id: str
+    name: str
+    parent_step: str
+    result: str
+    """JSON."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Position:
+    """A task with everything that a replay of it depends on, as of one moment. Params, metadata and reasons are JSON."""
+
+    task_id: str
+    run_id: str
+    name: str
+    params: str
+    state: str
+    attempt: int
+    queue: str
+    meta: str
+    ending: str
+    failure_reason: str | None
+    had_context: bool
+    history: History
+    waits: dict[str, OpenWait]
+    """Those that the last run has reached."""
+    retrying: Sequence[str]
+    """See `retrying_steps`."""
+    tried: frozenset[str]
+    """The first names of all steps that have failed or paused, also before a requeue."""
+    timed: frozenset[str]
+    """The outcomes that are known to be results of steps' functions, unlike those of sleeps and events."""
+    unread: Sequence[tuple[str, str]]
+    """The topics and values (JSON) of the unread messages, in their order."""
+    children: Sequence[ChildResult]
+
+
+def retrying_steps(connection: Connection, task_id: str) -> list[str]:
+    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them."""
+    rows = connection.execute(
+        """
+        SELECT a.step_name FROM step_attempts a WHERE a.task_id = :task AND a.step_name != '' AND NOT EXISTS (
+            SELECT 1 FROM checkpoints c WHERE c.task_id = :task AND (
+                c.checkpoint_name = a.step_name OR c.was = a.step_name
+                OR c.updated_at > COALESCE(a.begun_at, a.due_at, a.abandoned_at)))
+        """,
+        {"task": task_id},
+    )
+    return [step for (step,) in rows.fetchall()]
+
+
+def read_position(connection: Connection, task_id: str) -> Position | None:
+    """Read a task in the caller's read transaction. Returns None if it does not exist."""
+    row = connection.execute(
+        """
+        SELECT r.run_id, t.task_name, t.params, t.state, r.attempt, r.queue, t.meta, t.ending, r.failure_reason, t.undoes,
+               t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1)
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        return None
+    run_id, name, params, state, attempt, queue, meta, ending, reason, undoes, has_failed, has_unread = row
+    history = read_history(connection, task_id, run_id)
+    has_children = any(
+        each.kind in (OutcomeKind.SPAWN, OutcomeKind.GROUP) for each in history.outcomes.values()
+    )
+    return Position(
+        task_id=task_id,
+        run_id=run_id,
+        name=name,
+        params=params,
+        state=state,
+        attempt=attempt,
+        queue=queue,
+        meta=meta or "",
+        ending=ending or "",
+        failure_reason=reason,
+        had_context=bool(undoes),
+        history=history,
+        waits=_waits(connection, task_id) if history.waits else {},
+        retrying=retrying_steps(connection, task_id) if history.attempts else (),
+        tried=frozenset(history.attempts).union(_failed(connection, task_id) if has_failed else ()),
+        timed=_timed(connection, task_id) if history.outcomes else frozenset(),
+        unread=_unread(connection, task_id) if has_unread else (),
+        children=_children(connection, task_id) if has_children else (),
+    )
+
+
+def emitted_payload(connection: Connection, event: str) -> str | None:
+    """The payload (JSON) of an event; None if it was not emitted."""
+    row = connection.execute("SELECT payload FROM events WHERE event_name = ?", (event,)).fetchone()
+    return None if row is None else row[0] or "null"
+
+
+def occur_together(connection: Connection, task_name: str, one: str, other: str) -> bool:
+    """Whether a single run of a task of this name has reached both calls, which shows that neither is the other under a new name.
+
+    Only parked and completed tasks count, since they record the finished steps that their function has not reached.
+    """
+    has_call = """(
+        EXISTS (SELECT 1 FROM checkpoints WHERE task_id = t.task_id AND checkpoint_name = :{0})
+        OR EXISTS (SELECT 1 FROM waits WHERE task_id = t.task_id AND step_name = :{0} AND unreached IS NULL))"""
+    for tasks in (
+        "terminal_at IS NULL AND task_name = :name ORDER BY enqueue_at",
+        "terminal_at IS NOT NULL AND state = 'completed' ORDER BY terminal_at DESC",
+    ):
+        found = connection.execute(
+            f"""
+            SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks WHERE {tasks} LIMIT {_MOST_WITNESSES}) t
+            JOIN runs r ON r.run_id = t.last_attempt_run
+            WHERE t.task_name = :name AND r.unreached IS NULL AND (r.state = 'completed' OR r.wake_event IS NOT NULL)
+            AND {has_call.format("one")} AND {has_call.format("other")} LIMIT 1
+            """,  # noqa: S608 - constants
+            {"name": task_name, "one": one, "other": other},
+        ).fetchone()
+        if found:
+            return True
+    return False
+
+
+def _waits(connection: Connection, task_id: str) -> dict[str, OpenWait]:
+    rows = connection.execute(
+        f"""
+        SELECT step_name, event_name, timeout_at, question FROM waits
+        WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL AND step_name != ? ORDER BY step_name
+        """,  # noqa: S608 - a constant
+        (task_id, RATE_STEP),
+    )
+    return {step: OpenWait(*rest) for step, *rest in rows.fetchall()}
+
+
+def _failed(connection: Connection, task_id: str) -> list[str]:
+    rows = connection.execute("SELECT step_name FROM dura_failed_calls WHERE task_id = ?", (task_id,))
+    return [step for (step,) in rows.fetchall()]
+
+
+def _timed(connection: Connection, task_id: str) -> frozenset[str]:
+    rows = connection.execute(
+        "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? AND microseconds IS NOT NULL", (task_id,)
+    )
+    return frozenset(step for (step,) in rows.fetchall())
+
+
+def _unread(connection: Connection, task_id: str) -> list[tuple[str, str]]:
+    rows = connection.execute(
+        "SELECT topic, value FROM dura_messages WHERE task_id = ? AND read_at IS NULL ORDER BY number",
+        (task_id,),
+    )
+    return list(map(tuple, rows.fetchall()))
+
+
+def _children(connection: Connection, task_id: str) -> list[ChildResult]:
+    rows = connection.execute(
+        "SELECT task_id, task_name, parent_step, completed_payload FROM tasks WHERE parent_id = ? AND +state = 'completed' LIMIT ?",
+        (task_id, _MOST_CHILDREN),
+    )
+    return [ChildResult(*row) for row in rows.fetchall()]

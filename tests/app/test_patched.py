@@ -1,0 +1,195 @@
+"""`ctx.patched` gives new code to new work only."""
+
+import asyncio
+
+import pytest
+
+from dura import AsyncContext, Context, GiveUp, RetryAfter, TaskFailed
+from support.kinds import both_kinds, task_of
+
+
+@both_kinds
+def test_a_step_that_is_added_to_a_loop_runs_from_the_next_round_on(sandbox, app, done, kind):
+    deployed = False
+
+    @task_of(app, kind)
+    async def subscription(ctx: AsyncContext) -> None:
+        for month in range(1, 6):
+            if deployed and ctx.patched(f"fee {month}"):
+                await ctx.step(f"fee {month}", done.append, f"fee {month}")
+            await ctx.step(f"bill {month}", done.append, f"bill {month}")
+            await ctx.sleep(f"month {month}", "30d")
+
+    subscription.spawn()
+    sandbox.advance(days=70)
+    deployed = True
+    sandbox.advance(days=100)
+    assert done == ["bill 1", "bill 2", "bill 3", "fee 4", "bill 4", "fee 5", "bill 5"]
+
+
+@both_kinds
+@pytest.mark.parametrize("stands_at", ["a wait", "a retry", "a pause"])
+def test_it_is_false_before_the_call_at_which_the_task_stands_and_true_after_it(
+    sandbox, app, kind, stands_at
+):
+    deployed = False
+
+    def flaky() -> None:
+        if not deployed:
+            raise OSError if stands_at == "a retry" else RetryAfter(1)
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[bool]:
+        before = deployed and ctx.patched("before")
+        await (ctx.sleep("nap", 1) if stands_at == "a wait" else ctx.step("flaky", flaky))
+        after = ctx.patched("after")
+        await ctx.sleep("replay", 1)
+        return [before, after]
+
+    old = job.spawn()
+    sandbox.drain()
+    deployed, new = True, job.spawn()
+    sandbox.advance(seconds=10)
+    assert (old.result(), new.result()) == ([False, True], [True, True])
+
+
+@both_kinds
+@pytest.mark.parametrize("removed", ["finished", "retrying"])
+def test_a_removed_step_does_not_keep_it_false(sandbox, app, kind, removed):
+    version = 1
+
+    def step() -> None:
+        if removed == "retrying":
+            raise OSError
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[bool]:
+        if version == 1:
+            await ctx.step("old", step)
+        passed = version == 3 and ctx.patched("passed")
+        await ctx.wait_for_event("go")
+        return [passed, ctx.patched("new")]
+
+    handle = job.spawn()
+    sandbox.drain()
+    version = 2
+    sandbox.advance(seconds=10)
+    version = 3
+    app.emit("go")
+    assert handle.result() == [False, True]
+
+
+def test_each_branch_of_an_async_function_has_its_own_answer(sandbox, app):
+    deployed = False
+
+    @app.task
+    async def job(ctx: AsyncContext) -> list[bool]:
+        async def quick() -> bool:
+            await ctx.step("one", int)
+            passed = deployed and ctx.patched("quick")
+            await ctx.step("two", int)
+            return passed
+
+        async def slow(event: str) -> bool:
+            await ctx.wait_for_event(event)
+            return ctx.patched(event)
+
+        return list(await asyncio.gather(quick(), slow("a"), slow("b")))
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    app.emit("a")
+    app.emit("b")
+    assert handle.result() == [False, True, True]
+
+
+def test_it_is_false_inside_a_block_that_the_task_has_left(sandbox, app):
+    deployed = False
+
+    @app.task
+    def job(ctx: Context) -> bool:
+        with ctx.on_exit("stop", int):
+            inside = deployed and ctx.patched("inside")
+        if not deployed:
+            raise RetryAfter(1)
+        return inside
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    sandbox.advance(seconds=1)
+    assert handle.result() is False
+
+
+@both_kinds
+def test_a_task_is_undone_on_the_way_that_it_has_taken(sandbox, app, done, kind):
+    deployed = False
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext, age: str) -> None:
+        bank = "new" if deployed and ctx.patched("bank") else "old"
+        await ctx.step(f"charge {bank}", int)
+        ctx.on_failure(f"refund {bank}", done.append, (age, bank))
+        await ctx.wait_for_event("never")
+
+    old = job.spawn("old")
+    sandbox.drain()
+    deployed, new = True, job.spawn("new")
+    sandbox.drain()
+    for handle in (old, new):
+        handle.cancel()
+        sandbox.drain()
+    assert done == [("old", "old"), ("new", "new")]
+
+
+@both_kinds
+def test_the_answer_outlives_a_requeue_and_not_a_restart(sandbox, app, done, kind):
+    version = 1
+
+    def check() -> None:
+        if version == 2:
+            raise GiveUp("not yet")
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext, last: bool = False) -> None:
+        answer = version > 1 and ctx.patched("change")
+        await ctx.sleep("nap", 1)
+        await ctx.step("check", check)
+        await ctx.step("note", done.append, answer)
+        if not last:
+            await ctx.restart(True)
+
+    handle = job.spawn()
+    sandbox.drain()
+    version = 2
+    sandbox.advance(seconds=1)
+    version = 3
+    app.engine.requeue_task(handle.task_id)
+    sandbox.advance(seconds=1)
+    assert done == [False, True]
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("misuse", "error"), [("twice", "called twice"), ("in a step", "inside another step")]
+)
+def test_a_misuse_fails_the_task_and_says_why(app, kind, misuse, error):
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        ctx.patched("fee")
+        await ctx.step("fee", int)  # A step may have the name of a patch.
+        if misuse == "twice":
+            ctx.patched("fee")
+        await ctx.step("other", ctx.patched, "inner")
+
+    with pytest.raises(TaskFailed, match=error):
+        job.spawn().result()
+
+
+def test_scopes_have_their_own_patches_and_a_checked_replay_gets_the_same_answers(sandbox, app):
+    @app.task
+    def job(ctx: Context) -> list[bool]:
+        return [ctx.scope(item).patched("fee") and ctx.step(item, bool, item) for item in "ab"]
+
+    assert sandbox.check_replay(job).result() == [True, True]
