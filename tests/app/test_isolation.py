@@ -58,6 +58,14 @@ def test_it_sees_what_others_commit_on_any_thread(engine: DurableEngine, reader:
     assert reader.database.read(lambda _: reader.get_state(namespace="shop", key="stock")) == 3
 
 
+def test_it_goes_on_reading_when_its_prepared_statements_expire(
+    engine: DurableEngine, reader: DurableEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task_id = spawn(engine)
+    monkeypatch.setattr("dura.store.postgres.prepared._LIFETIME", 20)
+    assert {reader.get_task(task_id).state for _ in range(20)} == {"pending"}
+
+
 def test_every_write_is_refused(app: Dura, reader: DurableEngine, path: Address) -> None:
     handle = app.tasks["job"].spawn()
     before = dump(path)

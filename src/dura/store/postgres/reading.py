@@ -90,7 +90,7 @@ class ServerReader:
         def run(connection: ServerConnection) -> R:
             if connection.keeps_session and (not connection.prepared or connection.prepared.has_expired()):
                 if connection.prepared:
-                    connection.execute("DEALLOCATE ALL")
+                    connection.execute_script("DEALLOCATE ALL")
                 connection.prepared = Prepared()
             connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
             name = self._server.schema
