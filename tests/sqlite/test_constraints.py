@@ -153,6 +153,11 @@ BREACHES = {
         message(step_name="'r'"),
         message(read_at="enqueue_at", step_name="'r'", refusal="'no'"),
     ],
+    "a message on offer was set aside, and its task knows that": [
+        message() + "UPDATE dura_messages SET wake_at = sent_at",
+        message(read_at="enqueue_at", refusal="'no'")
+        + "UPDATE dura_messages SET refused_by = '{}', offered_until = sent_at",
+    ],
     "the step that has received a message has it as its outcome": [
         message(read_at="enqueue_at", step_name="'r'"),
         RECEIVED + message(read_at="enqueue_at", step_name="'r'", value="'2'"),

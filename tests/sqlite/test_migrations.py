@@ -55,7 +55,12 @@ ADDED = {
     ),
     11: (("tasks", "has_items"),),
     13: (("checkpoints", "unused_params"), ("checkpoints", "unused_at")),
-    14: (("step_attempts", "begun_at"), ("step_attempts", "result_form"), ("checkpoints", "given_by")),
+    14: (
+        ("step_attempts", "begun_at"),
+        ("step_attempts", "result_form"),
+        ("checkpoints", "given_by"),
+        ("tasks", "has_refusals"),
+    ),
 }
 """Columns by the version that has added them."""
 
@@ -110,6 +115,11 @@ def make(path: Path, version: int) -> None:
 def take_back(path: Path, version: int) -> None:
     """Take away what later versions have added."""
     with plain(path) as store:
+        if version < 14:
+            for index in ("refused", "offered", "wake"):
+                store.execute(f"DROP INDEX dura_messages_{index}")
+            for column in ("refused_by", "offered_until", "wake_at", "wakes"):
+                store.execute(f"ALTER TABLE dura_messages DROP COLUMN {column}")
         if version < 5:
             store.execute("DROP INDEX runs_lost")
         if version < 6:

@@ -22,6 +22,7 @@ from dura.store.operations import (
     events,
     history,
     messages,
+    offers,
     operators,
     rates,
     streams,
@@ -230,6 +231,10 @@ def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -
         messages.send(tx, messages.NewMessage(task_id, "t", "1", key))
     events.wait_for_any(tx, [wait])
     messages.set_aside(tx, wait, "no")
+    on_offer = mailbox.on_offer(tx.connection, task_id, tx.now)
+    mailbox.next_message(tx.connection, task_id, "t", [each.number for each in on_offer])
+    offers.due(tx.connection, tx.now)
+    offers.wake(tx, offers.of_names(tx.connection, {task.name}, offers.Cursor(tx.now))[0], anew=True)
     events.arrived(tx.connection, [task_id])
     events.wait_for_any(tx, [wait])
     history.append(tx, task_id, holder, [Entry("next", CANCELLED)])

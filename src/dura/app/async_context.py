@@ -193,7 +193,7 @@ class AsyncContext(BaseContext):
         Raises:
             EventTimeout: None came in time, and there is no default.
         """
-        codec, receiving = codec_of(kind), self._receiving(name, topic, timeout)
+        codec, receiving = codec_of(kind), self._receiving(name, kind, topic, timeout)
         stored = await self._calls.wait("receive", receiving)
         try:
             return self._message(receiving.step, codec, stored, default)

@@ -14,6 +14,7 @@ from dura.app import streams
 from dura.app.hooks import StepInfo
 from dura.app.messages import read_message
 from dura.app.metadata import meta_in
+from dura.app.offers import offered
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED
@@ -231,10 +232,12 @@ class BaseContext:
             raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
         return default
 
-    def _receiving(self, name: str, topic: str, timeout: Duration | None) -> Wait:
+    def _receiving(self, name: str, kind: Any, topic: str, timeout: Duration | None) -> Wait:
         """The wait for the next message of a topic."""
         event = message_event(self.task_id, check_label(topic, "topic"))
-        return self._run.wanted(self._name(name), event, timeout_of(timeout))
+        receiving = self._run.wanted(self._name(name), event, timeout_of(timeout), message_type=kind)
+        numbers = offered(self._run, receiving)
+        return replace(receiving, offered=numbers) if numbers else receiving
 
     def _message(self, step: str, codec: Codec, stored: Stored, default: Any) -> Any:
         return self._payload(step, stored, default, partial(read_message, self._run, step, codec))

@@ -241,7 +241,7 @@ class Context(BaseContext):
         Raises:
             EventTimeout: None came in time, and there is no default.
         """
-        codec, receiving = codec_of(kind), self._receiving(name, topic, timeout)
+        codec, receiving = codec_of(kind), self._receiving(name, kind, topic, timeout)
         self._run.begin(receiving.step, "receive")
         try:
             return self._message(receiving.step, codec, self._run.wait_for_all([receiving])[0], default)

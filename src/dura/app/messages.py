@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final, NoReturn
 
+from dura.app.fingerprints import checksum_of, members_of
 from dura.app.questions import read_payload
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in
 from dura.app.running.run import TaskRun
 from dura.errors import ActionRefused, TaskNotFound, Unfit
 from dura.log import logger_of
+from dura.store.lifecycle.mailbox import Refuser
 from dura.store.operations.events import Wait
 from dura.store.operations.messages import NewMessage
 from dura.stored_json.notes import split_note, with_note
@@ -106,7 +109,9 @@ def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
     """Refuse a message, and end the run. The next one waits for another message."""
     if run.collects_undos:
         raise Stop  # The function has never got further.
-    run.store.set_aside(receiving, printable(str(misfit))[:_LONGEST_REFUSAL])
+    members = sorted(members_of(receiving.message_type))
+    refuser = Refuser(receiving.step, members, checksum_of(run.definition.fn))
+    run.store.set_aside(replace(receiving, refuser=refuser), printable(str(misfit))[:_LONGEST_REFUSAL])
     # Without the reason, which may quote a secret.
     logger.warning(
         "%s: task %s has set aside a message that does not fit %r. `dura task` shows why",

@@ -286,7 +286,12 @@ class Scheduling(ABC):
             or scheduler.definitions != self.schedules
             or len(scheduler.task_names) != len(self.tasks)
         ):
+            from dura.workers.offering import Offering
+
             scheduler = self._sandbox_scheduler = self._new_scheduler()
+            offering = Offering(engine, self.tasks)
+            while offering.wake_for_start():
+                pass
         while (left := scheduler.spawn_due()) is not None and left <= 0:
             pass  # They come in batches.
         if self.retention is not None:

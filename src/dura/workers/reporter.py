@@ -1,4 +1,4 @@
-"""Everything that a pool writes for the monitor while it runs."""
+"""Everything that a pool writes for the monitor while it runs, and its wakes for messages that were set aside."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dura.errors import StoreError
 from dura.workers.journal import write_journals
+from dura.workers.offering import Offering
 from dura.workers.recorder import Recorder
 from dura.workers.registration import Registration
 from dura.workers.slow_steps import SlowSteps
@@ -32,6 +33,7 @@ class Reporter:
         self._slow_steps = SlowSteps(options)
         self._async_runs = async_runs
         self._recorder = Recorder(options.engine)
+        self._offering = Offering(options.engine, frozenset(options.runnable_names))
 
     def report(self) -> None:
         """Write what has changed; call it about once a second. What cannot be written now is left to the next call."""
@@ -39,4 +41,5 @@ class Reporter:
             self._slow_steps.look()
             write_journals(self._engine)
             self.registration.renew(None if self._async_runs is None else self._async_runs.blockage())
+            self._offering.turn()
             self._recorder.turn()

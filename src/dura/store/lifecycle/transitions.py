@@ -103,6 +103,7 @@ class Claim(NamedTuple):
     by_name: int
     meta: str
     """JSON; empty if the task has none."""
+    has_refusals: int
     worker_id: str
     lease_seconds: float
     expires_at: str

@@ -231,7 +231,8 @@ _CLAIM_COLUMNS: Final = f"""
     t.has_items IS NULL AND NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
     AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
-    COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, COALESCE(t.meta, '')
+    COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, COALESCE(t.meta, ''),
+    COALESCE(t.has_refusals, 0)
 """  # noqa: S608 - constants
 
 
@@ -279,7 +280,27 @@ _BY_ID: Final = with_fragments(
     "WHERE r.run_id = ? AND +r.state = 'pending'"
 )
 
-_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int, str)
+_TYPES: Final = (
+    int,
+    int,
+    str,
+    str,
+    int,
+    str,
+    str,
+    int,
+    str,
+    int,
+    int,
+    int,
+    str,
+    str,
+    int,
+    int,
+    int,
+    str,
+    int,
+)
 """Of what is read of a pending run and its task, in a sound store."""
 
 _SORT_KEY: Final = len(_TYPES)
@@ -398,6 +419,8 @@ class ClaimNotes:
     by_name: int = 0
     meta: str = ""
     """JSON; empty if the task has none."""
+    has_refusals: int = 0
+    """Whether the task has ever set a message aside."""
     renew_at: str = ""
     """When the next stored step renews the lease; empty until the first one is stored."""
     moved_at: float = 0.0
@@ -461,6 +484,7 @@ def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
         claim.undoes,
         claim.by_name,
         claim.meta,
+        claim.has_refusals,
         cache=cache,
         claimed_task=ref(task, forget),
     )

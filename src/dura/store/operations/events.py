@@ -19,7 +19,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
 from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
@@ -81,6 +81,12 @@ class Wait:
     """For such a step: how long it does so; None: without end."""
     is_timer: bool = False
     """Whether the step stands for a timer of asyncio. With a timeout of zero or less it has fired, whatever the store's clock says."""
+    message_type: Any = None
+    """For a receive: the type that it wants."""
+    offered: tuple[int, ...] = ()
+    """For a receive: the numbers of the messages that it may take although they were set aside."""
+    refuser: mailbox.Refuser | None = None
+    """For a receive that sets its message aside: what is recorded of it."""
 
     @property
     def kind(self) -> WaitKind:
@@ -271,7 +277,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             f"step {wanted.step!r} of task {wanted.task_id} waits for event {registered[0]!r}; it cannot also wait for "
             f"{wanted.event!r}. Give each wait a step name of its own."
         )
-    event = _event(tx, event_name)
+    event = _event(tx, event_name, wanted.offered)
     if registered is not None and _clock_was_set(registered[1], tx.now if event is None else event.at):
         _forget(tx, wanted)
         registered = None
@@ -342,8 +348,8 @@ def _forget(tx: Transaction, wanted: Wait) -> None:
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (wanted.task_id, wanted.step))
 
 
-def _event(tx: Transaction, name: str) -> _Ending | None:
-    """How an event ends the waits for it; None if it has not happened."""
+def _event(tx: Transaction, name: str, offered: Sequence[int] = ()) -> _Ending | None:
+    """How an event ends the waits for it; None if it has not happened. `offered`: see `Wait`."""
     kind, subject = wait_target(name)
     if kind is WaitKind.TASK:
         return _end_of_task(tx, subject)
@@ -357,7 +363,7 @@ def _event(tx: Transaction, name: str) -> _Ending | None:
         ).fetchone()
         return _Ending(ended_at or tx.now, 0, failed_children(tx.connection, parent, step))
     if kind is WaitKind.MESSAGE:
-        if (unread := mailbox.oldest_unread(tx.connection, waiting_task(name), subject)) is None:
+        if (unread := mailbox.next_message(tx.connection, waiting_task(name), subject, offered)) is None:
             return None
         outcome = Stored(unread.value, kind=OutcomeKind.MESSAGE)
         return _Ending(unread.sent_at, unread.number, outcome, message=unread.number)

@@ -91,7 +91,8 @@ def set_aside(tx: Transaction, receiving: Wait, why: str) -> None:
     """Refuse the message that a step has received, and let the step wait again, until the same deadline."""
     task_id, step = require_held(tx, receiving.run_id, receiving.token).task_id, receiving.step
     forget(tx, task_id, step)
+    deadline = mailbox.refuse(tx, task_id, receiving.refuser or mailbox.Refuser(step), why)
     tx.execute(
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) VALUES (?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
-        (receiving.run_id, step, task_id, receiving.event, mailbox.refuse(tx, task_id, step, why)),
+        (receiving.run_id, step, task_id, receiving.event, deadline),
     )

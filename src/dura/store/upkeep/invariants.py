@@ -142,6 +142,10 @@ _EXCEPTIONS: Final = {
     "a message is unread, received or set aside": """
         SELECT task_id || '/' || number FROM dura_messages
         WHERE (read_at IS NULL AND COALESCE(step_name, refusal) IS NOT NULL) OR (step_name IS NOT NULL AND refusal IS NOT NULL)""",
+    "a message on offer was set aside, and its task knows that": """
+        SELECT task_id || '/' || number FROM dura_messages m WHERE COALESCE(refused_by, offered_until, wake_at) IS NOT NULL AND (
+            refusal IS NULL OR refused_by IS NULL OR offered_until IS NULL
+            OR (SELECT 1 FROM tasks t WHERE t.task_id = m.task_id AND t.has_refusals IS NULL) = 1)""",
     # The subqueries for `tasks` leave out those that cleanup is removing.
     "the step that has received a message has it as its outcome": f"""
         SELECT m.task_id || '/' || m.number FROM dura_messages m WHERE m.step_name IS NOT NULL AND (

@@ -1,0 +1,93 @@
+"""Decides which receive takes a message that was set aside. Changed code should get it, and the code that has refused it should not.
+
+A replay calls the receive that has refused the message, and so shows which type that receive has now. If the message fits that type, the
+next receive with this type and topic takes it. Other receives never do, since the message was not meant for them.
+
+After a restart, the same code may call that receive with another type, because it has other arguments. So the new type must also have all
+the members of the old one; and if it has more, the function must have changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from dura.app.fingerprints import checksum_of, members_of
+from dura.app.messages import load_message
+from dura.app.running.run import TaskRun
+from dura.errors import StoreError
+from dura.reserved import wait_target
+from dura.store.lifecycle import mailbox
+from dura.store.lifecycle.mailbox import Offer
+from dura.store.operations.events import Wait
+from dura.stored_json.codec import decode
+from dura.values import Codec, codec_of
+
+_MOST_MISFITS: Final = 10_000
+
+_misfits: Final[set[tuple[Codec, str, int]]] = set()
+"""The types, tasks and messages that this process has tried in vain, so that not every run validates them again."""
+
+_offers: Final[WeakKeyDictionary[TaskRun, _Offers]] = WeakKeyDictionary()
+
+
+def offered(run: TaskRun, receiving: Wait) -> tuple[int, ...]:
+    """The numbers of the messages that were set aside, and that a receive may take. Call it for each receive, also in a replay."""
+    if not run.claim.notes.has_refusals or run.replay.ending is not None:
+        return ()
+    if (offers := _offers.get(run)) is None:
+        database = run.engine.database
+        try:
+            found = database.read(partial(mailbox.on_offer, task_id=run.task_id, now=database.now()))
+        except StoreError as error:
+            stop = run.lose(error)
+            if run.loop is not None:
+                run.loop.give_up()
+            raise stop from error
+        offers = _offers.setdefault(run, _Offers(run.task_id, run.definition.fn, found))
+    return offers.for_receive(receiving.step, wait_target(receiving.event).subject, receiving.message_type)
+
+
+class _Offers:
+    """The messages that were on offer to a run when it first received."""
+
+    def __init__(self, task_id: str, function: Callable[..., Any], offers: list[Offer]) -> None:
+        self._task_id = task_id
+        self._checksum = cache(partial(checksum_of, function))
+        self._by_receive: dict[tuple[str, str], list[Offer]] = {}
+        """By the step that has refused them, and their topic."""
+        self._fitting: list[tuple[str, Any, list[int]]] = []
+        """Topics and types, and the messages that they may take."""
+        for offer in offers:
+            self._by_receive.setdefault((offer.refuser.step, offer.topic), []).append(offer)
+
+    def for_receive(self, step: str, topic: str, kind: Any) -> tuple[int, ...]:
+        refused = self._by_receive.pop((step, topic), [])
+        if numbers := [
+            each.number for each in refused if self._is_meant(each, kind) and self._fits(each, kind)
+        ]:
+            self._fitting.append((topic, kind, numbers))
+        return tuple(
+            number for *receive, numbers in self._fitting if receive == [topic, kind] for number in numbers
+        )
+
+    def _is_meant(self, offer: Offer, kind: Any) -> bool:
+        if offer.is_of_this_round:
+            return True
+        before, now = set(offer.refuser.members), members_of(kind)
+        return before == now or (before < now and offer.refuser.checksum != self._checksum())
+
+    def _fits(self, offer: Offer, kind: Any) -> bool:
+        codec = codec_of(kind)
+        if (key := (codec, self._task_id, offer.number)) in _misfits:
+            return False
+        try:
+            load_message(codec, decode(offer.value))
+        except Exception:  # noqa: BLE001 - a message that was set aside must not make its task fail
+            if len(_misfits) >= _MOST_MISFITS:
+                _misfits.clear()
+            _misfits.add(key)
+            return False
+        return True

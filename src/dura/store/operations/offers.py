@@ -1,0 +1,92 @@
+"""Waking the tasks that have set messages aside, so that a worker with other code can take them. `app/offers.py` decides whether it does.
+
+Nobody knows which worker claims a woken task, and an old one may run beside a new one. So a task is woken several times, at growing
+intervals, after it has set a message aside and after a pool with its name has started.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import Final, NamedTuple
+
+from dura.records.outcomes import Stored
+from dura.reserved import message_event
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.mailbox import next_wake
+from dura.store.lifecycle.waking import wake_waiting
+
+BATCH: Final = 200
+"""Messages in one transaction."""
+
+
+class Key(NamedTuple):
+    """Identifies a message."""
+
+    task_id: str
+    number: int
+
+
+class Cursor(NamedTuple):
+    """A place among all messages on offer. With only a time, it is in front of those whose offer ends after that."""
+
+    offered_until: str
+    task_id: str = ""
+    number: int = 0
+
+
+def due(connection: Connection, now: str) -> list[Key]:
+    """Some of the messages for which a task has to be woken."""
+    rows = connection.execute(
+        "SELECT task_id, number FROM dura_messages INDEXED BY dura_messages_wake WHERE wake_at <= ? ORDER BY wake_at LIMIT ?",
+        (now, BATCH),
+    )
+    return [Key(*row) for row in rows.fetchall()]
+
+
+def of_names(connection: Connection, names: Container[str], after: Cursor) -> tuple[list[Key], Cursor | None]:
+    """Some of the messages on offer to live tasks with these names, and where to continue if there may be more."""
+    rows = connection.execute(
+        """
+        SELECT offered_until, task_id, number,
+               (SELECT CASE WHEN t.terminal_at IS NULL THEN t.task_name END FROM tasks t WHERE t.task_id = m.task_id)
+        FROM dura_messages m INDEXED BY dura_messages_offered
+        WHERE offered_until IS NOT NULL AND (offered_until, task_id, number) > (?, ?, ?)
+        ORDER BY offered_until, task_id, number LIMIT ?
+        """,
+        (*after, BATCH),
+    ).fetchall()
+    found = [Key(task_id, number) for _, task_id, number, name in rows if name in names]
+    return found, Cursor(*rows[-1][:3]) if len(rows) == BATCH else None
+
+
+def wake(tx: Transaction, messages: Sequence[Key], *, anew: bool = False) -> None:
+    """Wake the tasks that wait on the topics of these messages, and set the time of the next wake.
+
+    `anew`: a pool has started, so the intervals begin again. Otherwise, messages that another pool has dealt with are skipped.
+    """
+    tx.lock_tasks(sorted({each.task_id for each in messages}))
+    events: dict[str, None] = {}
+    for key in messages:
+        row = tx.execute(
+            """
+            SELECT topic, wake_at <= ?, wakes + 1,
+                   offered_until > ? AND (SELECT t.terminal_at IS NULL FROM tasks t WHERE t.task_id = m.task_id)
+            FROM dura_messages m WHERE task_id = ? AND number = ?
+            """,
+            (tx.now, tx.now, *key),
+        ).fetchone()
+        if row is None:
+            continue
+        topic, is_due, wakes, is_wanted = row
+        if anew or is_due:
+            wakes = 0 if anew else wakes
+            tx.execute(
+                "UPDATE dura_messages SET wakes = ?, wake_at = ? WHERE task_id = ? AND number = ?",
+                (wakes, next_wake(tx.now, wakes) if is_wanted else None, *key),
+            )
+            if is_wanted:
+                events[message_event(key.task_id, topic)] = None
+    for event in events:
+        # A receive never waits together with others, so it stores no outcome here.
+        wake_waiting(tx, event, lambda: Stored("null"), tx.now)
