@@ -11,6 +11,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, Step, StepFailed, StoreError, TaskFailed
 from dura.store.operations import insisting
 from postgres.pools import pool, reaches, spawn
+from support.kinds import both_kinds, task_of
 from support.stores import plain, rows
 from support.waiting import wait_until
 
@@ -61,6 +62,23 @@ def tasks_with_a_large_step(app: Dura, calls: list[int]) -> dict[str, object]:
         return len("".join(both))
 
     return app.tasks
+
+
+@both_kinds
+def test_a_result_that_always_times_out_leaves_a_step_with_once_in_doubt(app, path, kind):
+    calls = []
+
+    @task_of(app, kind)
+    async def export(ctx: AsyncContext) -> str:
+        return await ctx.step(Step("export", once=True), large, calls)
+
+    handle = export.spawn()
+    fail_large(path, "checkpoints", "state")
+    with app.workers(1):
+        wait_until(app.engine.open_questions)
+        assert "cannot be stored" in app.engine.open_questions()[0].question
+        app.answer(handle, {"result": "small"})
+        assert (handle.result(60), calls) == ("small", [1])
 
 
 @pytest.mark.parametrize("kind", ["ordinary", "concurrent"])

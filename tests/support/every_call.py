@@ -19,7 +19,9 @@ from dura.store.operations import (
     attempts,
     children,
     definitions,
+    doubts,
     events,
+    failed_calls,
     history,
     messages,
     offers,
@@ -264,6 +266,15 @@ def _steps(engine: DurableEngine) -> None:
     def record(tx: Transaction) -> None:
         definitions.fill_in(tx, holder, definitions.Rules(undoes=False))
         attempts.postpone(tx, holder, "a", Attempts(failures=1), 5, "no")
+        attempts.note_last_call(
+            tx, task_id, task.run_id, failed_calls.Failure("a", 1, tx.now, tx.now, "{}"), None
+        )
+        doubts.begin(tx, holder, "o", ["o"], None)
+        doubts.find(tx.connection, task_id, ["o"])
+        doubts.is_answered(tx, "e")
+        doubts.rename_question(tx, task_id, "o", "p")
+        doubts.note_giver(tx, task_id, "o", "ada")
+        doubts.clear(tx, task_id, ["o"])
         attempts.abandon(tx, holder, "a")
         operators.note_late_return(tx, task_id, "a", Entry("a", Stored("1")))
         history.append(tx, task_id, holder, [Entry("a", Stored("2"))])

@@ -17,7 +17,7 @@ from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import SKIPPED, Stop
 from dura.app.running.attempt import Attempt
-from dura.app.running.retrying import Retry, pending_retry, step_failed
+from dura.app.running.retrying import Retry, pending_retry
 from dura.app.running.run import TaskRun
 from dura.app.steps import Step, StepCall, Undo
 from dura.app.task import Task, as_task
@@ -61,7 +61,8 @@ class Context(BaseContext):
         """Call a function once, and store what it returns.
 
         If the process dies after the call and before the result is stored, the function is called again. If it raises an exception, the
-        task tries again later; only the failure of the last attempt can be caught here.
+        task tries again later; only the failure of the last attempt can be caught here. A `Step` with `once=True` asks people
+        instead of calling the function again.
 
         Args:
             step: The step's name, unique within the task, or a `Step` with options.
@@ -95,7 +96,7 @@ class Context(BaseContext):
         return self._result(step, stored, cause, default)
 
     def _attempt(self, attempt: Attempt) -> Stored | Wait:
-        """Call a step's function. Returns the stored outcome, or the wait of a poll or for a rate."""
+        """Call a step's function. Returns the stored outcome, or what the step waits for."""
         run, step = self._run, attempt.step
         run.threads.enter(attempt)
         try:
@@ -105,12 +106,14 @@ class Context(BaseContext):
                 return found
             if run.stopped or run.is_draining():
                 raise run.pause()
+            if step.is_once and (found := attempt.begin_once()) is not None:
+                return found
             try:
                 outcome = attempt.call() if step.timeout is None else attempt.call_within(step.timeout)
             except BaseException as error:
                 if not run.is_failure(error):
                     raise
-                outcome, attempt.error = step_failed(run, step, error), error
+                outcome = attempt.failed(error)
                 if isinstance(outcome, Retry):
                     raise run.pause(*outcome) from error
             if outcome is None:

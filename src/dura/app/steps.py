@@ -60,6 +60,8 @@ class Step:
         give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
         rate: How often the functions of steps with the same key may be called. Each attempt counts, and a stored result does not.
         cost: For how many calls this one counts under the rate, for example its tokens.
+        once: Never call the function again unasked, for a service without idempotency keys. After a crash, a timeout or an exception,
+            the task asks people whether to give a result, call it again or fail. `GiveUp`, `give_up_on` and `RetryAfter` apply as usual.
     """
 
     name: str
@@ -73,6 +75,7 @@ class Step:
     give_up_on: GiveUpOn = ()
     rate: Rate | None = None
     cost: int = 1
+    once: bool = False
 
     def __post_init__(self) -> None:
         check_name(self.name, "a step's name")
@@ -83,6 +86,8 @@ class Step:
             check_name(self.was, "was")
         if not isinstance(self.discard_result, bool):
             raise InvalidValue(f"discard_result must be True or False, not {shown(self.discard_result)}")
+        if not isinstance(self.once, bool):
+            raise InvalidValue(f"once must be True or False, not {shown(self.once)}")
         if self.discard_result and self.returns is not NO_TYPE:
             raise InvalidValue(f"step {self.name!r} discards its result, so leave out returns=")
         if self.retry is not None or self.give_up_on != ():
@@ -129,6 +134,16 @@ class StepCall:
     def attempts(self) -> int:
         """How many attempts the step has."""
         return ATTEMPTS if self.options is None else self.options.attempts
+
+    @property
+    def is_once(self) -> bool:
+        """Whether its function must not be called again unasked."""
+        return self.options is not None and self.options.once
+
+    @property
+    def names(self) -> list[str]:
+        """All names that are known of the step, the first one in front."""
+        return list(dict.fromkeys((self.first_name, self.was or self.name, self.name)))
 
     def result_form(self) -> str | None:
         """The form (JSON) against which a result that is given by hand can be checked; None if its type is unknown or has no form."""

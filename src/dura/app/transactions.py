@@ -236,6 +236,11 @@ def as_step(run: TaskRun, step: StepCall) -> StepCall:
             f"step {step.name!r} holds the write lock until its function returns, so it cannot be async or have a timeout. "
             "Do what takes time in a step before it."
         )
+    if step.is_once:
+        raise InvalidValue(
+            f"step {step.name!r} is a transaction, whose changes happen exactly once, so leave out once=True. "
+            "Call another service in a step of its own."
+        )
     return replace(step, fn=partial(_in_transaction, run, step), is_transaction=True)
 
 

@@ -54,6 +54,8 @@ class Attempts(NamedTuple):
     abandoned: int = 0
     abandoned_at: str | None = None
     abandoned_by: str | None = None
+    begun_at: str | None = None
+    """When the call of a step with `once` began, as long as its effect is unknown."""
 
 
 class Owed(NamedTuple):

@@ -30,7 +30,7 @@ class Next(IntEnum):
     PAUSE = 1
     """It is called again when `RetryAfter` says, and that costs no attempt."""
     RETRY = 2
-    """It costs an attempt."""
+    """It costs an attempt. A step with `once` is in doubt."""
     DEFER = 3
     """The run is left to workers whose code fits the stored values."""
     GIVE_UP = 4
@@ -53,6 +53,7 @@ def classify(
     give_up_on: GiveUpOn = (),
     misused: bool = False,
     is_last: bool = False,
+    once: bool = False,
 ) -> Verdict:
     """Decide what follows an exception. A group counts like its members.
 
@@ -62,10 +63,13 @@ def classify(
         give_up_on: The option of that step or task.
         misused: Whether the function has used its context in a way that is not allowed, which another attempt would only repeat.
         is_last: Whether no attempt is left.
+        once: Whether it comes from the call of a step with `once`. Only the application gives such a step up.
     """
 
     def alone(each: BaseException) -> Next:
-        if misused or isinstance(each, _FINAL_IN_STEP if in_step else _FINAL_BETWEEN_STEPS):
+        if once and isinstance(each, NotStorable):
+            return Next.RETRY
+        if (misused and not once) or isinstance(each, _FINAL_IN_STEP if in_step else _FINAL_BETWEEN_STEPS):
             return Next.GIVE_UP
         if isinstance(each, Unfit) and not in_step:
             return Next.DEFER  # An answer, an event or the result of another task.
@@ -77,7 +81,7 @@ def classify(
     follows, decisive = max(((alone(each), each) for each in found), key=lambda pair: pair[0])
     # The option of a step may be written for the group itself.
     if follows is Next.RETRY and (
-        is_last or (in_step and decisive is not error and gives_up(give_up_on, error))
+        (is_last and not once) or (in_step and decisive is not error and gives_up(give_up_on, error))
     ):
         follows = Next.GIVE_UP
     pauses = [each for each in found if isinstance(each, RetryAfter)]

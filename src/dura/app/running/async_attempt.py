@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import Attempt
-from dura.app.running.retrying import Retry, cancelled_step_failed, step_failed
+from dura.app.running.retrying import Retry, cancelled_step_failed
 from dura.app.running.run import TaskRun, current_attempt
 from dura.app.steps import StepCall
 from dura.records.outcomes import Stored
@@ -49,6 +49,12 @@ class AsyncAttempt(Attempt):
             return found  # type: ignore[no-any-return]
         if self._interrupted:
             return None
+        if self.step.is_once:
+            if (found := await self._store(self.begin_once)) is not None:
+                return found  # type: ignore[no-any-return]
+            if self._interrupted:
+                await self._store(self.run.store.permit_call, self.step)
+                return None
         try:
             outcome = await self._call_function()
         except (Stop, GeneratorExit):
@@ -59,8 +65,7 @@ class AsyncAttempt(Attempt):
                 if isinstance(error, Exception):
                     await self._store(cancelled_step_failed, self.run, self.step, error)
                 return None
-            self.error = error
-            return await self._store(step_failed, self.run, self.step, error)  # type: ignore[no-any-return]
+            return await self._store(self.failed, error)  # type: ignore[no-any-return]
         return outcome or await self._store(self.next_poll)
 
     async def _call_function(self) -> Stored | None:

@@ -18,6 +18,7 @@ from dura.app.emitting import dump_result
 from dura.app.hooks import Around, StepInfo
 from dura.app.replay.spawns import Spawns
 from dura.app.replay.state import Stop
+from dura.app.running.doubting import resolve_doubt
 from dura.app.running.rate_limiting import admit_step
 from dura.app.running.retrying import Retry, forgive, step_failed
 from dura.app.running.run import TaskRun, current_attempt, real_time
@@ -60,6 +61,7 @@ class Attempt:
         "run",
         "step",
         "thread",
+        "was_called",
     )
 
     # See `ExecutingStep`. They are set when the function is called.
@@ -71,6 +73,8 @@ class Attempt:
     def __init__(self, run: TaskRun, step: StepCall) -> None:
         self.run, self.step = run, step
         self.has_returned = self.is_abandoned = self._keeps_result = False
+        self.was_called = False
+        """Whether the hooks have let the function be called."""
         self.is_stored = False
         """Whether the step's own transaction has stored its outcome."""
         self.as_is: tuple[Stored, Any] | None = None
@@ -105,15 +109,25 @@ class Attempt:
         """Whether the function can be called without `prepare`."""
         run, step = self.run, self.step
         may_wait = step.poll is not None or step.demand is not None or step.name in run.replay.history.waits
-        may_wait = may_wait or (step.is_exit and run.store.may_have_abandoned())
+        may_wait = (
+            may_wait or (step.is_exit and run.store.may_have_abandoned()) or run.store.may_be_in_doubt(step)
+        )
         return not may_wait and run.store.is_live() and not run.store.may_have_items(step.first_name)
 
     def prepare(self) -> Stored | Wait | None:
-        """Ask the store whether to call the function. If not, returns the step's outcome, or the wait of a poll or for a rate."""
+        """Ask the store whether to call the function. If not, returns the step's outcome, or what it waits for."""
         run, step = self.run, self.step
         if step.is_exit and run.store.may_have_abandoned():
             self._wait_for_abandoned()
         found = run.store.find_step(step.name)
+        if found is None and run.store.may_be_in_doubt(step):
+            decided = resolve_doubt(run, step)
+            if (
+                isinstance(decided, Stored) and run.loop is None
+            ):  # An async run stores outcomes in their turn.
+                return run.store.keep(step.name, decided, step.was)
+            if decided is not None:
+                return decided
         if found is None and step.poll is not None:
             self._polled_at, next_at = run.store.last_poll(step.name)
             if run.engine.database.now() < next_at:
@@ -122,6 +136,18 @@ class Attempt:
             return found
         run.store.withdraw(step.first_name)
         return None if step.demand is None else admit_step(run, step.name, step.demand)
+
+    def begin_once(self) -> Stored | Wait | None:
+        """Commit that the function of a step with `once` is called now. If it must not be, returns as `prepare`."""
+        while not self.run.store.begin_call(self.step):
+            if (found := self.prepare()) is not None:
+                return found
+        return None
+
+    def failed(self, error: BaseException) -> Stored | Retry:
+        """See `step_failed`. An abandoned thread that is still in a hook goes on to call the function."""
+        self.error = error
+        return step_failed(self.run, self.step, error, was_called=self.was_called or self.is_abandoned)
 
     def next_poll(self) -> Wait:
         """The wait of a poll whose function has returned no answer."""
@@ -143,6 +169,7 @@ class Attempt:
             if hooks := run.definition.app.hooks.stepping:
                 self.hooks = Around()
                 self.hooks.open(hooks, run.context, self.info())
+            self.was_called = True
             result = step.fn(*step.args, **step.kwargs)
             if step.codec is NO_RESULT:
                 # A generator has done nothing yet.
@@ -212,6 +239,8 @@ class Attempt:
             what = f"the result of step {step.name!r} of task {run.task_id}"
             return Stored(encode(dumped, what, dumped=True))
         except NotStorable as error:
+            if step.is_once:
+                raise NotStorable(f"The function has returned, but: {error}") from error.__cause__
             raise NotStorable(
                 f"{error} The function has returned, and is not called again unless the task is requeued."
             ) from error.__cause__

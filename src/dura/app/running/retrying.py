@@ -8,6 +8,7 @@ from dura.app.replay.failures import Next, Verdict, classify, involves, members
 from dura.app.replay.state import Stop
 from dura.app.running.reasons import failure, in_one_line, outcome_of_failure, trace
 from dura.app.running.run import TaskRun
+from dura.app.running.store import BETWEEN_STEPS
 from dura.app.steps import StepCall
 from dura.errors import GiveUp, RetryAfter
 from dura.log import logger_of
@@ -18,9 +19,6 @@ from dura.text.display import printable
 from dura.workers.executor import message_of
 
 logger = logger_of("dura.app")
-
-_BETWEEN_STEPS: Final = ""
-"""Stands for a step's name in `step_attempts`."""
 
 _LEAST_PAUSE: Final = 1.0
 
@@ -41,8 +39,13 @@ def pending_retry(run: TaskRun, step: StepCall) -> Retry | None:
     return Retry(attempts.due_at)
 
 
-def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | Retry:
-    """Count a step's exception. After its last attempt, returns the outcome that the caller has to store."""
+def step_failed(
+    run: TaskRun, step: StepCall, error: BaseException, *, was_called: bool = True
+) -> Stored | Retry:
+    """Count a step's exception. After its last attempt, returns the outcome that the caller has to store.
+
+    `was_called`: False if a hook has raised it before the function was called.
+    """
     if run.store.is_outage(error):
         raise _hand_back(run, error) from error
     run.note_failure(step.name, error)
@@ -50,13 +53,14 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
     named, made = (task.name, step.name, task.task_id), before.failures + 1
     call = run.store.failed_call(step.name, step.first_name, error)
     run.store.withdraw(step.first_name)
-    attempts, options = step.attempts, step.options
+    attempts, options, once = step.attempts, step.options, step.is_once and was_called
     verdict = classify(
         error,
         in_step=True,
         give_up_on=() if options is None else options.give_up_on,
         misused=run.misused,
         is_last=made >= attempts,
+        once=once,
     )
     if verdict.next is Next.PAUSE:
         seconds = _seconds(run, verdict)
@@ -67,18 +71,18 @@ def step_failed(run: TaskRun, step: StepCall, error: BaseException) -> Stored | 
         logger.warning("%s: step %r of task %s failed for good: %s", *named, said, exc_info=trace(error))
         run.store.last_calls[step.name] = call, step.result_form()
         return outcome_of_failure(error, made, undoes=run.replay.ending is not None)
+    line, counted = in_one_line(error), before._replace(failures=made)
+    if once:
+        # It is due at once, and then asks in place of calling the function.
+        return Retry(run.store.postpone(step, counted, 0, printable(line), call, in_doubt=True))
     delay = max(
         run.store.step_retry_delay(made, None if options is None else options.retry), _seconds(run, verdict)
     )
-    line = in_one_line(error)
     logger.warning(
         "%s: step %r of task %s failed, attempt %d of %d; the next one is in %.0f s: %s",
         *(*named, made, attempts, delay, line),
     )
-    counted = before._replace(failures=made)
-    due_at = run.store.postpone(
-        step.first_name, counted, delay, printable(line), attempts, call, step.result_form()
-    )
+    due_at = run.store.postpone(step, counted, delay, printable(line), call)
     return Retry(due_at, failure(task, error, failure_reasons.of_step(step.name)))
 
 
@@ -93,9 +97,7 @@ def forgive(run: TaskRun, step: StepCall) -> None:
     """Give a poll all its attempts again, after a call that did not fail."""
     before = run.replay.attempts(step.first_name)
     if before.failures:
-        run.store.postpone(
-            step.first_name, before._replace(failures=0), 0, None, step.attempts, None, step.result_form()
-        )
+        run.store.postpone(step, before._replace(failures=0), 0, None)
 
 
 def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
@@ -160,10 +162,6 @@ def _seconds(run: TaskRun, verdict: Verdict) -> float:
 
 def _pause(run: TaskRun, step: StepCall | None, verdict: Verdict, seconds: float) -> str:
     """Store the pause of a step, or of the code between the steps. Returns when it ends."""
-    name, allowed, form = _BETWEEN_STEPS, None, None
-    if step is not None:
-        name, allowed, form = step.first_name, step.attempts, step.result_form()
-    before, reason = run.replay.attempts(name), printable(in_one_line(verdict.pause or verdict.error))
-    return run.store.postpone(
-        name, before._replace(pauses=before.pauses + 1), seconds, reason, allowed, None, form
-    )
+    before = run.replay.attempts(BETWEEN_STEPS if step is None else step.first_name)
+    reason = printable(in_one_line(verdict.pause or verdict.error))
+    return run.store.postpone(step, before._replace(pauses=before.pauses + 1), seconds, reason)

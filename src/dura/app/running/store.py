@@ -17,7 +17,7 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from dura.app.replay.state import Replay, Stop
 from dura.app.running.outbox import MOST_WAITING, Outbox
-from dura.app.running.reasons import error_of_call, outcome_of_failure
+from dura.app.running.reasons import error_of_call, in_one_line, outcome_of_failure
 from dura.app.steps import StepCall, retry_delay
 from dura.clock import FOREVER, add_seconds
 from dura.current import CurrentClaim
@@ -25,7 +25,7 @@ from dura.engine import DurableEngine
 from dura.errors import EngineError, LeaseLost, NotStorable, StoreError
 from dura.log import logger_of
 from dura.records import FullTaskInfo
-from dura.records.outcomes import Attempts, Ending, Entry, History, Owed, Stored, of_write
+from dura.records.outcomes import CANCELLED, Attempts, Ending, Entry, History, Owed, Stored, of_write
 from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
@@ -37,6 +37,7 @@ from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import (
     attempts,
     children,
+    doubts,
     events,
     failed_calls,
     history,
@@ -61,6 +62,9 @@ R = TypeVar("R")
 
 logger = logger_of("dura.app")
 
+BETWEEN_STEPS: Final = ""
+"""Stands for a step's name in `step_attempts`."""
+
 _PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 
 _LOST: Final = (*NO_LONGER_HELD, StoreError)
@@ -71,6 +75,9 @@ class Owner(Protocol):
 
     def lose(self, error: BaseException) -> Stop:
         """End the run because of an error of the store."""
+
+    def pause(self) -> Stop:
+        """End the run, and let the next one begin as soon as possible."""
 
 
 class _Call(Protocol):
@@ -97,6 +104,8 @@ class RunStore:
 
     __slots__ = (
         "_checked_break",
+        "_doubted",
+        "_doubts_to_end",
         "_had_items",
         "_has_abandoned",
         "_known",
@@ -135,6 +144,10 @@ class RunStore:
         """Numbers the items that the function publishes between its steps."""
         self.last_calls: dict[str, tuple[failed_calls.Failure, str | None]] = {}
         """By step: a failed call that no other follows, and the form of its result. `keep_all` records them with the step's outcome."""
+        self._doubted: set[str] = set()
+        """The steps that this run may have put or found in doubt."""
+        self._doubts_to_end: dict[str, tuple[StepCall, str | None]] = {}
+        """The steps whose doubt ends with their outcome, and who has given that."""
         self._checked_break = engine.database.last_break()
         self._restarts = 0 if task.attempt == 1 else None
         self.replay = Replay(
@@ -196,7 +209,11 @@ class RunStore:
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
         """Store one outcome. Returns what is stored. A plain value shares its statement with those of other runs."""
-        if outcome.kind is was is None and (value := outcome.value) is not None:
+        if (
+            outcome.kind is was is None
+            and (value := outcome.value) is not None
+            and step not in self._doubts_to_end
+        ):
             try:
                 if self._outboxes:
                     self._flush()
@@ -209,11 +226,16 @@ class RunStore:
                 if kept.value is value:
                     self.replay.record(step, outcome)
                     return outcome
-        return self.keep_all([Entry(step, outcome, was)])[step]
+        if (stored := self.keep_all([Entry(step, outcome, was)]).get(step)) is None:
+            raise Stop
+        return stored
 
     @_ends_run
     def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:
-        """Store outcomes in this order, insisting. A step whose result the store will never take has failed."""
+        """Store outcomes in this order, insisting.
+
+        A step whose result the store will never take has failed. If it has `once`, it gets no outcome, and the next run asks about it.
+        """
         try:
             return self._insisting(entries[0].step, partial(self._append, entries))
         except LastingError as error:
@@ -224,6 +246,9 @@ class RunStore:
                 raise
             logger.warning("%s: task %s: %s", self.claim.task.name, self.task_id, error)
             refusal = NotStorable(str(error))
+            if entry.step in self._doubts_to_end:
+                self._doubt_result(self._doubts_to_end[entry.step][0], refusal)
+                return {}
             call = cast("_Call | None", self.claim.steps.get(entry.step))
             self.last_calls[entry.step] = (
                 self.failed_call(entry.step, entry.was or entry.step, refusal),
@@ -320,26 +345,32 @@ class RunStore:
     @_ends_run
     def postpone(
         self,
-        step: str,
+        step: StepCall | None,
         counted: Attempts,
         delay: float,
         reason: str | None,
-        allowed: int | None,
         call: failed_calls.Failure | None = None,
-        result_form: str | None = None,
+        *,
+        in_doubt: bool = False,
     ) -> str:
-        """Store a step's attempts and the call that has failed, insisting. Returns when the next attempt is due."""
-        database = self.engine.database
+        """Store the attempts of a step, or of the code between the steps, and the call that has failed, insisting.
+
+        `in_doubt`: whether that call must not be repeated unasked. Returns when the next attempt is due.
+        """
+        database, name, allowed, form, cleared = self.engine.database, BETWEEN_STEPS, None, None, []
+        if step is not None:
+            name, form = step.first_name, step.result_form()
+            allowed = None if step.is_once else step.attempts
+            cleared = step.names if step.is_once and not in_doubt else []
+
+        def operation(tx: Transaction) -> Attempts:
+            if cleared:
+                doubts.clear(tx, self._held(tx), cleared)
+            return attempts.postpone(tx, self.holder, name, counted, delay, reason, allowed, call, form)
+
         self.claim.notes.moved_at = database.stopwatch()
-        stored = self._insisting(
-            step,
-            lambda: database.write(
-                lambda tx: attempts.postpone(
-                    tx, self.holder, step, counted, delay, reason, allowed, call, result_form
-                )
-            ),
-        )
-        self.replay.record_attempts(step, stored)
+        stored = self._insisting(name, partial(database.write, operation))
+        self.replay.record_attempts(name, stored)
         return stored.due_at or database.now()
 
     def failed_attempts(self) -> int:
@@ -395,6 +426,70 @@ class RunStore:
                     found[step] = counted.abandoned_at
         return found
 
+    # --- steps that run at most once ----------------------------------------------------------------------------------
+
+    @_ends_run
+    def begin_call(self, step: StepCall) -> bool:
+        """Record that a step's function is called now. Returns False if it must not be, since the step has an outcome or is in doubt."""
+        form = step.result_form()
+        may_call = self.engine.database.write(
+            partial(doubts.begin, holder=self.holder, step=step.name, names=step.names, result_form=form)
+        )
+        self._doubted.add(step.name)
+        if may_call:
+            self.end_doubt_with_outcome(step, None)
+        return may_call
+
+    def may_be_in_doubt(self, step: StepCall) -> bool:
+        """Whether `find_doubt` may find one, without asking the store. The step need not have `once` any more."""
+        known = self.replay.history.attempts
+        return step.name in self._doubted or (
+            bool(known) and any(name in known and known[name].begun_at for name in step.names)
+        )
+
+    @_ends_run
+    def find_doubt(self, step: StepCall) -> doubts.Doubt | None:
+        """The doubt about a step without an outcome. A question under its former name gets the present one."""
+        database = self.engine.database
+        self._doubted.add(step.name)
+        doubt = database.read(partial(doubts.find, task_id=self.task_id, names=step.names))
+        if doubt is not None and (asked := doubt.asked) is not None and asked.step != step.name:
+            database.write(lambda tx: doubts.rename_question(tx, self._held(tx), asked.step, step.name))
+        return doubt
+
+    @_ends_run
+    def permit_call(self, step: StepCall) -> None:
+        """End a step's doubt, and use up the answer that permits its next call."""
+
+        def operation(tx: Transaction) -> None:
+            doubts.clear(tx, self._held(tx), step.names)
+            doubts.withdraw_question(tx, self.task_id, step.name)
+
+        self.engine.database.write(operation)
+
+    @_ends_run
+    def withdraw_question(self, step: StepCall) -> None:
+        """Remove the question about a step, with its answer."""
+        self.engine.database.write(lambda tx: doubts.withdraw_question(tx, self._held(tx), step.name))
+
+    def end_doubt_with_outcome(self, step: StepCall, given_by: str | None) -> None:
+        """Let the transaction that stores a step's result or failure end its doubt."""
+        self._doubts_to_end[step.name] = step, given_by
+
+    def keep_doubt(self, step: StepCall) -> None:
+        """Let a step's doubt outlast its outcome."""
+        self._doubts_to_end.pop(step.name, None)
+
+    def _doubt_result(self, step: StepCall, refusal: NotStorable) -> None:
+        """Leave a step in doubt whose result the store does not take, and end the run."""
+        call = self.failed_call(step.name, step.first_name, refusal)
+        self.postpone(
+            step, self.replay.attempts(step.first_name), 0, in_one_line(refusal), call, in_doubt=True
+        )
+        self.withdraw_question(step)  # The result may be an answer.
+        if (owner := self._owner()) is not None:
+            owner.pause()
+
     # --- waits --------------------------------------------------------------------------------------------------------
 
     @_ends_run
@@ -414,12 +509,20 @@ class RunStore:
         notes, queue = self.claim.notes, self.claim.task.queue
         if notes.deadline_at and not notes.ending:
             until = min(until, notes.deadline_at)
+        doubted = {
+            each.step: each.event
+            for each in waits
+            if each.step in self._doubted and each.question is not None
+        }
 
         def operation(tx: Transaction) -> events.Look:
             events.lock_awaited(tx, waits)
             if not notes.ending:
                 lookup.refuse_ending(tx.connection, self.task_id)
             leaves = lookup.is_restricted(tx.connection, queue) if parks is None else parks
+            # The answer about a step in doubt is no outcome. Its wait stays until the step has dealt with it.
+            if answered := [step for step, event in doubted.items() if doubts.is_answered(tx, event)]:
+                return events.Look(dict.fromkeys(answered, Stored("null")), tx.now)
             found = events.look(tx, waits, parks=leaves, until=until, first_only=first_only)
             if found.parked:
                 if notes_owed:
@@ -431,7 +534,7 @@ class RunStore:
         found = self.engine.database.write(operation)
         self.claim.ended |= found.parked
         # The end of a wait after which a step is called is not stored.
-        polls = {each.step for each in waits if events.precedes_call(each.event)}
+        polls = {each.step for each in waits if each.step in doubted or events.precedes_call(each.event)}
         self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
         return found
 
@@ -675,6 +778,11 @@ class RunStore:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
         notes, took = self.claim.notes, self.durations(entry.step for entry in entries)
         calls = [self.last_calls[entry.step] for entry in entries if entry.step in self.last_calls]
+        doubted = [
+            self._doubts_to_end[step]
+            for step, outcome, _ in entries
+            if step in self._doubts_to_end and outcome not in (None, CANCELLED)
+        ]
 
         def operation(tx: Transaction) -> dict[str, Stored] | LeaseLost:
             if notes.lease_seconds is not None:
@@ -682,6 +790,11 @@ class RunStore:
             stored = history.append(tx, self.task_id, self.holder, entries, took)
             for call, result_form in calls:
                 attempts.note_last_call(tx, self.task_id, self.holder.run_id, call, result_form)
+            # After a lost claim, the doubt may be about the call of another holder.
+            for step, given_by in () if isinstance(stored, LeaseLost) else doubted:
+                doubts.clear(tx, self.task_id, step.names)
+                if given_by is not None:
+                    doubts.note_giver(tx, self.task_id, step.name, given_by)
             return stored
 
         self._flush()
@@ -689,6 +802,7 @@ class RunStore:
             raise stored
         for entry in entries:
             self.last_calls.pop(entry.step, None)
+            self._doubts_to_end.pop(entry.step, None)
         self.note_stored(stored)
         return stored
 

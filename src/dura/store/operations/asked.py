@@ -27,6 +27,17 @@ def asked_again(question: str, why: str) -> str:
     return encode(asked | {"question": text, "first_asked": asked["question"]}, "the question")
 
 
+def about_call(asked: dict[str, Any], begun_at: str) -> str:
+    """The question of a step that is in doubt, about its call that began at this time."""
+    return encode(asked | {"doubted_call": begun_at}, "the question")
+
+
+def doubted_call(question: str | None) -> str | None:
+    """When the call began that a question is about; None for other questions and other waits."""
+    asked = decode(question)
+    return asked.get("doubted_call") if isinstance(asked, dict) else None
+
+
 def checksum(form: Any) -> str:
     """Stands for a form in the answer to it, so that a later run knows whether it has the code that asked."""
     return f"{crc32(json.dumps(form).encode()):08x}"

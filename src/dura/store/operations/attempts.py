@@ -1,6 +1,7 @@
 """The attempts of each step: how many have failed, when the next one is due, and whether an abandoned one still executes.
 
-A failure is stored when it happens, so it counts whatever else ends the run. A step that succeeds at once has no row.
+A failure is stored when it happens, so it counts whatever else ends the run. A step that succeeds at once has no row, unless it
+has `once` (`doubts.py`).
 """
 
 from __future__ import annotations
@@ -91,5 +92,13 @@ def make_due(tx: Transaction, task_id: str) -> None:
 
 
 def reset(tx: Transaction, task_id: str) -> None:
-    """Give each step of a task all its attempts again."""
+    """Give each step of a task all its attempts again. One that is in doubt stays so."""
+    tx.execute("DELETE FROM step_attempts WHERE task_id = ? AND begun_at IS NULL", (task_id,))
+    tx.execute(
+        "UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = 0 WHERE task_id = ?", (task_id,)
+    )
+
+
+def forget(tx: Transaction, task_id: str) -> None:
+    """Delete all that is known of the attempts of a task's steps."""
     tx.execute("DELETE FROM step_attempts WHERE task_id = ?", (task_id,))

@@ -19,6 +19,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.transaction import Insert, RetryIndividually, Transaction
 from dura.store.lifecycle.outcomes import peek, write
 from dura.store.lifecycle.transitions import check_claim, renew_lease
+from dura.store.operations.asked import doubted_call
 
 
 class Holder(NamedTuple):
@@ -54,7 +55,7 @@ def look(connection: Connection, task_id: str, step: str, holder: Holder | None)
         return Stored(value, kind=kind)
     if task_state == State.CANCELLED:
         raise TaskCancelledError(f"task {task_id} was cancelled: step {step!r} was not run")
-    _check_use(connection, task_id, step)
+    _check_use(connection, task_id, step, may_doubt=True)
     return None
 
 
@@ -173,11 +174,13 @@ def _check_task(tx: Transaction, task_id: str, step: str) -> None:
         raise TaskCancelledError(f"task {task_id} was cancelled: the result of step {step!r} was not stored")
 
 
-def _check_use(connection: Connection, task_id: str, step: str) -> None:
+def _check_use(connection: Connection, task_id: str, step: str, *, may_doubt: bool = False) -> None:
     row = connection.execute(
-        "SELECT event_name FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)
+        "SELECT event_name, question FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)
     ).fetchone()
-    if row is not None and wait_target(row[0]).kind not in (WaitKind.POLL, WaitKind.RATE):
+    if row is None or (may_doubt and doubted_call(row[1]) is not None):
+        return
+    if wait_target(row[0]).kind not in (WaitKind.POLL, WaitKind.RATE):
         raise StepConflict(
             f"step {step!r} of task {task_id} waits for event {row[0]!r}; it cannot also be computed. "
             "Give each step a name of its own."

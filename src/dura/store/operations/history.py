@@ -11,14 +11,15 @@ from typing import Any
 
 from dura.errors import LeaseLost, TaskNotFound
 from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
-from dura.states import OutcomeKind, State
+from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.outcomes import forget, write
 from dura.store.lifecycle.transitions import cancel, fail, require_held
-from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
+from dura.store.operations.cancelling import find_task
 from dura.store.operations.checkpoints import Holder, check_holder
 from dura.store.operations.streams import published_between_steps
 from dura.stored_json.codec import decode
@@ -87,7 +88,8 @@ def append(
         ]
     stored = {}
     for step, outcome, was in entries:
-        tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
+        if tx.changes("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)) and lost:
+            _wake(tx, task_id)
         if outcome is not None:
             stored[step] = outcome
             if step in known:
@@ -99,6 +101,13 @@ def append(
             write(tx, task_id, step, stored[step], holder.run_id, was, (microseconds or {}).get(step))
     tx.invalidates_claims |= bool(lost)
     return lost or stored
+
+
+def _wake(tx: Transaction, task_id: str) -> None:
+    """Wake a task that may sleep on the question about a call whose result has just come."""
+    task = find_task(tx, task_id)
+    if task.sleep_cause == SleepCause.EVENT:
+        make_pending(tx, task.run, State.SLEEPING, available_at=tx.now)
 
 
 def outcomes_of(connection: Connection, task_id: str, steps: Collection[str]) -> dict[str, Stored]:

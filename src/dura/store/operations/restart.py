@@ -35,7 +35,7 @@ def restart(
     if deadline is not None:
         deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
     tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
-    attempts.reset(tx, run.task_id)
+    attempts.forget(tx, run.task_id)
     failed_calls.forget(tx, run.task_id)
     mailbox.forget_steps(tx, run.task_id)
     tx.execute(f"DELETE FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (run.task_id,))  # noqa: S608 - a constant
