@@ -20,7 +20,7 @@ import logging
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
@@ -39,15 +39,19 @@ from dura.app.replay_check import ReplayCheck
 from dura.app.replay_check import ReplayDiverged as ReplayDiverged
 from dura.app.running.run import run_in_context, watching_failures
 from dura.app.task import Task, as_task
+from dura.checks import check_path
 from dura.current import CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout, InvalidValue, TaskFailed
+from dura.records.dry_run import DeployReport
+from dura.redaction import Redaction
 from dura.states import TERMINAL
 from dura.store.core.frameworks import driver_connection, is_a
 from dura.store.core.held_writes import HeldWrites, Markers
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.sqlite.markers import FileMarkers
+from dura.text.durations import Duration
 from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler, settle
@@ -293,6 +297,56 @@ class Sandbox:
             return execute()
         finally:
             watching_failures.reset(before)
+
+
+class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
+    """Under the code in hand, a stored task could repeat an effect or get stuck. `report` has the findings."""
+
+    def __init__(self, report: DeployReport) -> None:
+        from dura.presentation.dry_run import report_lines
+
+        super().__init__("\n".join(report_lines(report)))
+        self.report = report
+
+
+def check_deploy(
+    app: Dura,
+    *,
+    store: str | Path | None = None,
+    filter: str = "",  # noqa: A002
+    allow: Iterable[str] = (),
+    timeout: Duration = 10.0,
+) -> DeployReport:
+    """Replay a store's unfinished tasks against an application's code, as `dura replay` does. It calls no step and writes nothing.
+
+    Args:
+        app: The code.
+        store: The store's file or address. By default it is the application's own; in a `Sandbox`, the one that it has there.
+        filter: A filter line that chooses the tasks.
+        allow: The names of steps that may run although tasks have passed their place; `*` stands for any text.
+        timeout: How long a function may take between two calls.
+
+    Returns:
+        What would happen to the tasks.
+
+    Raises:
+        UnsafeDeploy: An effect could repeat, a task could get stuck, or that cannot be decided.
+        StoreError: The store does not exist, or cannot be read.
+    """
+    from dura.app.dry_run.survey import replay_tasks
+
+    clock = None
+    if store is None and _entered:
+        # Opening it through the application would make that the deployed version.
+        database = (_entered[-1]._engines.get(app.path) or app.engine).database  # noqa: SLF001
+        store, clock = database.address, database.options["clock"]
+    report = replay_tasks(
+        app, check_path(app.path if store is None else store, "store"), filter=filter, allow=allow, timeout=timeout,
+        redaction=Redaction.from_environment(), clock=clock,
+    )  # fmt: skip
+    if not report.is_safe:
+        raise UnsafeDeploy(report)
+    return report
 
 
 def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:

@@ -19,7 +19,7 @@ from dura.app.replay.exits import Exit, Exits
 from dura.app.replay.matching import plain
 from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
-from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Stop
+from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
 from dura.app.running.store import RunStore
@@ -124,10 +124,10 @@ class TaskRun:
     def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
         self.definition, self.engine, self.claim = definition, engine, claim
         self.policy: Policy | None = claim.policy
-        self.store = store = (RunStore if self.policy is None else self.policy.open_store)(
-            engine, claim, ref(self)
-        )
-        self.replay, self.task_id = store.replay, store.task_id
+        open_store = RunStore if self.policy is None else self.policy.open_store
+        self.store: RunStore = open_store(engine, claim, ref(self))
+        self.replay: Replay = self.store.replay
+        self.task_id: str = self.store.task_id
         self.spawns = Spawns(self.replay, "", None if definition.takes_context else real_time)
         """Those between the steps."""
         self.loop: Loop | None = None

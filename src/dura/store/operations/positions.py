@@ -17,7 +17,7 @@ _MOST_CHILDREN: Final = 1_000
 """Completed children of one task whose results are read."""
 
 _MOST_WITNESSES: Final = 2_000
-"""Unfinished tasks, and completed ones, in which `occur_together` looks."""
+"""Unfinished tasks, and completed ones, in which `follows` looks."""
 
 
 class OpenWait(NamedTuple):
@@ -26,6 +26,8 @@ class OpenWait(NamedTuple):
     event: str
     timeout_at: str | None
     question: str | None
+    payload: str | None
+    """JSON, if its event has come in time."""
 
 
 class ChildResult(NamedTuple):
@@ -126,14 +128,11 @@ def emitted_payload(connection: Connection, event: str) -> str | None:
     return None if row is None else row[0] or "null"
 
 
-def occur_together(connection: Connection, task_name: str, one: str, other: str) -> bool:
-    """Whether a single run of a task of this name has reached both calls, which shows that neither is the other under a new name.
+def follows(connection: Connection, task_name: str, one: str, other: str) -> bool:
+    """Whether a single run of a task of this name has reached one call and then the other, which is thus not the first under a new name.
 
     Only parked and completed tasks count, since they record the finished steps that their function has not reached.
     """
-    has_call = """(
-        EXISTS (SELECT 1 FROM checkpoints WHERE task_id = t.task_id AND checkpoint_name = :{0})
-        OR EXISTS (SELECT 1 FROM waits WHERE task_id = t.task_id AND step_name = :{0} AND unreached IS NULL))"""
     for tasks in (
         "terminal_at IS NULL AND task_name = :name ORDER BY enqueue_at",
         "terminal_at IS NOT NULL AND state = 'completed' ORDER BY terminal_at DESC",
@@ -142,8 +141,11 @@ def occur_together(connection: Connection, task_name: str, one: str, other: str)
             f"""
             SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks WHERE {tasks} LIMIT {_MOST_WITNESSES}) t
             JOIN runs r ON r.run_id = t.last_attempt_run
-            WHERE t.task_name = :name AND r.unreached IS NULL AND (r.state = 'completed' OR r.wake_event IS NOT NULL)
-            AND {has_call.format("one")} AND {has_call.format("other")} LIMIT 1
+            JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = :one
+            WHERE t.task_name = :name AND r.unreached IS NULL AND (r.state = 'completed' OR r.wake_event IS NOT NULL) AND (
+                EXISTS (SELECT 1 FROM checkpoints o WHERE o.task_id = t.task_id AND o.checkpoint_name = :other AND o.rowid > c.rowid)
+                OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name = :other AND w.unreached IS NULL))
+            LIMIT 1
             """,  # noqa: S608 - constants
             {"name": task_name, "one": one, "other": other},
         ).fetchone()
@@ -155,8 +157,10 @@ def occur_together(connection: Connection, task_name: str, one: str, other: str)
 def _waits(connection: Connection, task_id: str) -> dict[str, OpenWait]:
     rows = connection.execute(
         f"""
-        SELECT step_name, event_name, timeout_at, question FROM waits
-        WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL AND step_name != ? ORDER BY step_name
+        SELECT step_name, event_name, timeout_at, question,
+               (SELECT COALESCE(e.payload, 'null') FROM events e
+                WHERE e.event_name = waits.event_name AND e.emitted_at <= COALESCE(waits.timeout_at, e.emitted_at))
+        FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL AND step_name != ? ORDER BY step_name
         """,  # noqa: S608 - a constant
         (task_id, RATE_STEP),
     )

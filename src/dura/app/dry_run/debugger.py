@@ -1,0 +1,245 @@
+"""Replays one task under pdb, and stops in the application's own frame at the step that has failed or comes next."""
+
+from __future__ import annotations
+
+import json
+import pdb
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
+from inspect import iscoroutinefunction
+from traceback import walk_stack
+from types import FrameType, TracebackType
+from typing import Any, cast
+
+from dura.app.application import Dura
+from dura.app.dry_run.isolation import read_only_engine, reading_only
+from dura.app.dry_run.judging import Allowed
+from dura.app.dry_run.runner import DryPolicy, Runner
+from dura.app.dry_run.store import DryStore
+from dura.app.dry_run.survey import Survey
+from dura.app.dry_run.trace import Trace
+from dura.app.own_code import OwnCode
+from dura.app.replay.state import RUN
+from dura.app.running.reasons import in_one_line
+from dura.app.steps import StepCall, Undo
+from dura.records.dry_run import DeployReport, FindingKind
+from dura.records.outcomes import FAILURES, Ending, failure_in
+from dura.redaction import Redaction
+from dura.store.operations.positions import Position
+from dura.text.display import printable
+
+
+def debug_task(
+    app: Dura, store: str, task_id: str, *, redaction: Redaction | None = None
+) -> DeployReport | None:
+    """Replay a task in any state on the calling thread, under pdb. Returns what would happen to it; None if the user has quit.
+
+    Raises:
+        TaskNotFound: It does not exist.
+        StoreError: The store cannot be read.
+    """
+    with (
+        closing(read_only_engine(store)) as engine,
+        reading_only(app, engine),
+        closing(Runner(app, engine)) as runner,
+    ):
+        debugger = _Debugger(str if redaction is None else redaction.text)
+        while True:
+            survey = Survey(app, engine, Allowed(()))
+            position = survey.position_of(task_id)
+            if (task := app.tasks.get(position.name)) is not None and not task.definition.takes_context:
+                debugger.say(
+                    f"{position.name} takes no context, so all of its function is one step. It is not called."
+                )
+            session = _Session(debugger, _failed_step(position))
+            tracer = sys.gettrace()
+            try:
+                # A task that was undone is shown on its way to the failure.
+                seen = survey.observe(replace(position, ending=""), runner, session.begin)
+                session.finish()
+            finally:
+                sys.settrace(tracer)
+            if not debugger.restarts:
+                survey.add(task_id, position.name, seen)
+                return None if debugger.has_quit else survey.report(redaction)
+
+
+class _Debugger(pdb.Pdb):
+    """pdb, for the application's frames only."""
+
+    def __init__(self, hide: Callable[[str], str]) -> None:
+        super().__init__(nosigint=True)
+        self._hide = hide
+        self.own: OwnCode | None = None
+        self.calls_step = self.has_quit = self.restarts = False
+
+    def do_into(self, _: str) -> bool:
+        """into
+
+        Call the real function of the next step, with all of its effects, and stop in it. Its result is not stored.
+        """  # noqa: D403, D415 - `help` prints this
+        self.calls_step = True
+        self.set_continue()
+        return True
+
+    def do_run(self, _: str) -> bool:
+        """run | restart
+
+        Replay the task again from its start. Breakpoints are kept.
+        """  # noqa: D403, D415
+        self.restarts = True
+        self.set_quit()
+        return True
+
+    do_restart = do_run  # type: ignore[assignment]
+
+    def set_quit(self) -> None:
+        self.has_quit = True
+        super().set_quit()
+
+    def stop_here(self, frame: FrameType) -> bool:
+        return self.own is not None and self.own.has(frame) and super().stop_here(frame)
+
+    def say(self, text: str) -> None:
+        self.message(printable(self._hide(text)))
+
+    def begin(self, own: OwnCode) -> None:
+        """Prepare a replay that stops at breakpoints only."""
+        self.own, self.calls_step, self.has_quit, self.restarts = own, False, False, False
+        self.reset()
+        *_, (self.botframe, _) = walk_stack(sys._getframe())  # noqa: SLF001
+        self.set_continue()
+        sys.settrace(self.trace_dispatch)
+
+    def is_following(self) -> bool:
+        """Whether the user wants to see more of the function."""
+        return self.calls_step or bool(self.breaks) or self.stoplineno != -1
+
+    def stop_at(self, frames: list[FrameType], trace: TracebackType | None = None) -> None:
+        """Take commands in the first of these frames, or at the end of a traceback."""
+        sys.settrace(None)
+        for frame in frames:
+            frame.f_trace = self.trace_dispatch
+        self.interaction(frames[0] if frames else None, trace)
+        if not self.has_quit:
+            sys.settrace(self.trace_dispatch)
+
+    def enter(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """The function, with a stop at its beginning. It may be called on another thread."""
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            self.set_step()
+            sys.settrace(self.trace_dispatch)
+            return function(*args, **kwargs)
+
+        async def await_call(*args: Any, **kwargs: Any) -> Any:
+            return await call(*args, **kwargs)
+
+        return await_call if iscoroutinefunction(function) else call
+
+
+class _Session:
+    """One replay under the debugger. `failed`: the step whose failure has ended the task."""
+
+    def __init__(self, debugger: _Debugger, failed: str | None) -> None:
+        self._debugger, self._failed = debugger, failed
+        self._trace: Trace | None = None
+        self._has_stopped = False
+        self._frames: list[FrameType] = []
+        """Those of the function's latest call. They keep their variables after it has returned."""
+
+    def begin(self, trace: Trace) -> DryPolicy:
+        self._trace, trace.is_followed = trace, self._debugger.is_following
+        self._debugger.begin(trace.own)
+        return _DebugPolicy(trace, self._note_call)
+
+    def finish(self) -> None:
+        """Show the exception that has ended the function, or its end if it has not stopped before."""
+        debugger, trace = self._debugger, self._trace
+        sys.settrace(None)
+        if trace is None or debugger.has_quit:
+            return
+        end = trace.end
+        if end is not None and end.error is not None and end.kind is not FindingKind.UNFIT:
+            is_known = self._has_stopped and getattr(end.error, "step", None) == self._failed is not None
+            debugger.say(f"The function raises {in_one_line(end.error)}")
+            if not is_known and (own := _own_part(end.error.__traceback__, trace.own)) is not None:
+                debugger.stop_at([], own)
+        elif end is not None and end.kind is FindingKind.NEEDS_RESULT:
+            debugger.say(f"The function needs the result of {end.step!r}, which this task does not have.")
+        elif not self._has_stopped and self._frames:
+            debugger.say(
+                f"The function has {'returned' if end is None else f'stopped: {end.error or end.detail}'}."
+            )
+            debugger.stop_at(self._frames if end is not None else self._frames[-1:])
+
+    def _note_call(self, name: str, what: str, arguments: object) -> None:
+        debugger, trace = self._debugger, self._trace
+        assert trace is not None
+        assert trace.run is not None
+        self._frames, replay = trace.frames(), trace.run.replay
+        step = arguments if isinstance(arguments, StepCall) else None
+        stored = replay.stored_name(name, None if step is None else step.was)
+        is_next = (
+            what not in ("task", "patch") and not isinstance(arguments, Undo) and replay.call(stored) is RUN
+        )
+        if not self._has_stopped and self._frames and (is_next or stored == self._failed):
+            self._has_stopped = True
+            outcome = replay.history.outcomes.get(stored)
+            if outcome is not None and outcome.kind in FAILURES:
+                debugger.say(str(failure_in(stored, outcome)))
+            else:
+                debugger.say(f"The task has not finished {name!r}.")
+            if step is not None:
+                debugger.say("Its function is not called, unless you type `into`. That has its real effects.")
+            debugger.stop_at(self._frames)
+        if debugger.has_quit:
+            raise trace.stop()
+        if step is not None and debugger.calls_step:
+            self._call_for_real(step, stored, trace)
+
+    def _call_for_real(self, step: StepCall, stored: str, trace: Trace) -> None:
+        assert trace.run is not None
+        self._debugger.calls_step = False
+        if step.is_transaction:
+            self._debugger.say(
+                f"{step.name!r} is a transaction, which cannot run without writing to the store."
+            )
+            return
+        trace.run.replay.withdraw(stored)
+        cast("DryStore", trace.run.store).real_step = stored
+        step.fn, step.options, step.timeout, step.poll = self._debugger.enter(step.fn), None, None, None
+
+
+class _DebugPolicy(DryPolicy):
+    def __init__(self, trace: Trace, note_call: Callable[[str, str, object], None]) -> None:
+        super().__init__(trace)
+        self._note_call = note_call
+
+    def note_call(self, name: str, what: str, arguments: object) -> None:
+        super().note_call(name, what, arguments)
+        self._note_call(name, what, arguments)
+
+
+def _failed_step(position: Position) -> str | None:
+    reason = (
+        Ending.read(position.ending).reason
+        if position.ending
+        else json.loads(position.failure_reason or "{}")
+    )
+    step = reason.get("step") if isinstance(reason, dict) else None
+    return step if isinstance(step, str) else None
+
+
+def _own_part(trace: TracebackType | None, own: OwnCode) -> TracebackType | None:
+    """A traceback without the frames of dura and of libraries."""
+    if trace is None:
+        return None
+    rest = _own_part(trace.tb_next, own)
+    return (
+        TracebackType(rest, trace.tb_frame, trace.tb_lasti, trace.tb_lineno)
+        if own.has(trace.tb_frame)
+        else rest
+    )

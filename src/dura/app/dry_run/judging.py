@@ -1,0 +1,237 @@
+"""What the trace of a dry run means for a deploy.
+
+The store does not have the old code. So a rename shows as a recorded call that the function never reaches, together with a new call of the
+same kind in its place. If a recorded call follows the new one, the new one is certainly not the task's old next step. Otherwise other
+tasks may show that the two are different steps.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from difflib import SequenceMatcher
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from dura.app.dry_run.trace import Call, Incident, Line, Trace
+from dura.app.running.reasons import UndoFailed, in_one_line
+from dura.records.dry_run import FindingKind, Judgement
+from dura.records.outcomes import FAILURES
+from dura.reserved import WaitKind, wait_target
+from dura.states import OutcomeKind
+from dura.store.operations.positions import OpenWait
+
+_EFFECTS: Final = frozenset({"step", "task", "map"})
+
+_CALLS_OF_OUTCOME: Final[dict[str | None, frozenset[str]]] = {
+    None: _EFFECTS | {"sleep", "event"},
+    OutcomeKind.TIMEOUT: frozenset({"step", "event", "receive", "question"}),
+    OutcomeKind.ANSWER: frozenset({"question"}),
+    OutcomeKind.MESSAGE: frozenset({"receive"}),
+    **dict.fromkeys((*FAILURES, OutcomeKind.SPAWN, OutcomeKind.GROUP), _EFFECTS),
+}
+"""The kinds of calls that could take the place of one with such an outcome."""
+
+_CALLS_OF_WAIT: Final = {
+    WaitKind.SLEEP: frozenset({"sleep"}),
+    WaitKind.ANSWER: frozenset({"question"}),
+    WaitKind.EVENT: frozenset({"event"}),
+    WaitKind.MESSAGE: frozenset({"receive"}),
+}
+
+_MOST_COMPARED: Final = 20
+"""New calls among which the most similar name is looked for."""
+
+
+class Observation(NamedTuple):
+    """A finding about one task."""
+
+    kind: FindingKind
+    judgement: Judgement
+    step: str | None = None
+    recorded: str | None = None
+    line: Line | None = None
+    what: str = "step"
+    """The kind of the call."""
+    detail: str = ""
+
+
+class Allowed:
+    """The names that the caller has allowed. A `*` stands for any text."""
+
+    def __init__(self, patterns: Iterable[str]) -> None:
+        self._patterns = [
+            re.compile(".*".join(map(re.escape, each.split("*"))), re.DOTALL) for each in patterns
+        ]
+
+    def __contains__(self, name: str | None) -> bool:
+        return name is not None and any(pattern.fullmatch(name) for pattern in self._patterns)
+
+
+def judge(trace: Trace, allowed: Allowed, follows: Callable[[str, str], bool]) -> list[Observation]:
+    """What would happen to a task. `follows(a, b)` says whether another task shows that the call `b` comes after `a`."""
+    return list(_Judging(trace, allowed, follows).observations())
+
+
+class _Judging:
+    def __init__(self, trace: Trace, allowed: Allowed, follows: Callable[[str, str], bool]) -> None:
+        assert trace.run is not None
+        self._trace, self._allowed, self._follows = trace, allowed, follows
+        self._replay, self._position = trace.run.replay, trace.position
+        self._unreached = trace.unreached()
+        self._new = list(trace.new)
+        """The calls that no observation explains yet."""
+        self._places: dict[str, int] = {}
+        self._furthest: list[int] = []
+        """After each delivery, the place of the latest outcome that the function had got."""
+        if self._unreached:
+            self._places = {step: place for place, step in enumerate(self._position.history.outcomes)}
+            places = (self._places.get(step, -1) for step in self._replay.delivered)
+            self._furthest = list(accumulate(places, max, initial=-1))
+
+    def observations(self) -> Iterator[Observation]:
+        trace, end = self._trace, self._trace.end
+        yield from map(self._of_incident, trace.incidents)
+        if end is not None and end.kind in (FindingKind.UNFIT, FindingKind.UNFIT_MESSAGE):
+            yield self._of_incident(end)
+        elif self._position.ending:
+            yield from self._of_undoing(end)
+            return
+        elif end is not None and self._is_behind():
+            yield from self._of_cut(end)
+        else:
+            for recorded in sorted(
+                self._unreached, key=lambda step: (self._places.get(step, len(self._places)), step)
+            ):
+                yield from self._of_unreached(recorded)
+            for step in trace.lost_undos():
+                yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
+            if end is not None and (any(trace.unread.values()) or not trace.has_placeholders):
+                yield self._of_incident(end)._replace(judgement=Judgement.SAFE)
+        yield from self._of_inserted()
+
+    def _is_behind(self) -> bool:
+        """Whether the function has not come to where the task stands. Earlier steps that it has left out do not count."""
+        if self._trace.open:
+            ahead = list(self._trace.open) if self._trace.open.issubset(self._unreached) else []
+        else:
+            ahead = [step for step in self._unreached if self._places[step] > self._furthest[-1]]
+        # A call that follows them in other tasks is not new, and shows that the function has passed their place.
+        first = self._new[0].name if self._new else None
+        return not all(first is not None and self._follows(step, first) for step in ahead)
+
+    def _of_incident(self, incident: Incident) -> Observation:
+        kind, lines, step, error, detail = incident
+        if kind is FindingKind.OTHER_ARGUMENTS:
+            judgement = Judgement.SAFE  # Unchanged code does that too, if it passes the time.
+        elif kind in (FindingKind.RAISES, FindingKind.NEEDS_RESULT, FindingKind.WRITES, FindingKind.HANGS):
+            judgement = Judgement.UNDECIDED
+        else:
+            judgement = Judgement.UNSAFE
+        if kind is FindingKind.RAISES and self._trace.has_placeholders and self._trace.new:
+            # Most likely, it has met a placeholder.
+            kind, step = FindingKind.NEEDS_RESULT, self._trace.new[-1].name
+        if error is not None:
+            detail = str(error) if kind is FindingKind.UNFIT else in_one_line(error)
+        return Observation(kind, judgement, step, line=next(iter(lines), None), detail=detail)
+
+    def _of_cut(self, end: Incident) -> Iterator[Observation]:
+        """For a function that has ended early. A new call in the very place of an unreached one is most likely that one."""
+        for recorded in sorted(self._unreached, key=lambda step: self._places.get(step, len(self._places))):
+            if (call := self._successor(recorded)) is not None:
+                if not self._is_before_recorded(call):
+                    # Nothing shows whether the function would have come to the recorded call behind it.
+                    yield self._replaced(recorded, call)._replace(
+                        judgement=Judgement.UNDECIDED, detail="perhaps"
+                    )
+                    break
+                yield self._replaced(recorded, call)
+        yield self._of_incident(end)
+
+    def _of_unreached(self, recorded: str) -> Iterator[Observation]:
+        wait, call = self._wait(recorded), self._successor(recorded)
+        kind = None if wait is None else wait_target(wait.event).kind
+        if call is not None and (self._is_before_recorded(call) or not self._follows(recorded, call.name)):
+            yield self._replaced(recorded, call)
+        elif wait is not None and kind in (WaitKind.EVENT, WaitKind.MESSAGE) and wait.timeout_at is None:
+            if self._trace.open.issubset(self._unreached):  # Another wait would wake it.
+                yield Observation(FindingKind.STRANDED, Judgement.UNSAFE, recorded=recorded)
+        elif self._kinds(recorded):
+            yield Observation(FindingKind.REMOVED, Judgement.SAFE, recorded=recorded)
+
+    def _replaced(self, recorded: str, call: Call) -> Observation:
+        self._new.remove(call)
+        is_open = recorded not in self._places
+        kind = FindingKind.RENAMED
+        if call.what == "question":
+            kind = FindingKind.ASKED_AGAIN
+        elif call.what not in _EFFECTS:
+            kind = FindingKind.STRANDED if is_open and call.what != "sleep" else FindingKind.WAITS_AGAIN
+        is_certain = self._is_before_recorded(call) or (is_open and call.what not in _EFFECTS)
+        judgement = Judgement.UNSAFE if is_certain else Judgement.UNDECIDED
+        line = next(iter(call.lines), None)
+        return Observation(
+            kind, judgement, call.name, recorded, line, call.what, "begun" if is_open else "finished"
+        )
+
+    def _of_inserted(self) -> Iterator[Observation]:
+        inserted = list(filter(self._is_before_recorded, self._new))
+        rounds = Counter(lines for lines, _ in {(call.lines, call.wave) for call in inserted})
+        seen = set()
+        for call in inserted:
+            is_loop = rounds[call.lines] > 1
+            if not is_loop or (call.lines, call.name in self._allowed) not in seen:
+                seen.add((call.lines, call.name in self._allowed))
+                kind = FindingKind.PAST_ROUNDS if is_loop else FindingKind.INSERTED
+                line, count = next(iter(call.lines), None), str(rounds[call.lines])
+                yield Observation(kind, Judgement.UNSAFE, call.name, None, line, call.what, count)
+
+    def _of_undoing(self, end: Incident | None) -> Iterator[Observation]:
+        """For a task that is being undone. It skips new calls, so only its undo steps matter."""
+        replay, lost = self._replay, self._trace.lost_undos()
+        for step in lost:
+            yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
+        owed = () if replay.history.owed is None else replay.history.owed.steps
+        finished = [step for step in replay.unregistered() if step not in lost]
+        for recorded, call in zip(
+            finished, (each for each in self._new if each.name not in owed), strict=False
+        ):
+            yield Observation(
+                FindingKind.RENAMED, Judgement.UNSAFE, call.name, recorded, None, "undo", "finished"
+            )
+        if end is not None and not lost:
+            if isinstance(end.error, UndoFailed):
+                yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, detail=str(end.error))
+            else:
+                yield self._of_incident(end)
+
+    def _successor(self, recorded: str) -> Call | None:
+        """The new call that may be an unreached one under another name."""
+        kinds, place = self._kinds(recorded), self._places.get(recorded, len(self._places))
+        similar = [call for call in self._new if call.what in kinds]
+        in_place = [call for call in similar if not call.is_later and self._furthest[call.delivered] < place]
+        calls = [call for call in in_place if self._is_before_recorded(call)]
+        calls = calls or [call for call in in_place if call.wave == in_place[0].wave]
+        return max(
+            calls[:_MOST_COMPARED],
+            key=lambda call: (
+                call.name not in self._allowed,
+                SequenceMatcher(None, recorded, call.name).ratio(),
+            ),
+            default=None,
+        )
+
+    def _kinds(self, recorded: str) -> frozenset[str]:
+        """The kinds of calls that could take the place of a recorded one."""
+        if recorded in self._position.timed or recorded in self._position.retrying:
+            return _EFFECTS
+        if (wait := self._wait(recorded)) is not None:
+            return _CALLS_OF_WAIT.get(wait_target(wait.event).kind, frozenset())
+        return _CALLS_OF_OUTCOME.get(self._position.history.outcomes[recorded].kind, frozenset())
+
+    def _wait(self, recorded: str) -> OpenWait | None:
+        return self._position.waits.get(recorded)
+
+    def _is_before_recorded(self, call: Call) -> bool:
+        return len(self._unreached) < call.unreached

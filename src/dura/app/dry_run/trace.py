@@ -1,0 +1,222 @@
+"""Follows one function through a dry run, and notes where it parts from its task's history. `judging.py` says what that means.
+
+A call without an outcome gets a placeholder. The run goes past such a call only while there is more to find out, since the code behind it
+has never run for this task.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from time import monotonic
+from traceback import walk_stack, walk_tb
+from types import CodeType, FrameType
+from typing import Any, Final, NamedTuple
+
+from dura.app.definition import Definition
+from dura.app.own_code import OwnCode
+from dura.app.replay.state import Stop
+from dura.app.running.run import TaskRun
+from dura.app.steps import StepCall, Undo
+from dura.records.dry_run import FindingKind
+from dura.states import OutcomeKind
+from dura.store.operations.positions import Position
+
+_MOST_IN_A_ROW: Final = 100
+"""Rounds of placeholders after which a function that reaches nothing recorded counts as being in an endless loop."""
+
+Line = tuple[str, int]
+
+
+@dataclass(slots=True, kw_only=True)
+class Call:
+    """A call that the function has made, and that had no outcome then."""
+
+    name: str
+    what: str
+    """`step`, `map`, `task`, `undo`, `sleep`, `event`, `receive`, `question` or `result`."""
+    first_name: str
+    lines: tuple[Line, ...]
+    """Of the application's code, the innermost first."""
+    delivered: int
+    """How many outcomes the function had got before."""
+    wave: int
+    """`Trace.passed` at that time."""
+    is_later: bool
+    """Whether it comes after a call at which the task stands, so that it would not be made at once."""
+    unreached: int = 0
+    """How many recorded calls were unreached when it got its placeholder."""
+
+
+class Incident(NamedTuple):
+    """Something that has gone wrong at a line."""
+
+    kind: FindingKind
+    lines: tuple[Line, ...]
+    step: str | None = None
+    error: BaseException | None = None
+    detail: str = ""
+
+
+class Trace:
+    """What a function has done in a dry run."""
+
+    def __init__(self, definition: Definition, position: Position) -> None:
+        self.position, self.own = position, OwnCode(definition.fn)
+        self.run: TaskRun | None = None
+        self.outermost: CodeType | None = None
+        """The code that calls the handler."""
+        self.open = {*position.waits, *position.retrying}
+        """The calls at which the task stands."""
+        self.new: list[Call] = []
+        """The calls that would be made, and that the task has never made."""
+        self.incidents: list[Incident] = []
+        self.end: Incident | None = None
+        """What has ended the function before its time."""
+        self.passed = 0
+        """How many calls without outcomes the function was let past."""
+        self.has_placeholders = False
+        self.is_followed: Callable[[], bool] = bool
+        """Whether a person in the debugger wants to see more of the function."""
+        self.moved_at = monotonic()
+        """When the function last made a call."""
+        self.unread: dict[str, deque[str]] = {}
+        """The messages by topic."""
+        for topic, value in position.unread:
+            self.unread.setdefault(topic, deque()).append(value)
+        history = position.history
+        finished = (step for step, each in history.outcomes.items() if each.kind != OutcomeKind.TIMER)
+        self._unreached = [*dict.fromkeys(finished).keys() - history.unreached, *self.open]
+        self._calls: dict[str, Call] = {}
+        self._last_spawn: Call | None = None
+        self._is_later = self._has_passed_failure = False
+        self._in_a_row, self._last_wave = 0, -1
+
+    # --- what the function does ---------------------------------------------------------------------------------------
+
+    def note_call(self, name: str, what: str, arguments: object) -> None:
+        """Note a call."""
+        self.moved_at = monotonic()
+        if what == "task":  # Its step is named when it is decided.
+            self._last_spawn = self._describe(name, what, name)
+        elif name not in self.position.history.outcomes and not isinstance(arguments, Undo):
+            if isinstance(arguments, StepCall):
+                self._calls[name] = self._describe(name, what, arguments.first_name)
+            elif what == "step":
+                self._calls[name] = self._describe(name, "result" if arguments is None else "map", name)
+            else:
+                self._calls[name] = self._describe(name, what, name)
+
+    def pretend(self, name: str, *, is_spawn: bool = False, may_stop: bool = True) -> None:
+        """Note that a call gets a placeholder, or what has arrived for it.
+
+        Raises:
+            Stop: There is nothing more to find out.
+        """
+        run, call = self._run(), self._calls.pop(name, None)
+        if is_spawn and call is None and self._last_spawn is not None:
+            call = replace(self._last_spawn, name=name, first_name=name)
+        call = call or self._describe(name, "step", name)
+        before, call.unreached = len(self._unreached), len(self.unreached())
+        self._in_a_row = 0 if call.unreached < before else self._in_a_row + (call.wave != self._last_wave)
+        self._last_wave = call.wave
+        if self.is_open(name, call.first_name):
+            self._is_later = True
+            # What follows a step that has failed may come before the steps of a `finally` block, which have run.
+            self._has_passed_failure |= call.first_name in self.position.tried
+        elif call.what != "result" and not self._has_passed_failure:
+            self.new.append(call)
+        if self._in_a_row > _MOST_IN_A_ROW:
+            raise self.stop(Incident(FindingKind.NEEDS_RESULT, call.lines, name))
+        if may_stop and run.replay.ending is None and not self.is_curious():
+            raise run.stop()
+        self.passed += 1
+
+    def note(self, kind: FindingKind, step: str, detail: str = "") -> None:
+        """Note an incident at a call. The function goes on."""
+        call = self._calls.get(step) or (self._last_spawn if kind is FindingKind.OTHER_ARGUMENTS else None)
+        self.incidents.append(Incident(kind, call.lines if call else self.lines(), step, detail=detail))
+
+    def note_end(
+        self, kind: FindingKind, step: str | None = None, error: BaseException | None = None
+    ) -> None:
+        """Note what ends the function, unless something else has."""
+        raised = (
+            () if error is None else [each for each in walk_tb(error.__traceback__) if self.own.has(each[0])]
+        )
+        lines = tuple((frame.f_code.co_filename, line) for frame, line in reversed(raised))
+        self.end = self.end or Incident(kind, lines or self.lines(), step, error)
+
+    def stop(self, why: Incident | None = None) -> Stop:
+        """End the run. Returns the exception that ends the function."""
+        run, self.end = self._run(), self.end or why
+        if run.loop is not None:
+            run.loop.give_up()
+        return run.stop()
+
+    # --- how far it has come ------------------------------------------------------------------------------------------
+
+    def is_open(self, name: str, first_name: str | None = None) -> bool:
+        """Whether the task has begun a call that has no outcome."""
+        first_name = first_name or name
+        return name in self.open or first_name in self.open or first_name in self.position.tried
+
+    def unreached(self) -> list[str]:
+        """The recorded calls that the function has not come to."""
+        if self.run is not None and self._unreached:
+            has_reached, is_undone = self.run.replay.has_reached, self.run.replay.ending is not None
+            has_reached = self.run.replay.has_asked if is_undone else has_reached
+            self._unreached = [step for step in self._unreached if not has_reached(step)]
+        return self._unreached
+
+    def lost_undos(self) -> list[str]:
+        """The undo steps that the task owes, and that the function has not registered."""
+        unregistered = () if self.run is None else self.run.replay.unregistered()
+        return [step for step in unregistered if step not in self.position.history.outcomes]
+
+    def is_curious(self) -> bool:
+        """Whether the rest of the function could show something about this task."""
+        return bool(self.unreached() or self.lost_undos() or any(self.unread.values()) or self.is_followed())
+
+    # --- lines of code ------------------------------------------------------------------------------------------------
+
+    def frames(self, innermost: FrameType | None = None) -> list[FrameType]:
+        """The application's frames that have led here, the innermost first. If there are none, those in which an async function waits."""
+        frames = []
+        for frame, _ in walk_stack(innermost or sys._getframe()):  # noqa: SLF001
+            if frame.f_code is self.outermost:
+                break  # The rest is the caller of the dry run.
+            if self.own.has(frame):
+                frames.append(frame)
+        main = None if self.run is None else self.run.claim.async_task
+        if frames or main is None:
+            return frames
+        return list(filter(self.own.has, _awaiting(main.get_coro())))[::-1]
+
+    def lines(self, innermost: FrameType | None = None) -> tuple[Line, ...]:
+        """The lines of `frames`."""
+        return tuple((frame.f_code.co_filename, frame.f_lineno) for frame in self.frames(innermost))
+
+    def _describe(self, name: str, what: str, first_name: str) -> Call:
+        return Call(
+            name=name,
+            what=what,
+            first_name=first_name,
+            lines=self.lines(),
+            delivered=len(self._run().replay.delivered),
+            wave=self.passed,
+            is_later=self._is_later,
+        )
+
+    def _run(self) -> TaskRun:
+        assert self.run is not None, "only a run makes calls"
+        return self.run
+
+
+def _awaiting(coroutine: Any) -> Iterator[FrameType]:
+    """The frames of a suspended coroutine, the outermost first."""
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield frame
+        coroutine = coroutine.cr_await
