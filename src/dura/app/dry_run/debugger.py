@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from inspect import iscoroutinefunction
+from threading import get_ident
 from traceback import walk_stack
 from types import FrameType, TracebackType
 from typing import Any, cast
@@ -24,9 +25,11 @@ from dura.app.own_code import OwnCode
 from dura.app.replay.state import RUN
 from dura.app.running.reasons import in_one_line
 from dura.app.steps import StepCall, Undo
+from dura.errors import StepFailed
 from dura.records.dry_run import DeployReport, FindingKind
 from dura.records.outcomes import FAILURES, Ending, failure_in
 from dura.redaction import Redaction
+from dura.states import TERMINAL
 from dura.store.operations.positions import Position
 from dura.text.display import printable
 
@@ -34,7 +37,9 @@ from dura.text.display import printable
 def debug_task(
     app: Dura, store: str, task_id: str, *, redaction: Redaction | None = None
 ) -> DeployReport | None:
-    """Replay a task in any state on the calling thread, under pdb. Returns what would happen to it; None if the user has quit.
+    """Replay a task in any state on the calling thread, under pdb. Returns what would happen to it.
+
+    That is None if the user has quit or called a step, or if the function was shown although it does not go on.
 
     Raises:
         TaskNotFound: It does not exist.
@@ -63,7 +68,10 @@ def debug_task(
                 sys.settrace(tracer)
             if not debugger.restarts:
                 survey.add(task_id, position.name, seen)
-                return None if debugger.has_quit else survey.report(redaction)
+                is_over = session.has_begun and (position.state in TERMINAL or bool(position.ending))
+                return (
+                    None if debugger.has_quit or session.has_called or is_over else survey.report(redaction)
+                )
 
 
 class _Debugger(pdb.Pdb):
@@ -74,6 +82,8 @@ class _Debugger(pdb.Pdb):
         self._hide = hide
         self.own: OwnCode | None = None
         self.calls_step = self.has_quit = self.restarts = False
+        self._thread: int | None = None
+        """The only one to step through, while a step's function is called on it."""
 
     def do_into(self, _: str) -> bool:
         """into
@@ -100,7 +110,17 @@ class _Debugger(pdb.Pdb):
         super().set_quit()
 
     def stop_here(self, frame: FrameType) -> bool:
-        return self.own is not None and self.own.has(frame) and super().stop_here(frame)
+        is_own = self.own is not None and self.own.has(frame) and self._thread in (None, get_ident())
+        return is_own and super().stop_here(frame)
+
+    def get_stack(
+        self, f: FrameType | None, t: TracebackType | None
+    ) -> tuple[list[tuple[FrameType, int]], int]:
+        stack, index = super().get_stack(f, t)
+        shown = stack[index][0]
+        callers = next((n for n, (frame, _) in enumerate(stack) if frame.f_code is debug_task.__code__), 0)
+        own = [each for each in stack[callers:] if each[0] is shown or (self.own and self.own.has(each[0]))]
+        return own, next(n for n, (frame, _) in enumerate(own) if frame is shown)
 
     def say(self, text: str) -> None:
         self.message(printable(self._hide(text)))
@@ -130,9 +150,13 @@ class _Debugger(pdb.Pdb):
         """The function, with a stop at its beginning. It may be called on another thread."""
 
         def call(*args: Any, **kwargs: Any) -> Any:
+            self._thread = get_ident()
             self.set_step()
             sys.settrace(self.trace_dispatch)
-            return function(*args, **kwargs)
+            try:
+                return function(*args, **kwargs)
+            finally:
+                self._thread = None
 
         async def await_call(*args: Any, **kwargs: Any) -> Any:
             return await call(*args, **kwargs)
@@ -146,12 +170,13 @@ class _Session:
     def __init__(self, debugger: _Debugger, failed: str | None) -> None:
         self._debugger, self._failed = debugger, failed
         self._trace: Trace | None = None
-        self._has_stopped = False
+        self.has_begun = self.has_called = self._has_stopped = False
         self._frames: list[FrameType] = []
         """Those of the function's latest call. They keep their variables after it has returned."""
 
     def begin(self, trace: Trace) -> DryPolicy:
         self._trace, trace.is_followed = trace, self._debugger.is_following
+        self.has_begun = True
         self._debugger.begin(trace.own)
         return _DebugPolicy(trace, self._note_call)
 
@@ -159,21 +184,28 @@ class _Session:
         """Show the exception that has ended the function, or its end if it has not stopped before."""
         debugger, trace = self._debugger, self._trace
         sys.settrace(None)
-        if trace is None or debugger.has_quit:
+        if trace is None or trace.run is None or debugger.has_quit:
             return
         end = trace.end
-        if end is not None and end.error is not None and end.kind is not FindingKind.UNFIT:
-            is_known = self._has_stopped and getattr(end.error, "step", None) == self._failed is not None
-            debugger.say(f"The function raises {in_one_line(end.error)}")
-            if not is_known and (own := _own_part(end.error.__traceback__, trace.own)) is not None:
-                debugger.stop_at([], own)
-        elif end is not None and end.kind is FindingKind.NEEDS_RESULT:
+        if end is None:
+            has_returned = trace.run.is_left
+            if not self._has_stopped and self._frames:
+                debugger.say(
+                    "The function has returned." if has_returned else "The task has not made this call."
+                )
+                debugger.stop_at(self._frames[-1:] if has_returned else self._frames)
+        elif end.kind is FindingKind.NEEDS_RESULT:
             debugger.say(f"The function needs the result of {end.step!r}, which this task does not have.")
-        elif not self._has_stopped and self._frames:
+        else:
             debugger.say(
-                f"The function has {'returned' if end is None else f'stopped: {end.error or end.detail}'}."
+                f"The function ends with {end.detail if end.error is None else in_one_line(end.error)}"
             )
-            debugger.stop_at(self._frames if end is not None else self._frames[-1:])
+            if self._has_stopped and isinstance(end.error, StepFailed) and end.error.step == self._failed:
+                return  # The user has just been at that line.
+            if end.error is not None and (raised := _own_part(end.error.__traceback__, trace.own)):
+                debugger.stop_at([], raised)
+            elif self._frames:
+                debugger.stop_at(self._frames)
 
     def _note_call(self, name: str, what: str, arguments: object) -> None:
         debugger, trace = self._debugger, self._trace
@@ -208,6 +240,7 @@ class _Session:
                 f"{step.name!r} is a transaction, which cannot run without writing to the store."
             )
             return
+        self.has_called = True
         trace.run.replay.withdraw(stored)
         cast("DryStore", trace.run.store).real_step = stored
         step.fn, step.options, step.timeout, step.poll = self._debugger.enter(step.fn), None, None, None
