@@ -15,7 +15,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.ids import new_ids
-from support.stores import own_connection, rows
+from support.stores import dump, own_connection, rows
 from support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -107,3 +107,31 @@ def test_a_worker_reloads_changed_tasks(project: Project) -> None:
         with (project.folder / "shop" / "tasks.py").open("a") as tasks:
             tasks.write("@task\ndef new(): pass\n")
         wait_until(lambda: engine.get_task(new.task_id).state == "completed")
+
+
+def test_replay_knows_the_tasks_of_the_project_and_opens_no_store_for_writing(project: Project) -> None:
+    tasks = project.folder / "shop" / "tasks.py"
+    with closing(DurableEngine(project.store)) as engine:
+        engine.spawn_task(name="shop.tasks.echo", params={})
+        review = engine.spawn_task(name="shop.tasks.review", params={"text": "tea"}).task_id
+        project.manage("migrate", "--run-syncdb")
+        with project.worker("--queue=default"):
+            wait_until(lambda: engine.open_questions())
+        engine.spawn_task(name="shop.tasks.write", params={"text": "later"})
+    before = dump(project.store)
+    tasks.write_text(tasks.read_text() + 'opened = get_app("apart").engine\n')
+    assert "Safe: " in project.manage("dura", "replay")
+
+    tasks.write_text(tasks.read_text().replace('ctx.step("write"', 'ctx.step("save"'))
+    printed = project.manage("dura", "--settings", "settings", "replay", code=1)
+    assert f"python manage.py dura replay --settings=settings --task {review} --pdb" in printed
+
+    tasks.write_text(
+        tasks.read_text().replace(
+            '    ctx.step("save"',
+            '    from django.db.transaction import atomic\n\n    with atomic():\n        echo.enqueue(1)\n    ctx.step("write"',
+        )
+    )
+    assert "of `shop.tasks.review`" in project.manage("dura", "replay", code=1)
+    assert dump(project.store) == before
+    assert not (project.folder / "own.db").exists()

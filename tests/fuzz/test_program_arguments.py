@@ -109,8 +109,8 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
             leftover.unlink()
         ends[ended.code] += 1
 
-    # No random word is the name of an application, so all other lines of this command are wrong.
-    (example(["--help"])(fuzz) if name == "worker" else fuzz)()
+    # No random word is the name of an application, so all other lines of these commands are wrong.
+    (example(["--help"])(fuzz) if name in ("worker", "replay") else fuzz)()
     count("command lines of dura", ends.total())
     assert set(ends) > {2}, ends
 

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from contextlib import closing
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 import pytest
 
+from cli.shop import Done, run_command
 from dura import DurableEngine
 from dura.app.dry_run.isolation import read_only_engine, task_ids
 from dura.records.outcomes import History
 from dura.store.operations.history import read_history
+from released.cases import CASES
 from released.dumps import restore
+from released.program import application
 from released.test_unfinished_tasks import store_of
-from released.world import RELEASES
+from released.world import RELEASES, World
 from support.old_store import RELEASE_1_3_0
 from support.stores import Address, dump, files_beside, rows
 
@@ -67,3 +72,40 @@ def test_an_old_store_is_read_as_its_upgrade_would_be(
         assert ids == sorted(task_ids(reader)[1]) != []
         assert seen == (histories(upgraded, ids), upgraded.task_counts_by_state())
         assert seen == (histories(reader, ids), reader.task_counts_by_state())
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
+    path: Address,
+    server: LocalServer | None,
+    release: str,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    address, world = put(release, path, server), World.load(store_of(release, server))
+    before, cases = content(path), {name: case for name, case in CASES.items() if name in world.ids}
+    [(unfinished,)] = rows(path, "SELECT count(*) FROM tasks WHERE terminal_at IS NULL")
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setitem(sys.modules, "recorded", module := ModuleType("recorded"))
+    world.ledger.clear()
+
+    def replay(*words: str, old_code: bool) -> Done:
+        world.recording = old_code
+        with closing(read_only_engine(address)) as engine:
+            vars(module)["app"] = application(engine, world, cases)
+        return run_command(capsys, "replay", "recorded", "--json", *words)
+
+    assert replay("--filter=-name:handler", "--timeout=5m", old_code=True).code == 0
+    assert replay("--task", world.ids["sleeping"][-12:], old_code=True).json["is_safe"]
+    found = replay("--timeout=5m", old_code=False).json
+    assert found["replayed"] == unfinished
+    assert {
+        (each["task_name"], each["kind"]) for each in found["findings"] if each["judgement"] != "safe"
+    } == {
+        ("handler", "unknown_name"),  # These tasks of the engine are not the application's.
+        ("changed_code", "inserted"),
+        ("async_changed_code", "inserted"),
+    }
+    # Each step writes to the ledger. Only this case does so between its steps.
+    assert world.ledger.keys() == {"attempts_outside_steps", "async_attempts_outside_steps"}
+    assert content(path) == before

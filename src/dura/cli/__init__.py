@@ -6,6 +6,7 @@ what they share.
 
 from __future__ import annotations
 
+from dura.cli.importing import only_reading
 from dura.cli.program import main
 
-__all__ = ["main"]
+__all__ = ["main", "only_reading"]

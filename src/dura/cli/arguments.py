@@ -22,6 +22,16 @@ def add(
     parser.add_argument(name, metavar=metavar, type=convert, help=help_text, **options)
 
 
+def app(parser: argparse.ArgumentParser) -> None:
+    """Add the application."""
+    add(
+        parser,
+        "app",
+        "MODULE:APP",
+        "the module and its application; APP can be left out if there is only one",
+    )
+
+
 def limit(parser: argparse.ArgumentParser, what: str, default: int) -> None:
     """Add `--limit`."""
     help_text = f"how many {what} to show (default {default})"

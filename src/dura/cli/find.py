@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from dura.cli.exits import CommandFailed, Exit
 from dura.ids import pasted_id
-from dura.monitor import Monitor
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.records import TaskRow
 
 _CLAIM: Final = re.compile(r"(?s)(?P<run>.+)@(?P<token>\d{1,18})[^\w@]*")
+
+
+class Finder(Protocol):
+    """What is needed of a `Monitor`."""
+
+    @property
+    def path(self) -> str:
+        """The store's name in messages."""
+
+    def find_tasks(self, part: str, limit: int, /) -> tuple[TaskRow, ...]:
+        """The tasks with this in their ids."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +36,7 @@ class Found:
     """The claim that was named beside the run, if any."""
 
 
-def find_task(monitor: Monitor, part: str) -> Found:
+def find_task(monitor: Finder, part: str) -> Found:
     """The task with this in its id, or with this run; `@` and a claim's token may follow the id of a run.
 
     Raises:

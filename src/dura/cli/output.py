@@ -11,7 +11,8 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
+from io import FileIO, TextIOWrapper, UnsupportedOperation
 from typing import Any, Final, TextIO
 
 from dura.presentation.documents import escaped, written
@@ -87,6 +88,26 @@ def abandon_result() -> None:
         nowhere = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nowhere, sys.stdout.fileno())
         os.close(nowhere)
+
+
+@contextmanager
+def diverting_output(target: TextIO) -> Iterator[TextIO]:
+    """Send all that is printed to `target`, also by C libraries and child processes. Yields a stream to the real standard output."""
+    real = sys.stdout
+    with ExitStack() as stack:
+        with suppress(UnsupportedOperation):  # A caller of `main` has replaced a stream.
+            number, other = real.fileno(), target.fileno()
+            real.flush()
+            kept = os.dup(number)
+            stack.callback(os.close, kept)
+            stack.callback(os.dup2, kept, number)
+            stack.callback(real.flush)
+            os.dup2(other, number)
+            # Without a buffer, so that closing it cannot fail.
+            file = FileIO(kept, "w", closefd=False)
+            real = TextIOWrapper(file, real.encoding, real.errors, write_through=True)
+        stack.enter_context(redirect_stdout(target))
+        yield real
 
 
 def _print_safely(stream: TextIO | None, line: str, end: str = "\n") -> None:

@@ -26,7 +26,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if argv is None else argv)
     try:
         with unknown_on_error(words):
-            code = _run(words)
+            code = _run(words, ends_process=argv is None)
             sys.stdout.flush()  # While an error can still be reported.
     except BrokenPipeError:
         abandon_result()
@@ -56,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     return code
 
 
-def _run(argv: list[str]) -> int:
+def _run(argv: list[str], *, ends_process: bool) -> int:
     if not argv:
         complain("no command given; `dura --help` lists them")
         return Exit.USAGE
@@ -75,6 +75,7 @@ def _run(argv: list[str]) -> int:
     except SystemExit:
         # The parser has printed the help; it reports errors as CommandFailed.
         return Exit.DONE
+    args.ends_process = ends_process
     if command.has_path:
         # `address` opens the store, and `path` names it in messages.
         args.address, args.path = args.path, without_password(args.path)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,14 +24,9 @@ def report_lines(report: DeployReport) -> list[str]:
     return list(map(plain, report_cells(report)))
 
 
-def report_cells(report: DeployReport, debug_command: Callable[[str], str] | None = None) -> list[Cell]:
-    """The same lines with their styles. `debug_command` gives the command line that debugs the task with an id."""
-    lines = [line for finding in report.findings for line in (*_finding(finding), ())]
-    lines.append(_verdict(report))
-    if debug_command and not report.is_safe and report.findings:
-        lines.append((("To debug the first example:", FAINT),))
-        lines.append(((f"  {debug_command(report.findings[0].example)}", ""),))
-    return lines
+def report_cells(report: DeployReport) -> list[Cell]:
+    """The same lines with their styles."""
+    return [*(line for finding in report.findings for line in (*_finding(finding), ())), _verdict(report)]
 
 
 def _finding(finding: Finding) -> list[Cell]:

@@ -22,19 +22,21 @@ from dura.engine import DurableEngine
 from dura.engine.base import OpenedStore
 from dura.locks import RLock
 from dura.records import TaskRow
+from dura.records.redacted import redacted
+from dura.redaction import Redaction
 from dura.states import TERMINAL
 from dura.store.queries.task_ids import ids_to_replay
 from dura.store.queries.tasks import StepTotals, find_tasks
 from dura.store.read_only import ReadOnlyDatabase, WriteRefused, all_rows
 
 __all__ = [
+    "TaskFinder",
     "WaitRefused",
     "WriteRefused",
     "process_reading_only",
     "read_only_engine",
     "reading_only",
     "task_ids",
-    "tasks_with_id",
 ]
 
 _IDS_IN_MEMORY: Final = 1 << 16
@@ -118,10 +120,22 @@ def task_ids(store: str | DurableEngine, filter: str = "") -> tuple[int, Iterato
     return cast("int", next(ids)), cast("Iterator[str]", ids)
 
 
-def tasks_with_id(engine: DurableEngine, part: str, limit: int) -> tuple[TaskRow, ...]:
-    """`Monitor.find_tasks` on a `read_only_engine`, which also reads an older format on a server. Nothing is hidden."""
-    database = cast("ReadOnlyDatabase", engine.database)
-    return database.read_as_monitor(lambda tx: find_tasks(tx, part, limit, StepTotals()))
+class TaskFinder:
+    """Finds tasks as a `Monitor` does, but also in an older format on a server."""
+
+    def __init__(self, address: str, redaction: Redaction | None) -> None:
+        self._database = cast("ReadOnlyDatabase", read_only_engine(address).database)
+        self._redaction = redaction
+        self.path = self._database.path
+
+    def find_tasks(self, part: str, limit: int) -> tuple[TaskRow, ...]:
+        """See `Monitor.find_tasks`."""
+        found = self._database.read_as_monitor(lambda tx: find_tasks(tx, part, limit, StepTotals()))
+        return found if self._redaction is None else redacted(found, self._redaction)
+
+    def close(self) -> None:
+        """Close the store."""
+        self._database.close()
 
 
 def _write_lines(file: IO[str], rows: Iterator[tuple[str]]) -> int:

@@ -13,6 +13,7 @@ from dura.cli.commands import (
     metrics,
     questions,
     queues,
+    replay,
     schedules,
     send,
     spawn,
@@ -44,6 +45,7 @@ _SUBJECTS: Final = (
     maintain,
     copy,
     worker,
+    replay,
 )
 """In the order in which each group of `dura --help` lists their commands."""
 

@@ -6,29 +6,20 @@ import importlib.util
 import logging
 import os
 import sys
-import traceback
 from argparse import ArgumentParser, Namespace
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from dura.cli import arguments, values
 from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
-from dura.cli.output import complain, note
+from dura.cli.importing import find_app, locate_app
+from dura.cli.output import note
 from dura.text.display import plural
-
-if TYPE_CHECKING:
-    from dura.app.application import Dura
 
 
 def _worker_arguments(parser: ArgumentParser) -> None:
-    arguments.add(
-        parser,
-        "app",
-        "MODULE:APP",
-        "the module and its application; APP can be left out if there is only one",
-    )
+    arguments.app(parser)
     arguments.add(
         parser,
         "--workers",
@@ -63,13 +54,10 @@ def _worker_arguments(parser: ArgumentParser) -> None:
 )
 def worker(args: Namespace) -> Exit:
     """Run workers for the tasks of an application, until Ctrl-C or SIGTERM."""
-    module_name, _, variable = args.app.partition(":")
-    if module_name.endswith(".py"):
-        module_name = os.path.normpath(module_name).removesuffix(".py").replace(os.sep, ".")
-    sys.path.insert(0, os.getcwd())
+    module_name, variable = locate_app(args.app)
     if args.reload:
         return _reload(args, module_name)
-    app = _find_app(module_name, variable)
+    app = find_app(module_name, variable)
     # The other processes import this module first, as this one did, and find the application there.
     app.module = module_name
     app.task_modules = {module_name: None, **app.task_modules}
@@ -125,43 +113,3 @@ def _set_up_logging() -> None:
             datefmt="%H:%M:%S",
         )
         logging.getLogger("dura.workers").setLevel(logging.WARNING)
-
-
-def _find_app(module_name: str, variable: str) -> Dura:
-    """Import a module, and return its application of that name; without a name, its only one."""
-    from dura.app.application import Dura
-
-    try:
-        module = importlib.import_module(module_name)
-    except ModuleNotFoundError as error:
-        if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
-            raise _broken(module_name) from error
-        raise CommandFailed(
-            f"there is no module {error.name!r} here. Run this where {error.name}.py is, or install it.",
-            Exit.USAGE,
-        ) from None
-    except Exception as error:
-        raise _broken(module_name) from error
-    apps = {key: value for key, value in vars(module).items() if isinstance(value, Dura)}
-    if variable in apps:
-        return apps[variable]
-    if not variable and len(apps) == 1:
-        return next(iter(apps.values()))
-    found = (
-        f"It has {', '.join(f'{module_name}:{key}' for key in apps)}"
-        if apps
-        else "It has no `app = Dura(...)`"
-    )
-    what = (
-        f"module {module_name} has no Dura named {variable!r}"
-        if variable
-        else f"say which app of {module_name}"
-    )
-    raise CommandFailed(f"{what}. {found} at its top level.", Exit.USAGE)
-
-
-def _broken(module: str) -> CommandFailed:
-    """The error for a module that cannot be imported, after its traceback."""
-    for line in traceback.format_exc().splitlines():
-        complain(line) if line.startswith("Traceback") else note(line)
-    return CommandFailed(f"module {module} cannot be imported; its error is above", Exit.USAGE)

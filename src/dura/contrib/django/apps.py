@@ -4,7 +4,8 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
+from argparse import ArgumentError, ArgumentParser
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from django.apps import AppConfig
@@ -24,6 +25,15 @@ class DuraConfig(AppConfig):  # type: ignore[misc]
     name = "dura.contrib.django"
     label = verbose_name = "dura"
 
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._until_exit = ExitStack()
+        if _is_replay(sys.argv[1:]):
+            # Django imports the project before it calls the command, and a module may open the store when it is imported.
+            from dura.cli import only_reading
+
+            self._until_exit.enter_context(only_reading())
+
     def ready(self) -> None:
         """Import the module `tasks` of each app, so that every process has the same tasks, hooks and schedules."""
         pre_migrate.connect(_open_stores)
@@ -40,6 +50,18 @@ class DuraConfig(AppConfig):  # type: ignore[misc]
                 if issubclass(type(each), base.Task)
             ):
                 _offer_to_other_backends(task)
+
+
+def _is_replay(words: list[str]) -> bool:
+    """Whether these arguments of `manage.py` call `dura replay`."""
+    if words[:1] != ["dura"] or "replay" not in words:
+        return False
+    parser = ArgumentParser(add_help=False, exit_on_error=False)
+    parser.add_argument("--backend", "--settings", "--pythonpath", "--verbosity", "-v")
+    parser.add_argument("command", nargs="?")
+    with suppress(ArgumentError):  # Django reports it.
+        return bool(parser.parse_known_args(words[1:])[0].command == "replay")
+    return False
 
 
 def _check_backends(**_kwargs: Any) -> list[Any]:

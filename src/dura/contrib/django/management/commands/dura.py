@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import logging
+import shlex
 import sys
 from argparse import REMAINDER, ArgumentParser
 from pathlib import Path
@@ -15,13 +16,13 @@ from django.core.management.base import BaseCommand, CommandError
 from django.utils.module_loading import import_string
 
 from dura import Dura
-from dura.cli import main
+from dura.cli import main, only_reading
 from dura.contrib.django.backend import get_app
 from dura.contrib.django.framework import task_backends
 from dura.contrib.django.store import address_of
 
 app: Dura
-"""Where `dura worker` finds the application."""
+"""Where `dura worker` and `dura replay` find the application."""
 
 
 class Command(BaseCommand):  # type: ignore[misc]
@@ -36,12 +37,12 @@ class Command(BaseCommand):  # type: ignore[misc]
         parser.add_argument("command", help="worker, monitor, tasks, questions, answer, ...")
         parser.add_argument("words", nargs=REMAINDER, help="the command's arguments")
 
-    def handle(self, *_: str, backend: str, command: str, words: list[str], **__: Any) -> None:
+    def handle(self, *_: str, command: str, words: list[str], **options: Any) -> None:
         """Run the command, and exit with its code if it fails."""
         global app
         ours = ArgumentParser(add_help=False, allow_abbrev=False)
-        for option in ("--backend", "--settings", "--pythonpath"):
-            ours.add_argument(option, default=backend)
+        for option in ("backend", "settings", "pythonpath"):
+            ours.add_argument(f"--{option}", default=options.get(option))
         given, words = ours.parse_known_args(words)
         try:
             app, address = get_app(given.backend), address_of(task_backends[given.backend].options)
@@ -49,6 +50,10 @@ class Command(BaseCommand):  # type: ignore[misc]
             raise CommandError(error) from None
         if command == "monitor":
             code = import_string("dura_tui.cli.main")([address, *words])
+        elif command == "replay":
+            with only_reading():
+                self.check()  # So that it knows the same tasks as a worker.
+                code = main(["replay", f"{__name__}:app", f"--typed={_replay_command(vars(given))}", *words])
         elif command != "worker":
             code = main([command, address, *words])
         elif "--reload" in words:
@@ -60,6 +65,12 @@ class Command(BaseCommand):  # type: ignore[misc]
             code = main(["worker", f"{__name__}:app", *words])
         if code:
             sys.exit(code)
+
+
+def _replay_command(options: dict[str, str | None]) -> str:
+    """How the command line of a replay begins in this project."""
+    given = [f"--{name}={value}" for name, value in options.items() if value not in (None, "default")]
+    return shlex.join(["python", "manage.py", "dura", "replay", *given])
 
 
 def _reload() -> int:

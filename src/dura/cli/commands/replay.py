@@ -1,0 +1,210 @@
+"""The command that replays stored tasks against the code in hand."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+import traceback
+from argparse import SUPPRESS, ArgumentParser, Namespace
+from contextlib import ExitStack, closing, redirect_stdout, suppress
+from typing import TYPE_CHECKING, Final, TextIO
+
+from dura import filters
+from dura.address import without_password
+from dura.cli import arguments, values
+from dura.cli.command import Group, command
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import find_task
+from dura.cli.importing import find_app, locate_app, only_reading
+from dura.cli.output import diverting_output, note, progress
+from dura.command_line import address
+from dura.presentation.documents import document, written
+from dura.presentation.text import bar
+from dura.redaction import Redaction
+from dura.text import shell
+from dura.text.display import number, printable, short_id
+
+if TYPE_CHECKING:
+    from dura.app.application import Dura
+    from dura.records.dry_run import DeployReport
+
+_BAR_WIDTH: Final = 20
+
+_NOT_WITH: Final = {"task": ("filter", "timeout"), "pdb": ("allow", "json")}
+
+_until_exit: Final[list[ExitStack]] = []
+
+
+def _replay_arguments(parser: ArgumentParser) -> None:
+    arguments.app(parser)
+    help_text = "a file or a postgresql:// address (default: the application's store)"
+    arguments.add(parser, "--store", "STORE", help_text, address)
+    arguments.add(parser, "--filter", "LINE", "only the tasks that match, as in `dura tasks`", _filter_line)
+    help_text = "a new step that may run for tasks which are past it; * is a wildcard; can be repeated"
+    arguments.add(parser, "--allow", "STEP", help_text, action="append")
+    help_text = "how long a function may take between two calls (default 10s)"
+    arguments.add(parser, "--timeout", "DURATION", help_text, values.extension)
+    help_text = "only this task, in any state: at least 4 characters of its id"
+    arguments.add(parser, "--task", "ID", help_text)
+    help_text = "with --task: stop in pdb at the step that has failed or comes next"
+    parser.add_argument("--pdb", action="store_true", help=help_text)
+    arguments.reveal(parser)
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    # How the command line began, if that was not `dura replay MODULE:APP`.
+    arguments.add(parser, "--typed", "TEXT", SUPPRESS)
+
+
+def _filter_line(value: str) -> str:
+    values.conditions(value)
+    return value
+
+
+@command(
+    name="replay",
+    group=Group.RUN,
+    summary="check that unfinished tasks can go on under new code; debug one",
+    about=(
+        "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a deploy. "
+        "It calls no step and writes nothing, but the code between the steps does run. It exits with 0 if the deploy "
+        "is safe, and with 1 if an effect could repeat, a task could get stuck, or it cannot decide."
+    ),
+    takes="MODULE:APP",
+    has_path=False,
+    arguments=_replay_arguments,
+    examples=(
+        "dura replay shop:app",
+        "dura replay shop:app --store copy.db --filter name:order --allow notify",
+        "dura replay shop:app --task 7f3a9c12 --pdb",
+    ),
+)
+def replay(args: Namespace) -> Exit:
+    """Replay tasks, and print what would happen to them."""
+    _check_options(args)
+    redaction = None if args.reveal else Redaction.from_environment()
+    with ExitStack() as stack:
+        out = _result_stream(args, stack)
+        stack.enter_context(only_reading())
+        if args.ends_process:
+            # Threads that the functions have left, and their `atexit` handlers, must not write or print either.
+            _until_exit.append(stack.pop_all())
+            stack.callback(_abandon_threads, set(threading.enumerate()))
+        app = _import_app(args.app)
+        # Django's application finds its store when it is first asked for it.
+        own_store = app.engine.database.address
+        store = args.store or own_store
+        report = (
+            _replay_all(args, app, store, redaction)
+            if args.task is None
+            else _replay_one(args, app, store, redaction)
+        )
+        if report is None:
+            return Exit.DONE
+        with suppress(BrokenPipeError):  # The exit code is the result, also after `| head`.
+            _print(args, report, without_password(store), out)
+    return Exit.DONE if report.is_safe else Exit.NOT_DONE
+
+
+def _check_options(args: Namespace) -> None:
+    if args.pdb and args.task is None:
+        raise CommandFailed("--pdb debugs one task. Name it with --task ID.", Exit.USAGE)
+    for option, others in _NOT_WITH.items():
+        for other in others:
+            if getattr(args, option) and getattr(args, other):
+                raise CommandFailed(f"--{other} cannot be used with --{option}", Exit.USAGE)
+
+
+def _result_stream(args: Namespace, stack: ExitStack) -> TextIO:
+    """Keep what the application prints out of the result. Only the output of a single task is worth showing."""
+    if args.task is None:
+        nowhere = stack.enter_context(open(os.devnull, "w", errors="replace"))  # noqa: SIM115
+        return stack.enter_context(diverting_output(nowhere))
+    return stack.enter_context(diverting_output(sys.stderr)) if args.json else sys.stdout
+
+
+def _abandon_threads(earlier: set[threading.Thread]) -> None:
+    from dura.workers.exiting import abandon_threads
+
+    abandon_threads(earlier, time.monotonic(), unfinished=True)
+
+
+def _import_app(argument: str) -> Dura:
+    from dura.app.dry_run.isolation import WriteRefused
+
+    module_name, variable = locate_app(argument)
+    try:
+        return find_app(module_name, variable)
+    except WriteRefused as error:
+        frames = traceback.extract_tb(error.__traceback__)
+        place = next(each for each in reversed(frames) if each.name == "<module>")
+        raise CommandFailed(
+            f"{place.filename}:{place.lineno} changes a store while it is imported, and a replay writes nothing.\n"
+            'Move that call into a function, or under `if __name__ == "__main__":`.',
+            Exit.USAGE,
+        ) from None
+
+
+def _replay_all(args: Namespace, app: Dura, store: str, redaction: Redaction | None) -> DeployReport:
+    from dura.app.dry_run.survey import replay_tasks
+
+    counts = [0, 0]
+
+    def count(done: int, total: int) -> None:
+        counts[:] = done, total
+
+    def how_far() -> str:
+        done, total = counts
+        return f"{bar(done, total, _BAR_WIDTH)} {number(done)} of {number(total)}" if total else "0 so far"
+
+    options = {} if args.timeout is None else {"timeout": args.timeout}
+    with progress("replaying tasks", how_far):
+        report = replay_tasks(
+            app, store, filter=args.filter or "", allow=args.allow or (), redaction=redaction, progress=count, **options
+        )  # fmt: skip
+    if args.filter and not report.replayed:
+        for line in ("no task matches the filter", *filters.why_nothing(filters.parse(args.filter))):
+            note(f"note: {line}")
+    return report
+
+
+def _replay_one(args: Namespace, app: Dura, store: str, redaction: Redaction | None) -> DeployReport | None:
+    from dura.app.dry_run.debugger import debug_task
+    from dura.app.dry_run.isolation import TaskFinder
+    from dura.app.dry_run.survey import replay_tasks
+
+    with closing(TaskFinder(store, redaction)) as finder:
+        task_id = find_task(finder, args.task).task.task_id
+    if args.pdb:
+        return debug_task(app, store, task_id, redaction=redaction)
+    return replay_tasks(app, store, task=task_id, allow=args.allow or (), redaction=redaction)
+
+
+def _print(args: Namespace, report: DeployReport, path: str, out: TextIO) -> None:
+    if args.json:
+        print(
+            written(document(report, path=path, is_safe=report.is_safe), out.encoding), file=out, flush=True
+        )
+        return
+    from dura.presentation.dry_run import report_cells
+    from dura.presentation.printing import Page
+
+    with redirect_stdout(out):
+        page = Page()
+    for line in report_cells(report):
+        page.line(*line)
+    if not report.is_safe and not args.pdb:
+        example = report.findings[0].example
+        # Not through the page, which would break a long line where the shell cannot join it.
+        print(
+            f"To debug the first example:\n  {_debug_command(args, example if page.piped else short_id(example))}",
+            file=out,
+        )
+    out.flush()
+
+
+def _debug_command(args: Namespace, task_id: str) -> str:
+    words = [printable(args.typed) if args.typed else shell.command("dura", "replay", args.app)]
+    if args.store:
+        words += ["--store", shell.quoted_path(without_password(args.store))]
+    return " ".join([*words, shell.command("--task", task_id, "--pdb")])

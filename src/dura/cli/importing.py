@@ -1,0 +1,78 @@
+"""Imports the application that a command line names as `MODULE:APP`."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.output import complain, note
+
+if TYPE_CHECKING:
+    from dura.app.application import Dura
+
+
+def locate_app(argument: str) -> tuple[str, str]:
+    """Return the names of the module and of its variable, and let the module be found in the working folder."""
+    module_name, _, variable = argument.partition(":")
+    if module_name.endswith(".py"):
+        module_name = os.path.normpath(module_name).removesuffix(".py").replace(os.sep, ".")
+    sys.path.insert(0, os.getcwd())
+    return module_name, variable
+
+
+def find_app(module_name: str, variable: str) -> Dura:
+    """Import a module, and return its application of that name; without a name, its only one."""
+    from dura.app.application import Dura
+
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
+            raise _broken(module_name) from error
+        raise CommandFailed(
+            f"there is no module {error.name!r} here. Run this where {error.name}.py is, or install it.",
+            Exit.USAGE,
+        ) from None
+    except Exception as error:
+        raise _broken(module_name) from error
+    apps = {key: value for key, value in vars(module).items() if isinstance(value, Dura)}
+    if variable in apps:
+        return apps[variable]
+    if not variable and len(apps) == 1:
+        return next(iter(apps.values()))
+    found = (
+        f"It has {', '.join(f'{module_name}:{key}' for key in apps)}"
+        if apps
+        else "It has no `app = Dura(...)`"
+    )
+    what = (
+        f"module {module_name} has no Dura named {variable!r}"
+        if variable
+        else f"say which app of {module_name}"
+    )
+    raise CommandFailed(f"{what}. {found} at its top level.", Exit.USAGE)
+
+
+@contextmanager
+def only_reading() -> Iterator[None]:
+    """Inside the block, no thread creates, upgrades or changes a store through an application or a new engine.
+
+    It is for frameworks that import a project before they call `main(["replay", ...])`.
+    """
+    from dura.app.dry_run.isolation import process_reading_only
+
+    with process_reading_only():
+        yield
+
+
+def _broken(module: str) -> CommandFailed:
+    """The error for a module that cannot be imported, after its traceback."""
+    for line in traceback.format_exc().splitlines():
+        complain(line) if line.startswith("Traceback") else note(line)
+    return CommandFailed(f"module {module} cannot be imported; its error is above", Exit.USAGE)
