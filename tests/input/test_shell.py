@@ -98,6 +98,10 @@ def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, An
         "requeue": ({"target": task, "from_step": option}, {"ids": ["run"], "from_step": option}),
         "cancel": ({"target": task, "undo": False}, {"ids": ["run@3"], "no_undo": True}),
         "acknowledge": ({"target": task}, {"ids": ["run"]}),
+        "set-result": (
+            {"target": Target(task_id="task", run_id="run", step=f"{a}x"), "value": value},
+            {"id": "run", "step": f"{a}x", "value": json.dumps(value)},
+        ),
         "stack": ({"target": task}, {"id": "run"}),
         "spawn": (
             {"task_name": a, "params": value, "options": SpawnOptions(key=option, priority=-1, delay=90.5)},

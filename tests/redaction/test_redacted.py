@@ -137,6 +137,7 @@ NAMES = {
     "paused_by", "moved", "holders", "in_use", "taken_over_by", "kind", "parent_id", "app", "cron", "tz", "missed", "host", "version",
     "needs", "unknown", "description", "error_type", "subject", "pool_id", "worker_ids", "queues", "task_names", "async_names",
     "schedules", "function", "notice_of", "task_ids", "removed_schedules", "topic", "stream", "sent_by",
+    "given_by", "replaced_by",
     "child_id", "latest_step",
 }  # fmt: skip
 """Fields that hold ids, names, or words of the engine's own."""

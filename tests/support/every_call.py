@@ -144,6 +144,7 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
         for call in (engine.acknowledge_task, engine.request_stack):
             with suppress(EngineError):
                 call(ref.task_id, actor="ana")
+    _given_result(engine)
     engine.get_task(refs[0].task_id)
     engine.get_checkpoint(task_id=refs[0].task_id, step_name="c")
     engine.ready_run_count()
@@ -166,6 +167,18 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     batches: list[int] = []
     engine.cleanup(progress=batches.append, stopped=lambda: len(batches) > 1)
     engine.cleanup(timedelta(days=3650))
+
+
+def _given_result(engine: DurableEngine) -> None:
+    """The statements of a result that is given, corrected, and refused."""
+    task_id = engine.spawn_task(name="given", params=None, queue="given", steps=["a"], max_attempts=2).task_id
+    task = engine.claim_task(worker_id="w", queue="given")
+    assert task is not None
+    engine.fail_run(run_id=task.run_id, reason={})
+    for step in "aab":
+        with suppress(EngineError):
+            engine.set_step_result(task_id, step, 1, actor="ana")
+    engine.cancel_task(task_id)
 
 
 def _passing(engine: DurableEngine) -> None:

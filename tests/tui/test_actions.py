@@ -21,6 +21,7 @@ from tui.harness import (
     Screen,
     Shop,
     ask,
+    fail_in_step,
     fill,
     go_to,
     gone,
@@ -361,6 +362,10 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
         question = ask(engine, claim(engine), "Refund it?", {"type": "boolean"})
     if name == "resume":
         engine.pause_queue("default")
+    declined = ""
+    if name == "set-result":
+        engine.cancel_task(shop.pending)
+        declined = fail_in_step(engine, path, finished="load", failed="push")
     tasks = {
         "extend": shop.running, "requeue": shop.failed, "cancel": shop.running, "wake": shop.backed_off, "release": shop.running,
         "acknowledge": shop.failed, "stack": shop.running, "rerun": shop.failed, "send": shop.running,
@@ -372,6 +377,10 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
             await go_to(pilot, "6", "namespace\0feeds")
             await pilot.press("enter")
             await until(pilot, lambda: table(pilot).key == "cursor")
+        elif name == "set-result":
+            await go_to(pilot, "4", declined)
+            await pilot.press("enter")
+            await says(pilot, "WHAT")
         elif name == "emit":
             await go_to(pilot, "5", f"awaited\0{EVENT}")
         elif name == "answer":
@@ -385,6 +394,7 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
         known = {"answer": "Refund it?", "emit": "Wakes 1 run", "requeue": "kept: load", "set": "as JSON"}
         known |= {"spawn": "Type the name", "rerun": "Parameters", "send": "This one is kept"}
+        known |= {"set-result": "Result, as JSON"}
         await says(pilot, known.get(name, "dura "))
         if name == "emit":
             await pilot.press("ctrl+t")
@@ -392,6 +402,8 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
             await pilot.press("a", "enter")
         elif name == "send":
             await pilot.press("enter", "a")
+        elif name == "set-result":
+            await pilot.press("1")
         elif name == "answer":
             await pilot.press("enter", "enter", "down")
         if ACTIONS[name].confirms:

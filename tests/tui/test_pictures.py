@@ -116,7 +116,8 @@ HISTORY: Final = (
 )
 RETRIES: Final = (
     Scene("detail-retries", "4", "book_journey", "enter", wide=True),
-    Scene("timeline-retries", "t t", wide=True),
+    Scene("set-result", "H 7"),
+    Scene("timeline-retries", "escape t t", wide=True),
 )
 _TOURS: Final = {
     "retries": RETRIES,

@@ -99,6 +99,7 @@ KEYS_PRESSED = (
         "u",
     ],
     *(action.hotkey for action in ACTIONS.values()),
+    "d",
     *["enter", "escape", "backspace", "right_square_bracket", "left_square_bracket"],
 )
 

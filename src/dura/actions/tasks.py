@@ -6,9 +6,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
-from dura.actions.request import By, Outcome, Request, Status
+from dura.actions.request import By, Outcome, Request, Status, person
 from dura.errors import ActionRefused, TaskNotFound
 from dura.presentation.attempts import run_number
 from dura.presentation.steps import after_requeue
@@ -113,6 +113,24 @@ class Requeue(TaskRequest):
         if self.from_step is not None:
             kept = f"step {self.from_step!r} and those after it run again"
         return Outcome(f"{requeued} is pending", detail=f", {kept}", task=ref, family=family)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetResult(TaskRequest):
+    """Give a step its result by hand."""
+
+    name = "set-result"
+
+    step: str
+    value: Any
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """A failed task is requeued."""
+        target = self.target
+        ref = engine.set_step_result(
+            self.task_id, self.step, self.value, actor=person(actor), reason=reason, seen_run_id=target.run_id
+        )
+        return Outcome(f"set the result of step {self.step!r}: {target.title} resumes with it", task=ref)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -38,6 +38,7 @@ class Application(Protocol):
     """What tasks need of their `Dura`."""
 
     path: str
+    module: str
     queue_limits: dict[str, int | None]
     hooks: HookLists
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Container
 from contextlib import suppress
 from inspect import Parameter
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
@@ -23,8 +25,25 @@ _LONGEST_DEFAULT: Final = 200
 
 
 def describe_task(task: Definition) -> dict[str, Any]:
-    """Its queue, its priority, the first line of its docstring, and the form of its parameters."""
-    return {"queue": task.queue, "priority": task.priority, "about": first_line(task.fn), "form": _form(task)}
+    """Its queue, its priority, the first line of its docstring, the form of its parameters, and where its application is."""
+    return {
+        "queue": task.queue,
+        "priority": task.priority,
+        "about": first_line(task.fn),
+        "form": _form(task),
+        "app": _import_name(task),
+    }
+
+
+def _import_name(task: Definition) -> str | None:
+    """`MODULE:APP` of its application. The task's own module comes first, since importing that one also defines the task."""
+    for name in (getattr(task.fn, "__module__", ""), task.app.module):
+        names = dict(getattr(sys.modules.get(name), "__dict__", {}))
+        variable = next((key for key, value in names.items() if value is task.app), None)
+        module = getattr(names.get("__spec__"), "name", None) or Path(names.get("__file__") or "").stem
+        if variable and module:
+            return f"{module}:{variable}"
+    return None
 
 
 def _form(task: Definition) -> dict[str, Any] | None:

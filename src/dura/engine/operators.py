@@ -25,9 +25,10 @@ from dura.ids import new_ids
 from dura.records import BulkAction, Emitted, OpenQuestion, TaskRef
 from dura.store.core import audit
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.holders import pool_number
 from dura.store.operations import cancelling, events, families, operators, spawning
 from dura.store.operations.cancelling import Seen
-from dura.stored_json.codec import encode
+from dura.stored_json.codec import decode, encode
 from dura.text.display import plural
 
 _FAMILY_BATCH: Final = 100
@@ -272,6 +273,51 @@ class OperatorCalls(OpenedStore):
         if bulk is not None:
             self.end_bulk(bulk, "requeue")
         return tuple(done)
+
+    def set_step_result(
+        self,
+        task_id: str,
+        step: str,
+        value: Any,
+        *,
+        actor: str | None = None,
+        reason: str | None = None,
+        seen_run_id: str | None = None,
+    ) -> TaskRef:
+        """Give a step its result by hand, and let the task resume with it. A failed task is requeued.
+
+        The step must be between two attempts, have failed the task, poll, wait for a rate, or be in doubt. A result that was given this way
+        can be corrected until the task has gone on with it.
+
+        Args:
+            task_id: The task.
+            step: The step, with its scope.
+            value: The result, a JSON value. It is checked against the step's type if that is known.
+            actor: Who gives it, for the audit and the task's page.
+            reason: Why, for the audit.
+            seen_run_id: The latest run that was seen.
+
+        Raises:
+            InvalidValue: The value does not fit the step, or cannot be stored.
+            ActionRefused: The task is running, completed or cancelled, has begun to undo its steps, or has moved on since it was seen.
+                Or it has no such step, or a call of the step still executes.
+            TaskNotFound: The task does not exist.
+        """
+        from dura.store.operations import given_results  # It loads the forms.
+
+        check_text(task_id, "task_id")
+        check_name(step, "step")
+        value = decode(encode(value, f"the result of step {step!r}"))
+        by, seen = actor_of(check_optional_name(actor, "actor"), reason), _seen(seen_run_id)
+        database = self.database
+        strays = database.read(partial(given_results.stray_workers, task_id=task_id, now=database.now()))
+        locks = database.living(set(filter(None, map(pool_number, strays)))) if strays else {}
+        gone = {
+            each
+            for each, is_silent in strays.items()
+            if not locks.get(pool_number(each) or "", not is_silent)
+        }
+        return database.write(lambda tx: given_results.set_result(tx, task_id, step, value, seen, by, gone))
 
     def rerun_task(
         self,

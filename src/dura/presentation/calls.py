@@ -53,7 +53,7 @@ def seconds_of(call: FailedCall) -> float | None:
 
 def has_succeeded(step: CheckpointRow | None) -> bool:
     """Whether the last call of a step has returned its value."""
-    return step is not None and step.is_step and not step.failed and not step.timed_out
+    return step is not None and step.is_step and not (step.failed or step.timed_out or step.given_by)
 
 
 def success_label(detail: TaskDetail, calls: Sequence[FailedCall]) -> str:
@@ -84,7 +84,7 @@ def with_calls(
             *lines,
             replace(step, key=success_key(name), cells=last),
         ]
-    if not step.stack and not step.question:
+    if not (step.stack or step.question or (outcome and outcome.given_by)):
         step = replace(step, title=lines[-1].title, json=None, failure=lines[-1].failure, call=calls[-1])
     if outcome is not None and outcome.failed:
         if len(calls) == 1 and calls[0].number == 1:

@@ -27,6 +27,7 @@ _DID: Final = {
     "requeue": "requeued",
     "cancel": "cancelled",
     "wake": "woke",
+    "set-result": "set a result of",
     "set": "set",
     "delete": "deleted",
     "cleanup": "cleaned up",

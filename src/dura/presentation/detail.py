@@ -242,10 +242,8 @@ def _steps_with_calls(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         if name not in lines:
             lines[name] = [_unfinished(name, failed.get(name, ()))]
     for name, (first, *others) in lines.items():
-        yield from calls.with_calls(
-            replace(first, key=step_key(name)), name, failed.get(name, ()), detail, now
-        )
-        yield from others
+        shown = calls.with_calls(replace(first, key=step_key(name)), name, failed.get(name, ()), detail, now)
+        yield from (replace(fact, step=name) for fact in (*shown, *others))
 
 
 def _steps(
@@ -288,7 +286,7 @@ def why_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
     lines = [why.sentence(detail.why, now)]
     if end.stack:
         lines.append((("  at ", FAINT), *why.where(end.stack)))
-    if advice := why.advice(end):
+    if advice := why.task_advice(detail):
         lines.append(cell(f"  → {advice}", FAINT))
     return lines
 

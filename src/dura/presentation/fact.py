@@ -32,6 +32,8 @@ class Fact:
     """The task at the end of this one's chain."""
     stack: tuple[StackFrame, ...] = ()
     """Where a step is."""
+    step: str | None = None
+    """The step that the line is about."""
 
 
 def section(title: str) -> Fact:

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Sequence
 from datetime import datetime
+from itertools import takewhile
 from typing import Any, Final
 
 from dura import reserved
@@ -19,10 +20,11 @@ from dura.records import (
     RetryingTasks,
     StepInProgress,
     StepRetry,
+    TaskDetail,
     UndoStatus,
 )
 from dura.reserved import WaitKind, wait_target
-from dura.states import OutcomeKind
+from dura.states import OutcomeKind, State
 from dura.store.lifecycle.failure_reasons import STEP
 from dura.stored_json import jsontext
 from dura.text.display import plural, printable, short_id
@@ -57,6 +59,12 @@ def outcome(step: CheckpointRow) -> Cell:
         return cell("timed out", "yellow")
     if step.failed:
         return cell(failure(failure_of_step(step)), "red")
+    if step.given_by is not None:
+        return (
+            ("by hand: ", "yellow"),
+            (json_line(step.value), ""),
+            (f"  given by {printable(step.given_by)}", FAINT),
+        )
     match step.kind, _decoded(step.value) if step.kind else None:
         case OutcomeKind.CANCELLED, _:
             return cell("cancelled by the function", FAINT)
@@ -172,6 +180,34 @@ def after_requeue(undo: UndoStatus) -> str:
         return printable(f"undoes its steps without waiting for step {steps}, whose outcome is unknown")
     first = "" if undo.needs is None else f"runs step {undo.needs!r}, which is new to it, then "
     return printable(f"{first}undoes the rest of its steps")
+
+
+def givable_steps(detail: TaskDetail) -> list[str]:
+    """The steps that an operator can probably give a result, the most likely first. The engine decides."""
+    task = detail.task
+    if task.state not in (State.PENDING, State.SLEEPING, State.FAILED) or task.ending or task.undo:
+        return []
+    ended = {step.name: step for step in detail.checkpoints if step.kind != OutcomeKind.CANCELLED}
+    unfinished = [
+        *(retry.step_name for retry in detail.retries),
+        *(
+            wait.step_name
+            for wait in detail.waits
+            if wait_target(wait.event_name).kind in (WaitKind.POLL, WaitKind.RATE)
+            or (wait.question and wait.question.in_doubt)
+        ),
+        *(call.step_name for call in reversed(detail.failed_calls)),
+        *(each.step_name for each in detail.abandoned),
+        *([name for name in detail.steps if name not in ended][:1] if task.error else ()),
+    ]
+    failed = [name for name, step in reversed(ended.items()) if step.failed and task.state == State.FAILED]
+    latest = takewhile(lambda step: step.given_by or not step.is_step, reversed(detail.checkpoints))
+    names = [
+        *failed,
+        *(name for name in unfinished if name not in ended),
+        *(step.name for step in latest if step.given_by),
+    ]
+    return [name for name in dict.fromkeys(names) if name not in ("", reserved.RATE_STEP)]
 
 
 def _decoded(text: str | None) -> Any:

@@ -9,9 +9,11 @@ from typing import Final
 
 from dura.presentation import pacing
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.steps import givable_steps
 from dura.presentation.text import ago, countdown, worker_process
-from dura.records import Cause, Reason, StackFrame
+from dura.records import Cause, Reason, StackFrame, TaskDetail
 from dura.records.conversation import MOST_UNREAD
+from dura.states import State
 from dura.text.display import number, plural, printable, short_id
 from dura.text.durations import duration
 from dura.text.shell import quoted
@@ -89,6 +91,17 @@ def advice(reason: Reason) -> str:
     if reason.cause is Cause.MESSAGE:
         return _sending_advice(reason)
     return _ADVICE.get(reason.cause, "")
+
+
+def task_advice(detail: TaskDetail) -> str:
+    """`advice` for one task, also for one that has failed in a step."""
+    chain, steps = detail.why, givable_steps(detail)
+    if steps and detail.task.state == State.FAILED:
+        return printable(f"requeue it, or give step {steps[0]!r} its result with `dura set-result`")
+    is_given = any(step.given_by and step.name in steps for step in detail.checkpoints)
+    if is_given and chain and chain[0].cause is Cause.CANNOT_RUN and chain[0].note:
+        return "correct the result with `dura set-result`, or start a worker with code that fits"
+    return advice(chain[-1]) if chain else ""
 
 
 def _sending_advice(reason: Reason) -> str:

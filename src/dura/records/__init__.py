@@ -69,7 +69,15 @@ from dura.records.snapshot import (
     TaskPage,
 )
 from dura.records.state import ON_TASKS, AuditRow, NamespaceRow, StateRow
-from dura.records.steps import AbandonedStep, CheckpointRow, FailedCall, RetryingTasks, StepRetry, UndoStatus
+from dura.records.steps import (
+    AbandonedStep,
+    CheckpointRow,
+    FailedCall,
+    ResultForm,
+    RetryingTasks,
+    StepRetry,
+    UndoStatus,
+)
 from dura.records.store_file import StoreFile, StoreServer
 from dura.records.task_info import AttemptInfo, FullTaskInfo
 from dura.records.write_faults import WriteFault
@@ -138,6 +146,7 @@ __all__ = [
     "RegisteredTask",
     "Remaining",
     "Removable",
+    "ResultForm",
     "RetryingTasks",
     "ScheduleRow",
     "ScheduledTask",

@@ -102,3 +102,5 @@ class RegisteredTask:
     """The first line of its docstring."""
     served: bool
     """Whether a pool that knows it is alive."""
+    app: str | None = None
+    """Where its application is imported from, as `MODULE:APP`; None if that is not known."""

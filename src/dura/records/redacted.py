@@ -37,7 +37,7 @@ from dura.records.rows import (
     TaskRow,
 )
 from dura.records.state import ON_TASKS, AuditRow, StateRow
-from dura.records.steps import CheckpointRow, FailedCall, StepRetry
+from dura.records.steps import CheckpointRow, FailedCall, ResultForm, StepRetry
 from dura.records.write_faults import WriteFault
 from dura.redaction import MARK, Redaction
 from dura.redaction.forms import hide_in_form
@@ -157,10 +157,16 @@ def _audit_entry(rules: Redaction, _: Any, value: str) -> str:
     return value if hidden == texts else json.dumps(entry | hidden)
 
 
+_FIRST_KEY: Final = re.compile(r'\{"((?:[^"\\]|\\.)*)": ')
+"""Finds the step in the audit's `{"step": result}`, which may have been cut."""
+
+
 def _changed(rules: Redaction, action: str | None, target: str, is_text: bool, value: str) -> str:
     """Hide secrets in what was before or after an action: a task's state, a count, a state's value, or a payload."""
     if action == "answer":
         return rules.json(value)
+    if action == "set-result" and (step := _FIRST_KEY.match(value)):
+        return rules.json(value, (step[1],))
     if is_text or value == "deleted" or str(action).endswith("-schedule"):
         return rules.text(value)
     return rules.json(value, (target, target.rpartition("/")[0]))
@@ -187,6 +193,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     PausedQueue: {"reason": _text},
     Reason: {"note": _text},
     RegisteredTask: {"form": lambda rules, _, form: hide_in_form(rules, form), "about": _text},
+    ResultForm: {"form": lambda rules, _, form: hide_in_form(rules, form)},
     StackFrame: {"code": _text},
     PayloadTemplate: {
         "payload": lambda rules, row, value: rules.json(value, (row.event_name, row.taken_from))

@@ -17,7 +17,7 @@ from dura.records.pools import PoolRow, StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
 from dura.records.reasons import Reason
-from dura.records.steps import AbandonedStep, CheckpointRow, FailedCall, StepRetry, UndoStatus
+from dura.records.steps import AbandonedStep, CheckpointRow, FailedCall, ResultForm, StepRetry, UndoStatus
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -154,6 +154,8 @@ class Question:
     asked_at: datetime | None
     expires_at: datetime | None
     """None if it waits for ever."""
+    in_doubt: bool = False
+    """Whether it is about a call of its own step, which has `once=True`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -263,6 +265,14 @@ class TaskDetail:
     """Those of the current round, oldest first: of each step the first and the latest 19, and at most 200."""
     other_arguments: tuple[OtherArguments, ...] = ()
     """Its calls of `spawn` that got an earlier task with other arguments; at most 20."""
+    result_forms: tuple[ResultForm, ...] = ()
+    """Of the steps that have no result of their own, as far as their types are known."""
+    app: str | None = None
+    """Where its application is imported from, as `MODULE:APP`; None if no pool has registered that."""
+
+    def result_form(self, step: str) -> str | None:
+        """The form (JSON text) of a step's result, if it is known."""
+        return next((each.form for each in self.result_forms if each.step_name == step), None)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -49,6 +49,8 @@ class CheckpointRow:
     None for spawns."""
     topic: str | None = None
     """That of the message, if the step has received one."""
+    given_by: str | None = None
+    """Who has given this result by hand; None if the task has produced it."""
 
     @property
     def began_at(self) -> datetime | None:
@@ -108,6 +110,16 @@ class StepRetry:
     """Type and message of its latest exception."""
     attempts: int | None = None
     """How many attempts the step has; None if an older dura has recorded it."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ResultForm:
+    """What a result must look like that an operator gives to a step."""
+
+    step_name: str
+    """With `was=`, its former name until the step has an outcome."""
+    form: str
+    """JSON text: a form of `dura.forms`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -171,6 +171,34 @@ class _Requeue(Action):
         return [_run(request.target)], options
 
 
+class _SetResult(Action):
+    name = "set-result"
+    hotkey = "H"
+    label = "set result"
+    help = "Give a step its result by hand, on a task's page"
+    title = "Set the result of a step"
+    allows_many = False
+    states = frozenset({State.PENDING, State.SLEEPING, State.FAILED})
+    needs = "only a step of a pending, sleeping or failed task can be given a result"
+
+    def why_not(self, target: Target) -> str | None:
+        if reason := super().why_not(target):
+            return reason
+        if target.step is None:
+            return "on the task's page, go to a step that has failed, polls, waits for a rate or is in doubt"
+        return None
+
+    def effect(self, target: Target) -> str:
+        how = "is requeued" if target.state == State.FAILED else "resumes"
+        return f"The step is not called again. The task {how} with this result."
+
+    def prepare(self, request: ActionRequest) -> Request:
+        return tasks.SetResult(target=request.target, step=request.target.step or "", value=request.value)
+
+    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+        return [_run(request.target), request.target.step or ""], [f"--value={as_json(request.value)}"]
+
+
 class _Acknowledge(Action):
     name = "acknowledge"
     hotkey = "K"
@@ -409,6 +437,7 @@ ACTIONS: Final[dict[str, Action]] = {
         _Wake(),
         _Release(),
         _Stack(),
+        _SetResult(),
         Spawn(),
         Rerun(),
         Pause(),

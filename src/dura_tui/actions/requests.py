@@ -27,6 +27,12 @@ class Target(request.Target):
     sleep_cause: str | None = None
     question: Question | None = None
     """What the task asks people there."""
+    step: str | None = None
+    """On a task's page, the step that can be given a result."""
+    result_form: str | None = None
+    """What that result must look like (JSON), if it is known."""
+    is_given: bool = False
+    """Whether the step has been given one before."""
     converses: bool = False
     """Whether the task waits for a message, or has had one."""
     worker_gone: bool = False
@@ -115,7 +121,7 @@ class ActionRequest:
     children: bool = True
     """Whether its children are cancelled with it."""
     value: Any = None
-    """The new value of the state key, the answer, or the message."""
+    """The new value of the state key, the answer, the message, or the step's result."""
     topic: str = "default"
     """Of the message."""
     merges: bool = False

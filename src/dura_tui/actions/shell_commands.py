@@ -5,18 +5,23 @@ They name runs and claims, not tasks, so that they act on what the screen showed
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 from typing import Final
 
 from dura.command_line import without_value
+from dura.records import TaskDetail
 from dura.text.shell import can_be_passed, quoted
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import ActionRequest, Target
 
 _MOST_IDS: Final = 200
 """Runs in one command: some shells do not take a longer line."""
+
+_APP: Final = re.compile(r"\w[\w.-]*:\w+")
+"""An import name that neither a shell nor the command takes for something else."""
 
 
 def commands(requests: Sequence[ActionRequest], path: str, actor: str | None = None) -> str | None:
@@ -40,6 +45,12 @@ def commands(requests: Sequence[ActionRequest], path: str, actor: str | None = N
         return "\n".join(_line(group, path, actor) for group in groups)
     except ValueError:
         return None
+
+
+def debug_command(detail: TaskDetail, path: str) -> str:
+    """The command that replays a task under the debugger. `path` is absolute, and has no password."""
+    app = detail.app if _APP.fullmatch(detail.app or "") else "MODULE:APP"
+    return f"dura replay {app} --store {quoted(path)} --task {quoted(detail.task.task_id)} --pdb"
 
 
 def _line(requests: Sequence[ActionRequest], path: str, actor: str | None) -> str:

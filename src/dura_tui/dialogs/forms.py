@@ -24,6 +24,7 @@ from dura_tui.dialogs.answer import AnswerDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.emit import EmitDialog
 from dura_tui.dialogs.requeue import RequeueDialog
+from dura_tui.dialogs.result import ResultDialog
 from dura_tui.dialogs.send import SendDialog
 from dura_tui.dialogs.spawn import RerunDialog, SpawnDialog
 from dura_tui.dialogs.state import DeleteDialog, EditDialog
@@ -250,6 +251,7 @@ _DIALOGS: Final[dict[str, type[ActionDialog]]] = {
     "cancel": _CancelDialog,
     "extend": _ExtendDialog,
     "requeue": RequeueDialog,
+    "set-result": ResultDialog,
     "stack": _StackDialog,
     "spawn": SpawnDialog,
     "rerun": RerunDialog,

@@ -18,6 +18,8 @@ def hints(
     """The keys of a view, then those of actions, `more`, and those of the screen, the most important first."""
     freeze = ("p", "go on" if frozen else "freeze", "screen.freeze")
     found = [*view.hints(), *_actions(view, operator), *more]
+    if (detail := view.shown_task()) is not None and detail.app is not None:
+        found.append(("d", "debug", "screen.debug"))
     if view.marked() or view.all_filtered():
         # What was searched for is there, so the keys of actions come before those that search.
         found.sort(key=lambda hint: hint[2] in ("screen.filter", "screen.sort"))

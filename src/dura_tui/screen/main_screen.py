@@ -24,6 +24,7 @@ from dura_tui import dialogs, views
 from dura_tui import format as fmt
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Outcome, Target
+from dura_tui.actions.shell_commands import debug_command
 from dura_tui.dialogs.dialog import Dialog, Result
 from dura_tui.reading.messages import CopyAsked
 from dura_tui.reading.open_store import OpenStore
@@ -283,6 +284,14 @@ class MainScreen(Screen[None]):
     def action_bookmark(self) -> None:
         read_only = self.dura_app.operator.read_only
         text = bookmark_command(absolute(self.dura_app.path), self._present(), read_only=read_only)
+        self.post_message(CopyAsked(text, fmt.printable(text)))
+
+    def action_debug(self) -> None:
+        """Copy the command that replays the task under the debugger. It only reads, so read-only mode has it too."""
+        if (detail := self.view.shown_task()) is None:
+            self.tell("open a task with enter to copy the command that debugs it", done=False)
+            return
+        text = debug_command(detail, absolute(self.dura_app.operator.path))
         self.post_message(CopyAsked(text, fmt.printable(text)))
 
     def action_saved(self) -> None:

@@ -145,6 +145,7 @@ KEYS: Final = (
         ("n", "page(1)", "Next page", "Next page"),
         ("b", "page(-1)", "Page back", "Page back"),
         ("y", "copy", "Copy", "Copy the id or value to this terminal's clipboard"),
+        ("d", "debug", "Debug", "On a task's page, copy the command that replays it under the debugger"),
         ("Y", "bookmark", "Bookmark", "Copy the command that opens this view with its filter and order"),
     ),
     *_group(

@@ -28,6 +28,7 @@ from dura.presentation.fact import Fact
 from dura.presentation.family import family_progress
 from dura.presentation.journal import log_lines, log_of, progress_line
 from dura.presentation.printing import lines, to_text
+from dura.presentation.steps import givable_steps
 from dura.presentation.table import Column
 from dura.presentation.why import stack_lines
 from dura.records import Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
@@ -74,6 +75,8 @@ class DetailView(View):
         "follows new lines until you scroll up; {last} follows again.",
         "A task with messages or streams begins with them, as a conversation: ▸ came in, ◂ was published. "
         "{send-message}  sends it a message.",
+        "{set-result}  gives a step that has failed its result by hand. {debug}  copies the command that "
+        "replays the task under the debugger.",
         "TOOK is the time of one call; in the timeline, a step's time includes all its calls and their pauses. "
         "≤ marks a step that may have taken less.",
     )
@@ -327,7 +330,20 @@ class DetailView(View):
         under_cursor = self._fact.question if self._fact else None
         asked = (wait.question for wait in self._last.waits if wait.question is not None)
         converses = bool(awaited_topics(self._last) or (self._last.conversation or Conversation()).messages)
-        return replace(target, question=under_cursor or next(asked, None), converses=converses)
+        # Away from the lines of the steps, the key is for the step that holds the task up.
+        chosen = self._fact.step if self._fact else None
+        step = next((name for name in givable_steps(self._last) if chosen in (None, name)), None)
+        return replace(
+            target,
+            question=under_cursor or next(asked, None),
+            converses=converses,
+            step=step,
+            result_form=self._last.result_form(step or ""),
+            is_given=any(each.given_by for each in self._last.checkpoints if each.name == step),
+        )
+
+    def shown_task(self) -> TaskDetail | None:
+        return self._last
 
     def hints(self) -> list[Hint]:
         fact, read = self._fact, list[Hint]()

@@ -15,7 +15,7 @@ from textual.message import Message
 
 from dura.presentation.cells import Cell
 from dura.presentation.table import CellContext, Column, Table
-from dura.records import Question, Snapshot, TaskQuery, Want
+from dura.records import Question, Snapshot, TaskDetail, TaskQuery, Want
 from dura.text.display import number
 from dura_tui.actions.registry import OFFERED
 from dura_tui.actions.requests import Selection, Target
@@ -146,6 +146,10 @@ class View(Vertical):
 
     def task_id(self) -> str | None:
         """The task under the cursor."""
+        return None
+
+    def shown_task(self) -> TaskDetail | None:
+        """The task whose page this is, once it is read."""
         return None
 
     def marking(self) -> LiveTable[Any] | None:

@@ -6,14 +6,16 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from dura.actions.tasks import Acknowledge, Cancel, Extend, Release, Requeue, Wake
+from dura.actions.tasks import Acknowledge, Cancel, Extend, Release, Requeue, SetResult, Wake
 from dura.cli import arguments, values
 from dura.cli.acting import Matching, act_on_tasks
 from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
-from dura.cli.opening import open_engine
+from dura.cli.find import find_task
+from dura.cli.input import read_value
+from dura.cli.opening import open_engine, open_monitor, require_permission
 from dura.filters import to_line
-from dura.records import Condition, TaskQuery, TaskRow
+from dura.records import Condition, TaskQuery, TaskRow, Want
 from dura.states import LIVE, WAKEABLE, State
 
 _CHANGED_BY_CLAIM: Final = frozenset({"state", "step", "worker", "event"})
@@ -98,6 +100,44 @@ def requeue(args: Namespace) -> Exit:
         from_step=args.from_step,
         children=args.children or "causes",
     )
+
+
+def _set_result_arguments(parser: ArgumentParser) -> None:
+    help_text = (
+        "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
+    )
+    arguments.add(parser, "id", "ID", help_text)
+    arguments.add(parser, "step", "STEP", "the step, as `dura task` shows it")
+    value = parser.add_mutually_exclusive_group(required=True)
+    arguments.add(value, "--value", "JSON", "what the step would have returned; null if it returns nothing")
+    arguments.add(value, "--value-file", "FILE", "read the value from a file; - is standard input", str)
+    arguments.operator(parser)
+
+
+@command(
+    name="set-result",
+    group=Group.ACT,
+    summary="give a step its result by hand, and resume the task",
+    about=(
+        "For a step that is between two attempts, has failed its task, polls, waits for a rate, or is in doubt. "
+        "Its function is not called again. A failed task is requeued, and keeps its finished steps."
+    ),
+    takes="ID STEP (--value JSON | --value-file FILE)",
+    arguments=_set_result_arguments,
+    examples=(
+        """dura set-result orders.db 7f3a9c12 charge --value '"ch_81"' --reason 'charged by hand'""",
+        "dura set-result orders.db 7f3a9c12 'send mail' --value null",
+    ),
+)
+def set_result(args: Namespace) -> Exit:
+    """Give a step its result."""
+    require_permission(args)
+    with open_monitor(args) as monitor:
+        detail = monitor.snapshot(Want(task_id=find_task(monitor, args.id).task.task_id)).task
+    form = None if detail is None else detail.result_form(args.step)
+    value = read_value("value", args.value, args.value_file, form=form)
+    args.ids = [args.id]
+    return act_on_tasks(args, SetResult, step=args.step, value=value)
 
 
 def _acknowledge_arguments(parser: ArgumentParser) -> None:

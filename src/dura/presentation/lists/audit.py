@@ -13,7 +13,7 @@ from dura.text.display import folded, printable
 _ACTION_STYLES: Final = {
     "emit": "cyan", "requeue": "yellow", "cancel": "red", "wake": "magenta", "extend": "blue",
     "set": "yellow", "delete": "red", "cleanup": "red", "release": "yellow", "pause": "yellow", "resume": "green",
-    "acknowledge": "green", "spawn": "cyan", "rerun": "cyan", "stack": "blue",
+    "acknowledge": "green", "spawn": "cyan", "rerun": "cyan", "stack": "blue", "set-result": "yellow",
 }  # fmt: skip
 """Other actions are shown in the colour of plain text."""
 

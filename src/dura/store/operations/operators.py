@@ -364,7 +364,7 @@ def change_state(
     target = f"{namespace}/{key}"
     if value is not None:
         put(tx, namespace, [(key, value)])
-        record(tx, by, "set", target, before=before, after=_shortened(value, 500))
+        record(tx, by, "set", target, before=before, after=shortened(value, 500))
         return True
     existed = delete(tx, namespace, key)
     if existed:
@@ -387,12 +387,13 @@ def _seen_value(
     value, written_at = row
     if seen_at is not None and moment_or_never(written_at) != seen_at:
         # The value may be a secret, and the message may be logged: so the value is in an attribute.
-        present = _shortened(value, 200)
+        present = shortened(value, 200)
         raise ActionRefused(
             f"{refusal}: it was written again since, at {written_at}. Look again.", present=present
         )
-    return _shortened(value, 500)
+    return shortened(value, 500)
 
 
-def _shortened(value: str, length: int) -> str:
+def shortened(value: str, length: int) -> str:
+    """The beginning of a stored value, for the audit or an error."""
     return value if len(value) <= length else f"{value[:length]}…"

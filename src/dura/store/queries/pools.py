@@ -125,6 +125,7 @@ def _registered(name: str, stored: dict[str, Any], *, served: bool) -> Registere
         form=json.dumps(form) if isinstance(form, dict) else None,
         about=str(stored.get("about") or ""),
         served=served,
+        app=str(stored["app"]) if stored.get("app") else None,
     )
 
 

@@ -69,4 +69,5 @@ def question_in(wait: Row) -> Question | None:
         to=None if to is None else str(to),
         asked_at=moment_of(wait["asked_at"]),
         expires_at=moment_of(wait["timeout_at"]),
+        in_doubt="doubted_call" in asked,
     )

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from dura.records import AbandonedStep, RetryingTasks, StepRetry, TaskRow, Waiter
+from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
 from dura.states import TERMINAL, SleepCause
 from dura.store.core.connection import Row
 from dura.store.queries.presence import presences
@@ -108,6 +108,27 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
     )
     present = presences(tx, {str(row["worker_id"]) for row in rows}) if rows else {}
     return tuple(record(AbandonedStep, row, presence=present[str(row["worker_id"])]) for row in rows)
+
+
+def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
+    """Return the forms of a task's steps that have no result of their own."""
+    if not tx.records_steps:
+        return ()
+    forms = "SELECT step_name, result_form FROM step_attempts WHERE task_id = ? AND result_form IS NOT NULL ORDER BY step_name"
+    if not (rows := tx.rows(forms, (task_id,))):
+        return ()
+    outcomes = tx.rows(
+        "SELECT COALESCE(was, checkpoint_name) AS first_name, checkpoint_name AS name, kind IS NULL AND given_by IS NULL AS is_own "
+        "FROM checkpoints WHERE task_id = ?",
+        (task_id,),
+    )
+    names = {row["first_name"]: None if row["is_own"] else row["name"] for row in outcomes}
+    return tuple(
+        ResultForm(step_name=str(name), form=row["result_form"])
+        for row in rows
+        if (name := names.get(row["step_name"], row["step_name"]))
+        and isinstance(json_of(row["result_form"]), dict)
+    )[:_MOST_SHOWN]
 
 
 def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:

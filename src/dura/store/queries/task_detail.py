@@ -33,7 +33,7 @@ from dura.store.queries.failed_calls import failed_calls
 from dura.store.queries.limits import key_limit
 from dura.store.queries.other_arguments import other_arguments
 from dura.store.queries.pacing import RATE, rate_in
-from dura.store.queries.pools import steps_in_progress
+from dura.store.queries.pools import registered_tasks, steps_in_progress
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import question_in
 from dura.store.queries.queues import restrictions
@@ -47,7 +47,7 @@ from dura.store.queries.read_transaction import (
     shortened,
 )
 from dura.store.queries.runs import awaited_event, loss_of
-from dura.store.queries.steps import abandoned_steps, retries_of
+from dura.store.queries.steps import abandoned_steps, result_forms, retries_of
 from dura.store.queries.tasks import StepTotals, chosen_tasks, task_rows
 
 _DETAIL_VALUE_LIMIT: Final = 256 * 1024
@@ -130,6 +130,8 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         conversation=conversation(tx, tasks[0], {step.name for step in checkpoints}),
         failed_calls=failed_calls(tx, task_id, attempts),
         other_arguments=other_arguments(tx, task_id),
+        result_forms=result_forms(tx, task_id),
+        app=next((each.app for each in registered_tasks(tx) if each.name == tasks[0].name), None),
     )
 
 
@@ -228,7 +230,7 @@ def _checkpoints(
         with_fragments(
             f"""
         SELECT checkpoint_name AS name, substr(state, 1, ?) AS value, COALESCE(length(@outcome_bytes), 0) AS size,
-               owner_run_id AS run_id, updated_at AS finished_at, microseconds, {tx.outcome_kind} AS kind,
+               owner_run_id AS run_id, updated_at AS finished_at, microseconds, given_by, {tx.outcome_kind} AS kind,
                {_TOPIC if has_conversations(tx) else "NULL"} AS topic
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid DESC LIMIT ?
         """  # noqa: S608 - constants

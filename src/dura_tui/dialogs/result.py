@@ -1,0 +1,76 @@
+"""The dialog that gives a step its result by hand."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from textual.widget import Widget
+
+from dura.actions.parameters import read_parameters
+from dura.errors import InvalidValue
+from dura.forms import describe
+from dura.forms.results import fit_result
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.steps import givable_steps
+from dura.records import Snapshot, Want
+from dura_tui import format as fmt
+from dura_tui.actions.requests import ActionRequest
+from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.dialog import Paragraph
+from dura_tui.widgets.editor import JsonEditor
+
+
+class ResultDialog(ActionDialog):
+    """Asks for the result as JSON, and says what it must look like."""
+
+    _round: int | None = None
+
+    def fields(self) -> Sequence[Widget]:
+        self._editor = JsonEditor(id="result")
+        return Paragraph("Result, as JSON", classes="label"), self._editor, self.error
+
+    def first_field(self) -> Widget:
+        return self._editor
+
+    def field_wants(self, want: Want) -> Want:
+        return replace(want, task_id=self.targets[0].task_id)
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        """Follow the task to its next attempts, which come while the operator types. After a restart, the step is another one."""
+        target, detail = self.targets[0], snapshot.task
+        if detail is None or detail.task.task_id != target.task_id:
+            return
+        if self._round is None and detail.task.run_id == target.run_id:
+            self._round = detail.task.round
+        if detail.task.round == self._round and target.step in givable_steps(detail):
+            self.targets[0] = replace(target, run_id=detail.task.run_id, state=detail.task.state)
+
+    def facts(self) -> list[Cell]:
+        target = self.targets[0]
+        title, *effect = super().facts()
+        form = target.result_form
+        wanted = "not known; null if it returns nothing" if form is None else describe(json.loads(form))
+        step = (("  step ", FAINT), (fmt.printable(target.step or ""), "bold"))
+        return [(*title, *step), *effect, (("Its type: ", FAINT), (fmt.printable(wanted), ""))]
+
+    def _value(self) -> Any:
+        return read_parameters(self.targets[0].result_form, self._editor.text)
+
+    def fault(self) -> Cell:
+        target, fault = self.targets[0], self._editor.read()[1]
+        # A correction may need another type than the one that was recorded, so only the engine judges it.
+        if not fault and target.result_form is not None and not target.is_given:
+            try:
+                fit_result(json.loads(target.result_form), self._value())
+            except InvalidValue as error:
+                return cell(f"✗ {fmt.printable(str(error))}", "red")
+        return fault
+
+    def go_to_fault(self) -> None:
+        self._editor.go_to_fault()
+
+    def complete(self, request: ActionRequest) -> ActionRequest:
+        return replace(request, value=self._value())
