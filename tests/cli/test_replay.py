@@ -170,6 +170,7 @@ def test_a_module_that_writes_when_it_is_imported_is_refused(dura: Command, depl
         ("orders --pdb", "--task ID"),
         ("orders --task 1234 --filter name:order", "--filter cannot be used with --task"),
         ("orders --task 1234 --pdb --json", "--json cannot be used with --pdb"),
+        ("orders --store=", "--store is empty"),
         ("orders --timeout 0", "longer than 0"),
         ("orders --filter status:failed", "state"),
         ("no_such_orders", "there is no module"),

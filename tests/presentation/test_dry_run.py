@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from dura.presentation.dry_run import report_lines
+from dura.presentation.cells import plain
+from dura.presentation.dry_run import report_cells, report_lines
 from dura.records.dry_run import DeployReport, Finding, FindingKind, Judgement
 
 RENAMED = Finding(
@@ -40,6 +41,16 @@ def test_findings_come_before_the_verdict() -> None:
         "  example: task 0199",
         "",
         "Unsafe: 412 of 2,000 tasks would go wrong, and 1 more could not be judged.",
+    ]
+
+
+def test_wrapped_lines_keep_their_indentation() -> None:
+    report = DeployReport(replayed=412, unsafe=412, undecided=0, findings=(RENAMED,))
+    assert list(map(plain, report_cells(report, 32)))[:4] == [
+        "UNSAFE  412 tasks of `order`",
+        "  would run `pay`.",
+        "  → If you renamed it, add",
+        '    `was="charge"`.',
     ]
 
 

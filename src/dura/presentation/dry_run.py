@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import textwrap
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -24,16 +25,21 @@ def report_lines(report: DeployReport) -> list[str]:
     return list(map(plain, report_cells(report)))
 
 
-def report_cells(report: DeployReport) -> list[Cell]:
-    """The same lines with their styles."""
-    return [*(line for finding in report.findings for line in (*_finding(finding), ())), _verdict(report)]
+def report_cells(report: DeployReport, width: int | None = None) -> list[Cell]:
+    """The same lines with their styles. Messages and advice are wrapped at `width`, if it is given."""
+    return [
+        *(line for finding in report.findings for line in (*_finding(finding, width), ())),
+        _verdict(report),
+    ]
 
 
-def _finding(finding: Finding) -> list[Cell]:
-    heading = (finding.judgement.value.upper(), _STYLES[finding.judgement])
-    lines: list[Cell] = [(heading, (f"  {printable(finding.message)}", ""))]
+def _finding(finding: Finding, width: int | None) -> list[Cell]:
+    heading = finding.judgement.value.upper()
+    first, *rest = _wrapped(f"{heading}  {finding.message}", width, indent=2)
     if finding.advice:
-        lines.append(((f"  → {printable(finding.advice)}", ""),))
+        rest += _wrapped(f"  → {finding.advice}", width, indent=4)
+    lines: list[Cell] = [((heading, _STYLES[finding.judgement]), (first.removeprefix(heading), ""))]
+    lines += [((line, ""),) for line in rest]
     place = "" if finding.file is None else f", at {_shown_path(finding.file)}"
     if place and finding.line is not None:
         place += f":{finding.line}"
@@ -41,6 +47,14 @@ def _finding(finding: Finding) -> list[Cell]:
     if finding.source:
         lines.append(((f"    {printable(finding.source.strip())}", "cyan"),))
     return lines
+
+
+def _wrapped(text: str, width: int | None, *, indent: int) -> list[str]:
+    if width is None:
+        return [printable(text)]
+    return textwrap.wrap(
+        printable(text), width, subsequent_indent=" " * indent, break_long_words=False, break_on_hyphens=False
+    )
 
 
 def _shown_path(file: str) -> str:

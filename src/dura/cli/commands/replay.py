@@ -22,15 +22,17 @@ from dura.cli.output import diverting_output, note, progress
 from dura.command_line import address
 from dura.presentation.documents import document, written
 from dura.presentation.text import bar
+from dura.records.dry_run import DeployReport, Judgement
 from dura.redaction import Redaction
 from dura.text import shell
 from dura.text.display import number, printable, short_id
 
 if TYPE_CHECKING:
     from dura.app.application import Dura
-    from dura.records.dry_run import DeployReport
 
 _BAR_WIDTH: Final = 20
+
+_NOT_SAFE: Final = (Judgement.UNSAFE, Judgement.UNDECIDED)
 
 _NOT_WITH: Final = {"task": ("filter", "timeout"), "pdb": ("allow", "json")}
 
@@ -107,6 +109,10 @@ def replay(args: Namespace) -> Exit:
 
 
 def _check_options(args: Namespace) -> None:
+    if (
+        args.store == ""
+    ):  # As from a variable that is not set. The application's store may be an empty one for development.
+        raise CommandFailed("--store is empty. Name a file or an address, or leave it out.", Exit.USAGE)
     if args.pdb and args.task is None:
         raise CommandFailed("--pdb debugs one task. Name it with --task ID.", Exit.USAGE)
     for option, others in _NOT_WITH.items():
@@ -117,10 +123,12 @@ def _check_options(args: Namespace) -> None:
 
 def _result_stream(args: Namespace, stack: ExitStack) -> TextIO:
     """Keep what the application prints out of the result. Only the output of a single task is worth showing."""
-    if args.task is None:
+    if args.task is not None and not args.json:
+        return sys.stdout
+    if args.task is None or sys.stderr is None:
         nowhere = stack.enter_context(open(os.devnull, "w", errors="replace"))  # noqa: SIM115
         return stack.enter_context(diverting_output(nowhere))
-    return stack.enter_context(diverting_output(sys.stderr)) if args.json else sys.stdout
+    return stack.enter_context(diverting_output(sys.stderr))
 
 
 def _abandon_threads(earlier: set[threading.Thread]) -> None:
@@ -191,16 +199,21 @@ def _print(args: Namespace, report: DeployReport, path: str, out: TextIO) -> Non
 
     with redirect_stdout(out):
         page = Page()
-    for line in report_cells(report):
+    for line in report_cells(report, None if page.piped else _width(out)):
         page.line(*line)
-    if not report.is_safe and not args.pdb:
-        example = report.findings[0].example
+    # Without a line of code, there is nothing to step through.
+    examples = [each.example for each in report.findings if each.file and each.judgement in _NOT_SAFE]
+    if examples and not args.pdb:
+        task_id = examples[0] if page.piped else short_id(examples[0])
         # Not through the page, which would break a long line where the shell cannot join it.
-        print(
-            f"To debug the first example:\n  {_debug_command(args, example if page.piped else short_id(example))}",
-            file=out,
-        )
+        print(f"To debug an example:\n  {_debug_command(args, task_id)}", file=out)
     out.flush()
+
+
+def _width(out: TextIO) -> int | None:
+    with suppress(OSError):
+        return os.get_terminal_size(out.fileno()).columns or None
+    return None
 
 
 def _debug_command(args: Namespace, task_id: str) -> str:

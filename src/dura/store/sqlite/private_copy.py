@@ -86,7 +86,11 @@ class PrivateCopy:
         try:
             work()
         except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN):
+            if error.sqlite_errorcode not in (
+                sqlite3.SQLITE_FULL,
+                sqlite3.SQLITE_IOERR_WRITE,
+                sqlite3.SQLITE_CANTOPEN,
+            ):
                 raise
             raise StoreError(
                 f"{self._path}: this store has an older format, so it is read from a temporary copy, which cannot be written "
