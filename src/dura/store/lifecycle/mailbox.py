@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
@@ -107,7 +108,7 @@ def on_offer(connection: Connection, task_id: str, now: str) -> list[Offer]:
     offers = []
     for number, topic, value, refused_by, restarts in rows.fetchall():
         try:
-            refuser = Refuser(**json.loads(refused_by))
+            refuser = _refuser(refused_by)
         except raised_by_dura(*UNREADABLE):
             continue  # It is damaged, and stays set aside.
         offers.append(Offer(number, topic, value, refuser, refuser.restarts == restarts))
@@ -200,3 +201,8 @@ def hand_over(tx: Transaction, task_id: str, successor: str) -> None:
         "UPDATE tasks SET has_refusals = (SELECT has_refusals FROM tasks WHERE task_id = ?) WHERE task_id = ?",
         (task_id, successor),
     )
+
+
+@lru_cache(64)  # One receive may have refused a thousand messages, and each run reads them.
+def _refuser(stored: str) -> Refuser:
+    return Refuser(**json.loads(stored))
