@@ -177,6 +177,21 @@ PUBLISHED: Final = (
         sized={"full": {"seconds": 2.0}},
         fill=1.0,
     ),
+    # The first ratio should be below 1, and the second near 1.
+    Row(
+        "dry-run",
+        "`dura replay`, 10,000 tasks",
+        "dry_run",
+        (
+            Measure("replay", "seconds", reference="running them"),
+            Measure("memory", "bytes", "peak memory", reference="memory for a tenth"),
+        ),
+        APP,
+        sized={"tiny": {"tasks": 20}, "quick": {"tasks": 1_000}, "full": {"tasks": 10_000}},
+        timed=False,
+        published=2,
+        most_rounds=3,
+    ),
     _rate_limit("rates", "Rate limit", APP),
     _rate_limit("postgres-rates", "PostgreSQL: rate limit", APP_ON_SERVER),
     *_conversations("", "", CHAT, DBOS_CHAT, DBOS_CHAT_TUNED),

@@ -22,6 +22,7 @@ PAGE = ROOT / "docs" / "benchmarks.md"
 ONE_ROW_PER_WORKLOAD = (
     "steps", "waiting", "processes", "spawn", "latency", "recovery", "claims", "first-screen", "monitor",
     "async-steps", "async-waiting", "replay", "turns", "growth-children", "rates", "answer", "tokens", "idle",
+    "dry-run",
 )  # fmt: skip
 
 
