@@ -168,7 +168,7 @@ def test_a_store_that_has_moved_is_refused(ready_file: Address) -> None:
 
 
 def test_a_filter_chooses_among_the_unfinished_tasks_unless_it_names_states(
-    engine: DurableEngine, path: Address
+    engine: DurableEngine, reader: DurableEngine
 ) -> None:
     running, cancelled, mail = spawn(engine), spawn(engine), spawn(engine, "mail")
     claim(engine)
@@ -178,12 +178,13 @@ def test_a_filter_chooses_among_the_unfinished_tasks_unless_it_names_states(
         "name:j*": {running},
         "mail": {mail},
         "state:cancelled,pending": {cancelled, mail},
+        "-state:pending": {running},
         "name:none": set(),
     }.items():
-        total, ids = task_ids(str(path), line)
+        total, ids = task_ids(reader, line)
         assert (total, set(ids)) == (len(expected), expected), line
     with pytest.raises(InvalidValue, match="state"):
-        task_ids(str(path), "state:asleep_forever")
+        task_ids(reader, "state:asleep_forever")
 
 
 def test_each_task_comes_once_while_tasks_change(

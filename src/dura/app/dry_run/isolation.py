@@ -89,24 +89,17 @@ def process_reading_only() -> Iterator[None]:
             application.isolation_of_process, OpenedStore._only_reads = before  # noqa: SLF001
 
 
-def task_ids(store: str | DurableEngine, filter: str = "") -> tuple[int, Iterator[str]]:  # noqa: A002
+def task_ids(engine: DurableEngine, filter: str = "") -> tuple[int, Iterator[str]]:  # noqa: A002
     """How many unfinished tasks match a filter line, and their ids. A filter on the state may also choose tasks that have ended.
 
-    The ids are those of one moment. A task may have ended, or been removed, when its turn comes.
-
-    Args:
-        store: An address; or better a `read_only_engine`, since an older format is copied for each opening.
-        filter: The line.
+    The engine is a `read_only_engine`. The ids are those of one moment, so a task may have ended, or been removed, when its turn comes.
 
     Raises:
         InvalidValue: The line is not a filter.
         StoreError: The store cannot be read.
     """
     conditions = filters.parse(check_text(filter, "filter"))
-    if isinstance(store, str):
-        with closing(read_only_engine(store)) as engine:
-            return task_ids(engine, filter)
-    database = cast("ReadOnlyDatabase", store.database)
+    database = cast("ReadOnlyDatabase", engine.database)
     sql, values = database.read_as_monitor(lambda tx: ids_to_replay(tx, conditions))
 
     def total_and_ids() -> Iterator[int | str]:

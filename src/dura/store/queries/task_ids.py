@@ -12,9 +12,9 @@ from dura.store.queries.read_transaction import ReadTransaction
 
 
 def ids_to_replay(tx: ReadTransaction, conditions: Sequence[Condition]) -> tuple[Statement, dict[str, Any]]:
-    """A query for the ids of the tasks that match, and its values. Tasks that have ended count only if a condition is on the state."""
+    """A query for the ids of the tasks that match, and its values. Tasks that have ended count only if a condition asks for states."""
     matching, values = matches(tx, conditions)
-    if any(condition.names_states for condition in conditions):
+    if any(condition.names_states and not condition.negated for condition in conditions):
         among = with_fragments("TRUE ORDER BY rowid")
     else:
         among = with_fragments("@in_tasks_live ORDER BY task_name, enqueue_at")
