@@ -29,7 +29,7 @@ _FAIL: Final = "fail"
 _DONE: Final = "done"
 """The answer that gives the result of a step which returns nothing."""
 
-_INTERRUPTED: Final = "the call was interrupted"
+_INTERRUPTED: Final = "the call was interrupted, or its worker has lost the task"
 
 
 def resolve_doubt(run: TaskRun, step: StepCall) -> Stored | Wait | None:
