@@ -64,6 +64,11 @@ class Reader:
     def _with_other_waits(text: str) -> str:
         return text.replace("time.sleep(5)", f"time.sleep({_LONG})").replace("workers=2", "workers=1")
 
+    def edit(self, old: str, new: str) -> None:
+        path = self.folder / "shop.py"
+        assert path.read_text().count(old) == 1
+        path.write_text(path.read_text().replace(old, new))
+
     def pack_quickly(self) -> None:
         """Let the next worker pack for one second, which is long enough for `dura task` to show it with the sign `≤`."""
         path = self.folder / "shop.py"
@@ -167,6 +172,17 @@ def follow(reader: Reader) -> None:
     reader.save("conftest.py")
     reader.save("test_shop.py")
     (reader.folder / "pytest.ini").write_text("[pytest]\nasyncio_default_fixture_loop_scope = function\n")
+    reader.run(reader.next("console"))
+
+    reader.start_worker()
+    reader.run(reader.next("console"))
+    wait_until(lambda: engine.task_counts_by_state().get("sleeping") == 1)
+    assert reader.stop_worker() == 0
+    engine.close()
+    reader.edit('"charge"', '"pay"')
+    reader.run(reader.next("console"))
+    reader.edit("Dura, GiveUp", "Dura, GiveUp, Step")
+    reader.edit('"pay"', 'Step("pay", was="charge")')
     reader.run(reader.next("console"))
 
 
