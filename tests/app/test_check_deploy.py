@@ -236,6 +236,30 @@ def test_an_allowed_step_whose_result_is_needed_leaves_it_undecided(sandbox, app
 
 
 @both_kinds
+@pytest.mark.parametrize(
+    ("steps", "findings"),
+    [
+        (["pay"], [("unsafe", "renamed", "pay", "charge")]),
+        (["weigh", "charge"], [("unsafe", "inserted", "weigh", None)]),
+    ],
+)
+def test_a_new_step_is_told_from_a_renamed_one_although_its_result_is_needed(
+    sandbox, app, new, kind, steps, findings
+):
+    for version, names in ((app, ["charge"]), (new, steps)):
+
+        @task_of(version, kind)
+        async def order(ctx: AsyncContext, names: list[str] = names) -> None:
+            for name in names:
+                assert await ctx.step(name, int, "7") > 5
+            await ctx.wait_for_event("packed")
+
+    app.engine.spawn_task(name="order", params={})
+    sandbox.drain()
+    assert found(new) == findings
+
+
+@both_kinds
 def test_an_undo_step_that_is_renamed_while_its_task_is_undone(sandbox, app, new, done, kind):
     def define(version, refund, release):
         @task_of(version, kind)
@@ -416,4 +440,4 @@ def test_a_task_that_has_run_a_step_under_both_names_does_not_make_a_rename_safe
     name = "pay"
     app.emit("packed")
     sandbox.drain()
-    assert ("undecided", "renamed", "pay", "charge") in found(app)
+    assert found(app) == [("undecided", "renamed", "pay", "charge")]

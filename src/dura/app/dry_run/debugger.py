@@ -176,7 +176,7 @@ class _Session:
 
     def begin(self, trace: Trace) -> DryPolicy:
         self._trace, trace.is_followed = trace, self._debugger.is_following
-        self.has_begun = True
+        self.has_begun, trace.known_as_new = True, Allowed(["*"])  # A person must not see a guessed result.
         self._debugger.begin(trace.own)
         return _DebugPolicy(trace, self._note_call)
 

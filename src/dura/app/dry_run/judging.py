@@ -101,15 +101,17 @@ class _Judging:
         elif end is not None and self._is_behind():
             yield from self._of_cut(end)
         else:
-            for recorded in sorted(
-                self._unreached, key=lambda step: (self._places.get(step, len(self._places)), step)
-            ):
+            for recorded in self._in_order():
                 yield from self._of_unreached(recorded)
             for step in trace.lost_undos():
                 yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
             if end is not None and (any(trace.unread.values()) or not trace.has_placeholders):
                 yield self._of_incident(end)._replace(judgement=Judgement.SAFE)
         yield from self._of_inserted()
+
+    def _in_order(self) -> list[str]:
+        """The unreached calls; the open ones last."""
+        return sorted(self._unreached, key=lambda step: (self._places.get(step, len(self._places)), step))
 
     def _is_behind(self) -> bool:
         """Whether the function has not come to where the task stands. Earlier steps that it has left out do not count."""
@@ -138,15 +140,16 @@ class _Judging:
 
     def _of_cut(self, end: Incident) -> Iterator[Observation]:
         """For a function that has ended early. A new call in the very place of an unreached one is most likely that one."""
-        for recorded in sorted(self._unreached, key=lambda step: self._places.get(step, len(self._places))):
+        for recorded in self._in_order():
+            is_passed = self._places.get(recorded, len(self._places)) < self._furthest[-1]
             if (call := self._successor(recorded)) is not None:
-                if not self._is_before_recorded(call):
+                seen = self._replaced(recorded, call)
+                if is_passed:
+                    yield seen
+                elif call.name not in self._allowed:
                     # Nothing shows whether the function would have come to the recorded call behind it.
-                    yield self._replaced(recorded, call)._replace(
-                        judgement=Judgement.UNDECIDED, detail="perhaps"
-                    )
-                    break
-                yield self._replaced(recorded, call)
+                    yield seen._replace(judgement=Judgement.UNDECIDED, detail="perhaps")
+                    return
         yield self._of_incident(end)
 
     def _of_unreached(self, recorded: str) -> Iterator[Observation]:

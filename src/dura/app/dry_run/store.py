@@ -61,7 +61,7 @@ class DryStore(RunStore):
         if step == self.real_step:
             return None
         self._trace.pretend(step)
-        return self.keep(step, SKIPPED, None)
+        return self.keep(step, self._trace.result_if_renamed(step) or SKIPPED, None)
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:  # noqa: ARG002
         """Note an outcome in the run."""

@@ -141,7 +141,7 @@ class Survey:
             return [
                 Observation(FindingKind.RENAMED, Judgement.UNSAFE, line=_first_line(definition))
             ] * has_steps
-        trace = Trace(definition, position)
+        trace = Trace(definition, position, self._allowed)
         try:
             runner.replay(policy_of(trace))
         except StoreError:

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from time import monotonic
 from traceback import walk_stack, walk_tb
 from types import CodeType, FrameType
@@ -20,9 +22,13 @@ from dura.app.own_code import OwnCode
 from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall, Undo
+from dura.errors import Unfit
 from dura.records.dry_run import FindingKind
+from dura.records.outcomes import Stored
 from dura.states import OutcomeKind
 from dura.store.operations.positions import Position
+from dura.stored_json.codec import decode
+from dura.values import Codec
 
 _MOST_IN_A_ROW: Final = 100
 """Rounds of placeholders after which a function that reaches nothing recorded counts as being in an endless loop."""
@@ -46,6 +52,8 @@ class Call:
     """`Trace.passed` at that time."""
     is_later: bool
     """Whether it comes after a call at which the task stands, so that it would not be made at once."""
+    codec: Codec | None = None
+    """Of a step's result."""
     unreached: int = 0
     """How many recorded calls were unreached when it got its placeholder."""
 
@@ -61,9 +69,10 @@ class Incident(NamedTuple):
 
 
 class Trace:
-    """What a function has done in a dry run."""
+    """What a function has done in a dry run. `known_as_new`: the steps of which the caller says that they were not renamed."""
 
-    def __init__(self, definition: Definition, position: Position) -> None:
+    def __init__(self, definition: Definition, position: Position, known_as_new: Container[str]) -> None:
+        self.known_as_new = known_as_new
         self.position, self.own = position, OwnCode(definition.fn)
         self.run: TaskRun | None = None
         self.outermost: CodeType | None = None
@@ -90,6 +99,7 @@ class Trace:
         finished = (step for step, each in history.outcomes.items() if each.kind != OutcomeKind.TIMER)
         self._unreached = [*dict.fromkeys(finished).keys() - history.unreached, *self.open]
         self._calls: dict[str, Call] = {}
+        self._lent: set[str] = set()
         self._last_spawn: Call | None = None
         self._is_later = self._has_passed_failure = False
         self._in_a_row, self._last_wave = 0, -1
@@ -104,6 +114,7 @@ class Trace:
         elif name not in self.position.history.outcomes and not isinstance(arguments, Undo):
             if isinstance(arguments, StepCall):
                 self._calls[name] = self._describe(name, what, arguments.first_name)
+                self._calls[name].codec = arguments.codec
             elif what == "step":
                 self._calls[name] = self._describe(name, "result" if arguments is None else "map", name)
             else:
@@ -133,6 +144,28 @@ class Trace:
         if may_stop and run.replay.ending is None and not self.is_curious():
             raise run.stop()
         self.passed += 1
+
+    def result_if_renamed(self, name: str) -> Stored | None:
+        """The next unreached result, if a new step may be that one under another name. With it, the function can show whether that is so."""
+        call, replay = self.new[-1] if self.new else None, self._run().replay
+        if (
+            call is None
+            or call.name != name
+            or call.codec is None
+            or call.is_later
+            or name in self.known_as_new
+        ):
+            return None
+        outcomes, unreached = self.position.history.outcomes, set(self.unreached()) - self._lent
+        ahead = takewhile(lambda step: step not in replay.delivered, reversed(outcomes))
+        results = [step for step in ahead if step in unreached and outcomes[step].kind is None]
+        with suppress(Unfit):
+            for step in results[-1:]:
+                call.codec.load(decode(outcomes[step].value))
+                self._lent.add(step)
+                self.has_placeholders = True
+                return outcomes[step]
+        return None
 
     def note(self, kind: FindingKind, step: str, detail: str = "") -> None:
         """Note an incident at a call. The function goes on."""
