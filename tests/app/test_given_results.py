@@ -17,7 +17,7 @@ from cli.shop import run_command
 from dura import AsyncContext, Context, Dura, GiveUp, Handle, Rate, Step, StepFailed
 from dura.errors import ActionRefused, InvalidValue
 from dura.testing import Sandbox
-from support.stores import dump
+from support.stores import dump, rows
 from support.waiting import wait_until
 
 
@@ -107,8 +107,7 @@ def test_the_command_resumes_a_failed_task_with_a_value_as_people_spell_it(
     amount = Decimal("0.10000000000000000001")
     assert done == ["reserve", Charge(amount, date(2026, 1, 31), Card.CREDIT, True, timedelta(hours=2))]
     page = run_command(capsys, "task", app.engine.db_path, handle.task_id).out
-    assert "by hand" in page
-    assert "given by ana" in page
+    assert "by hand (ana)" in page
     [entry] = run_command(capsys, "audit", app.engine.db_path, "--json").json["audit"]
     assert (entry["value"]["action"], entry["value"]["before"]) == ("set-result", "failed")
     assert json.loads(entry["value"]["after"])["charge"]["on"] == "2026-01-31"
@@ -148,6 +147,24 @@ def test_a_failure_that_the_function_has_gone_on_from_stays(app: Dura, sandbox: 
     sandbox.drain()
     assert state(app, handle) == "failed"
     assert "has gone on" in refusal(app, handle, "charge")
+
+
+def test_a_parent_gets_the_result_of_a_child_that_was_resumed(app: Dura, sandbox: Sandbox) -> None:
+    @app.task
+    def child(ctx: Context) -> str:
+        return ctx.step(Step("charge", attempts=1), bank_is_down)
+
+    @app.task
+    def parent(ctx: Context) -> str:
+        return child.spawn().result()
+
+    handle = parent.spawn()
+    sandbox.drain()
+    [(child_id,)] = rows(app.engine.db_path, "SELECT task_id FROM tasks WHERE parent_id IS NOT NULL")
+    give(app, child.handle(child_id), "charge", "ch_1")
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert handle.result() == "ch_1"
 
 
 def test_a_task_that_is_cancelled_or_undoes_its_steps_is_refused(app: Dura, sandbox: Sandbox) -> None:
@@ -249,6 +266,54 @@ def test_a_renamed_step_is_known_by_both_names(app: Dura, sandbox: Sandbox, atte
     assert "must be text" in refusal(app, handle, name, 7)
     give(app, handle, name, "ch_1")
     sandbox.drain()
+    assert handle.result() == "ch_1"
+
+
+@pytest.mark.parametrize("was", [None, "charge"])
+@pytest.mark.parametrize("answer", [None, "fail"])
+def test_a_step_in_doubt_takes_a_result_in_place_of_an_answer(
+    app: Dura, sandbox: Sandbox, capsys: pytest.CaptureFixture[str], was: str | None, answer: str | None
+) -> None:
+    @app.task
+    def order(ctx: Context) -> str:
+        charge = ctx.step(Step("pay", was=was, once=True), bank_is_down)
+        ctx.ask("ship", "Ship it?")
+        return charge
+
+    handle = order.spawn()
+    sandbox.drain()
+    if answer is not None:
+        app.engine.answer_question(task_id=handle.task_id, answer=answer)
+        sandbox.drain()
+    assert "given a result: 'pay'." in refusal(app, handle, "py")
+    assert "must be text" in refusal(app, handle, "pay", 7)
+    give(app, handle, "pay", "ch_0")
+    give(app, handle, "pay", "ch_1")
+    assert app.engine.open_questions() == []
+    sandbox.drain()
+    page = run_command(capsys, "task", app.engine.db_path, handle.task_id, "--json").json
+    assert (page["retries"], {call["step_name"] for call in page["failed_calls"]}) == ([], {"pay"})
+    assert "dura answer" in refusal(app, handle, "ship", True)
+    app.engine.answer_question(task_id=handle.task_id, answer=True)
+    sandbox.drain()
+    assert handle.result() == "ch_1"
+
+
+def test_a_released_step_that_runs_once_is_refused_while_its_worker_may_execute_it(
+    app: Dura, sandbox: Sandbox, done: list[str]
+) -> None:
+    def charge() -> str:
+        app.engine.release_task(handle.task_id)
+        done.append(refusal(app, handle, "charge"))
+        return "ch_1"
+
+    @app.task
+    def order(ctx: Context) -> str:
+        return ctx.step(Step("charge", once=True), charge)
+
+    handle = order.spawn()
+    sandbox.drain()
+    assert "may still execute" in done[0]
     assert handle.result() == "ch_1"
 
 

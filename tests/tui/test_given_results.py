@@ -51,7 +51,7 @@ async def test_a_result_is_checked_as_it_is_typed_and_given_after_another_attemp
         [(run_id,)] = rows(path, "SELECT last_attempt_run FROM tasks")
         await until(pilot, lambda: run_id in (pilot.app.screen.command() or ""))
         await pilot.press("enter", "y")
-        await says(pilot, "set the result of step 'charge'", "by hand: 1")
+        await says(pilot, "set the result of step 'charge'", "by hand (")
     stalled.work(engine, app)
     assert rows(path, "SELECT state, completed_payload FROM tasks") == [("completed", "1")]
 

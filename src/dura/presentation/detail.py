@@ -326,7 +326,9 @@ def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool, secon
         ((f"  {glyph} ", style), (name, "" if checkpoint.is_step else FAINT)),
         (("no longer called by the code  ", "yellow"), *what) if unreached else what,
         cell(size(checkpoint.size), FAINT) if checkpoint.is_step else EMPTY,
-        cell(took(seconds, checkpoint.seconds_exact)) if checkpoint.is_step else EMPTY,
+        cell(took(seconds, checkpoint.seconds_exact))
+        if checkpoint.is_step and not checkpoint.given_by
+        else EMPTY,
         cell(at(checkpoint.finished_at, now), FAINT),
     )
     key = step_key(checkpoint.name)

@@ -60,11 +60,7 @@ def outcome(step: CheckpointRow) -> Cell:
     if step.failed:
         return cell(failure(failure_of_step(step)), "red")
     if step.given_by is not None:
-        return (
-            ("by hand: ", "yellow"),
-            (json_line(step.value), ""),
-            (f"  given by {printable(step.given_by)}", FAINT),
-        )
+        return ((f"by hand ({printable(step.given_by)}): ", "yellow"), (json_line(step.value), ""))
     match step.kind, _decoded(step.value) if step.kind else None:
         case OutcomeKind.CANCELLED, _:
             return cell("cancelled by the function", FAINT)

@@ -190,7 +190,7 @@ class _SetResult(Action):
 
     def effect(self, target: Target) -> str:
         how = "is requeued" if target.state == State.FAILED else "resumes"
-        return f"The step is not called again. The task {how} with this result."
+        return f"The task {how}, and does not call the step again."
 
     def prepare(self, request: ActionRequest) -> Request:
         return tasks.SetResult(target=request.target, step=request.target.step or "", value=request.value)

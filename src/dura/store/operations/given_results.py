@@ -25,6 +25,7 @@ from dura.store.lifecycle.failure_reasons import step_in
 from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
 from dura.store.operations import streams
+from dura.store.operations.asked import doubted_call
 from dura.store.operations.cancelling import Seen, Task, find_task
 from dura.store.operations.families import last_failures
 from dura.store.operations.operators import requeue, shortened
@@ -178,8 +179,8 @@ def _steps(tx: Transaction, task: Task) -> list[_Step]:
     for name, event, _ in waits:
         steps.setdefault(name, _Step(name, name)).wait = event
     for name, _, question in waits:
-        if begun_at := (decode(question) or {}).get("doubted_call"):
-            _join_doubt(steps, name, begun_at)
+        if begun_at := doubted_call(question):
+            _join_doubt(steps, name, begun_at, is_parked=task.sleep_cause == SleepCause.EVENT)
     (declared,) = tx.execute("SELECT steps FROM tasks WHERE task_id = ?", ids).fetchone()
     unfinished = (name for name in decode(declared) or () if name not in steps or not steps[name].outcome)
     if (task.state == State.FAILED or task.run.attempt > 1) and (name := next(unfinished, None)) is not None:
@@ -195,15 +196,21 @@ def _rename(steps: dict[str, _Step], name: str | None, former: Collection[str]) 
         steps[name].name = name
 
 
-def _join_doubt(steps: dict[str, _Step], name: str, begun_at: str) -> None:
-    """Note that a step is in doubt. If it has `was=`, the same call is also recorded under its former name."""
+def _join_doubt(steps: dict[str, _Step], name: str, begun_at: str, *, is_parked: bool) -> None:
+    """Note that a step is in doubt. If it has `was=`, the same call is also recorded under its former name.
+
+    Another step may have begun in the same transaction, but that one has a question of its own once the run is parked.
+    """
     same = [
         key for key, each in steps.items() if each.begun_at == begun_at and not (each.wait or each.outcome)
     ]
     step = steps[name]
     step.in_doubt = True
-    for other in map(steps.pop, same):
+    for other in (steps[key] for key in same):
         step.form, step.worker = step.form or other.form, step.worker or other.worker
+    is_only = not any(each.begun_at == begun_at and each.wait for each in steps.values() if each is not step)
+    if is_parked and is_only and len(same) == 1:
+        step.first_name = steps.pop(same[0]).first_name
 
 
 def _interrupted(connection: Connection, task_id: str) -> dict[str, str | None]:
@@ -335,7 +342,8 @@ def _store(tx: Transaction, ref: TaskRef, step: _Step, text: str, by: Actor) -> 
     )
     # The form stays for a correction.
     tx.execute(
-        "DELETE FROM step_attempts WHERE task_id = ? AND step_name = ?", (ref.task_id, step.first_name)
+        "DELETE FROM step_attempts WHERE task_id = ? AND step_name IN (?, ?)",
+        (ref.task_id, step.first_name, step.name),
     )
     if step.form is not None:
         tx.execute(

@@ -253,6 +253,8 @@ def _checkpoints(
         interrupted = run is not None and (run.reclaims or run.deferrals)
         if seconds is not None and isinstance(row["microseconds"], int):
             seconds, interrupted = max(0.0, row["microseconds"] / 1e6), False
+        if row["given_by"] is not None:
+            seconds = 0.0
         found.append(
             record(
                 CheckpointRow,
