@@ -330,9 +330,11 @@ class DetailView(View):
         under_cursor = self._fact.question if self._fact else None
         asked = (wait.question for wait in self._last.waits if wait.question is not None)
         converses = bool(awaited_topics(self._last) or (self._last.conversation or Conversation()).messages)
-        # Away from the lines of the steps, the key is for the step that holds the task up.
-        chosen = self._fact.step if self._fact else None
-        step = next((name for name in givable_steps(self._last) if chosen in (None, name)), None)
+        givable, step = givable_steps(self._last), self._fact.step if self._fact else None
+        if step not in givable:
+            # Unless the operator has chosen another step, the key is for the one that holds the task up.
+            is_chosen = step is not None and (self._in_times or self.table.key != self._led_to)
+            step = None if is_chosen else next(iter(givable), None)
         return replace(
             target,
             question=under_cursor or next(asked, None),
