@@ -299,7 +299,9 @@ def test_a_task_that_was_late_asks_again_after_a_requeue(sandbox, app, deploy, r
 
 
 @both_kinds
-def test_a_task_in_doubt_undoes_its_other_steps(sandbox, app, kind, charge, replies, done):
+def test_a_task_in_doubt_undoes_its_other_steps_and_its_successor_asks(
+    sandbox, app, kind, charge, replies, done
+):
     @task_of(app, kind)
     async def order(ctx: AsyncContext) -> None:
         ctx.on_failure("release", done.append, "release")
@@ -311,6 +313,9 @@ def test_a_task_in_doubt_undoes_its_other_steps(sandbox, app, kind, charge, repl
     handle.cancel()
     sandbox.drain()
     assert (handle.status(), done, app.engine.open_questions()) == ("cancelled", ["charge", "release"], [])
+    successor = app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert (question_of(app).task_id, done) == (successor.task_id, ["charge", "release"])
 
 
 def test_a_restart_begins_without_the_doubts_of_the_round_before(sandbox, app, charge, replies, done):

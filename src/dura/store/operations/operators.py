@@ -32,7 +32,7 @@ from dura.store.lifecycle.outcomes import has_kind, write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
-from dura.store.operations import attempts, messages, rates, streams
+from dura.store.operations import attempts, doubts, messages, rates, streams
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import Member, follow_replacements, last_failures
@@ -162,6 +162,7 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority, meta=meta)
     [[ref]] = spawn(tx, [[new]])
     mailbox.hand_over(tx, task_id, ref.task_id)
+    doubts.hand_over(tx, task_id, ref.task_id)
     tx.execute(
         "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "
         "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",
