@@ -133,6 +133,22 @@ def test_a_finding_has_the_count_an_example_the_line_and_advice_that_works(sandb
     assert check_deploy(new).replayed == 3
 
 
+def test_the_advice_names_the_first_name_of_a_step_without_its_scope(sandbox, app, done):
+    step = Step("pay", was="charge")
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.scope("o1").step(step, done.append, "charge")
+        ctx.wait_for_event("packed")
+
+    order.spawn()
+    sandbox.drain()
+    step = Step("bill")
+    assert 'add `was="charge"`' in report_of(app).findings[0].advice
+    step = Step("bill", was="charge")
+    assert found(app) == []
+
+
 def test_allowing_one_new_step_does_not_hide_a_rename_beside_it(sandbox, app, new, done):
     program(app, "ordinary", OLD, done).spawn()
     sandbox.drain()

@@ -174,7 +174,7 @@ class BaseContext:
         """`first` stands for the arguments that the function gets in front of `args`."""
         if not isinstance(step, Step):
             name = self._name(step)
-            return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs)
+            return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs, self._prefix)
         name, was = self._name(step.name), step.was and self._name(step.was)
         if step.discard_result:
             codec = NO_RESULT
@@ -184,7 +184,9 @@ class BaseContext:
             check_wait_name(name, has_rate=True)
         first_name = name if was is None else self._first_name(name, was)
         timeout, demand = timeout_of(step.timeout), demand_of(step, fn, (*first, *args), kwargs)
-        return StepCall(name, was, first_name, step, timeout, codec, fn, args, kwargs, demand=demand)
+        return StepCall(
+            name, was, first_name, step, timeout, codec, fn, args, kwargs, self._prefix, demand=demand
+        )
 
     def _read_poll(
         self,

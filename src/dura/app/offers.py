@@ -12,14 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
 from dura.app.fingerprints import checksum_of, members_of
 from dura.app.messages import load_message
+from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
-from dura.errors import StoreError
 from dura.reserved import wait_target
-from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.mailbox import Offer
 from dura.store.operations.events import Wait
 from dura.stored_json.codec import decode
@@ -30,24 +28,21 @@ _MOST_MISFITS: Final = 10_000
 _misfits: Final[set[tuple[Codec, str, int]]] = set()
 """The types, tasks and messages that this process has tried in vain, so that not every run validates them again."""
 
-_offers: Final[WeakKeyDictionary[TaskRun, _Offers]] = WeakKeyDictionary()
-
 
 def offered(run: TaskRun, receiving: Wait) -> tuple[int, ...]:
     """The numbers of the messages that were set aside, and that a receive may take. Call it for each receive, also in a replay."""
     if not run.claim.notes.has_refusals or run.replay.ending is not None:
         return ()
-    if (offers := _offers.get(run)) is None:
-        database = run.engine.database
+    if (offers := run.offers) is None:
         try:
-            found = database.read(partial(mailbox.on_offer, task_id=run.task_id, now=database.now()))
-        except StoreError as error:
-            stop = run.lose(error)
+            offers = run.offers = _Offers(run.task_id, run.definition.fn, run.store.on_offer())
+        except Stop:
             if run.loop is not None:
                 run.loop.give_up()
-            raise stop from error
-        offers = _offers.setdefault(run, _Offers(run.task_id, run.definition.fn, found))
-    return offers.for_receive(receiving.step, wait_target(receiving.event).subject, receiving.message_type)
+            raise
+    return offers.for_receive(  # type: ignore[no-any-return]
+        receiving.step, wait_target(receiving.event).subject, receiving.message_type
+    )
 
 
 class _Offers:

@@ -121,6 +121,8 @@ class StepCall:
     fn: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+    scope: str = ""
+    """What the names begin with."""
     poll: dict[str, Any] | None = None
     """The fields of `Wait`, for a step that asks again and again."""
     demand: Demand | None = None

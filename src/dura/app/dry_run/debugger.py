@@ -226,6 +226,8 @@ class _Session:
                 debugger.say(f"The task has not finished {name!r}.")
             if step is not None:
                 debugger.say("Its function is not called, unless you type `into`. That has its real effects.")
+                if step.is_once:
+                    debugger.say("The step has once=True, and the task would not learn of that call.")
             debugger.stop_at(self._frames)
         if debugger.has_quit:
             raise trace.stop()

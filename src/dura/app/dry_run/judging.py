@@ -55,6 +55,8 @@ class Observation(NamedTuple):
     what: str = "step"
     """The kind of the call."""
     detail: str = ""
+    was: str | None = None
+    """The `was=` that would give a step the recorded outcome; None if there is none."""
 
 
 class Allowed:
@@ -173,10 +175,12 @@ class _Judging:
             kind = FindingKind.STRANDED if is_open and call.what != "sleep" else FindingKind.WAITS_AGAIN
         is_certain = self._is_before_recorded(call) or (is_open and call.what not in _EFFECTS)
         judgement = Judgement.UNSAFE if is_certain else Judgement.UNDECIDED
-        line = next(iter(call.lines), None)
-        return Observation(
-            kind, judgement, call.name, recorded, line, call.what, "begun" if is_open else "finished"
-        )
+        line, was = next(iter(call.lines), None), None
+        first = self._position.history.former_names.get(recorded, recorded)
+        if call.step is not None and call.step.poll is None and first.startswith(call.step.scope):
+            was = first.removeprefix(call.step.scope)
+        detail = "begun" if is_open else "finished"
+        return Observation(kind, judgement, call.name, recorded, line, call.what, detail, was)
 
     def _of_inserted(self) -> Iterator[Observation]:
         inserted = list(filter(self._is_before_recorded, self._new))

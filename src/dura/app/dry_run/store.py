@@ -12,6 +12,7 @@ from typing import Any
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.replay.state import SKIPPED, Stop
 from dura.app.running.store import Owner, RunStore
+from dura.app.steps import StepCall
 from dura.clock import FOREVER
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
@@ -62,6 +63,10 @@ class DryStore(RunStore):
             return None
         self._trace.pretend(step)
         return self.keep(step, self._trace.result_if_renamed(step) or SKIPPED, None)
+
+    def may_be_in_doubt(self, step: StepCall) -> bool:  # noqa: ARG002
+        """No question is asked about a step."""
+        return False
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:  # noqa: ARG002
         """Note an outcome in the run."""

@@ -28,7 +28,6 @@ from dura.records.outcomes import Stored
 from dura.states import OutcomeKind
 from dura.store.operations.positions import Position
 from dura.stored_json.codec import decode
-from dura.values import Codec
 
 _MOST_IN_A_ROW: Final = 100
 """Rounds of placeholders after which a function that reaches nothing recorded counts as being in an endless loop."""
@@ -52,8 +51,7 @@ class Call:
     """`Trace.passed` at that time."""
     is_later: bool
     """Whether it comes after a call at which the task stands, so that it would not be made at once."""
-    codec: Codec | None = None
-    """Of a step's result."""
+    step: StepCall | None = None
     unreached: int = 0
     """How many recorded calls were unreached when it got its placeholder."""
 
@@ -114,7 +112,7 @@ class Trace:
         elif name not in self.position.history.outcomes and not isinstance(arguments, Undo):
             if isinstance(arguments, StepCall):
                 self._calls[name] = self._describe(name, what, arguments.first_name)
-                self._calls[name].codec = arguments.codec
+                self._calls[name].step = arguments
             elif what == "step":
                 self._calls[name] = self._describe(name, "result" if arguments is None else "map", name)
             else:
@@ -151,7 +149,7 @@ class Trace:
         if (
             call is None
             or call.name != name
-            or call.codec is None
+            or call.step is None
             or call.is_later
             or name in self.known_as_new
         ):
@@ -161,7 +159,7 @@ class Trace:
         results = [step for step in ahead if step in unreached and outcomes[step].kind is None]
         with suppress(Unfit):
             for step in results[-1:]:
-                call.codec.load(decode(outcomes[step].value))
+                call.step.codec.load(decode(outcomes[step].value))
                 self._lent.add(step)
                 self.has_placeholders = True
                 return outcomes[step]

@@ -150,9 +150,8 @@ def _cut_short(seen: Observation, they: str, their: str, s: str) -> tuple[str, s
 
 
 def _if_renamed(seen: Observation) -> str:
-    former = json.dumps(seen.recorded, ensure_ascii=False)
-    if seen.what == "step":
-        return f"If you renamed it, add `was={former}`."
+    if seen.was is not None:
+        return f"If you renamed it, add `was={json.dumps(seen.was, ensure_ascii=False)}`."
     if seen.what == "task":
         return "If you renamed the task, add `was=` with its old name to `@app.task`. A key or a scope has to stay as it was."
-    return f"If you renamed it, keep the name {former}."
+    return f"If you renamed it or its scope, keep the name `{seen.recorded}`."

@@ -135,6 +135,8 @@ class TaskRun:
         self.threads = StepThreads()
         self.exits: Exits | None = None
         """The blocks of `on_exit`, once the function has entered one."""
+        self.offers: Any = None
+        """The messages that were set aside and are on offer, once the function has received."""
         self.committing: set[str] = set()
         """The steps that store their outcomes in transactions of their own, from just before they do."""
         self.misused = False

@@ -30,7 +30,7 @@ from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
-from dura.store.lifecycle import lookup, outcomes, transitions
+from dura.store.lifecycle import lookup, mailbox, outcomes, transitions
 from dura.store.lifecycle.holders import pool_number
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
@@ -556,6 +556,12 @@ class RunStore:
         self.claim.notes.stored.pop(receiving.step, None)
         self.engine.database.write(partial(messages.set_aside, receiving=receiving, why=why))
         self.replay.record(receiving.step, None)
+
+    @_ends_run
+    def on_offer(self) -> list[mailbox.Offer]:
+        """The messages that the task has set aside, and that changed code may still take."""
+        database = self.engine.database
+        return database.read(partial(mailbox.on_offer, task_id=self.task_id, now=database.now()))
 
     @_ends_run
     def last_poll(self, step: str) -> tuple[str, str]:
