@@ -184,7 +184,7 @@ PUBLISHED: Final = (
         "dry_run",
         (
             Measure("replay", "seconds", reference="running them"),
-            Measure("memory", "bytes", "peak memory", reference="memory for a tenth"),
+            Measure("memory", "bytes", "peak memory", reference="a tenth of the tasks"),
         ),
         APP,
         sized={"tiny": {"tasks": 20}, "quick": {"tasks": 1_000}, "full": {"tasks": 10_000}},

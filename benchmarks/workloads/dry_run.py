@@ -15,7 +15,7 @@ def run(store: Store, *, tasks: int) -> dict[str, float]:
     with store.open() as system:
         task = system.app.task(order)
         for numbers, memory_key in (
-            (range(tasks // 10), "memory for a tenth"),
+            (range(tasks // 10), "a tenth of the tasks"),
             (range(tasks // 10, tasks), "memory"),
         ):
             with system.app.transaction() as tx:
