@@ -67,8 +67,8 @@ class Allowed:
             re.compile(".*".join(map(re.escape, each.split("*"))), re.DOTALL) for each in patterns
         ]
 
-    def __contains__(self, name: str | None) -> bool:
-        return name is not None and any(pattern.fullmatch(name) for pattern in self._patterns)
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and any(pattern.fullmatch(name) for pattern in self._patterns)
 
 
 def judge(trace: Trace, allowed: Allowed, follows: Callable[[str, str], bool]) -> list[Observation]:
