@@ -18,7 +18,7 @@ PYTEST = $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_
 SOAK := DURA_TEST_SOAK=1 $(BIN)/pytest -rP
 
 SEARCHES := tests/health tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
-    tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py \
+    tests/deploys tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py \
     $(wildcard tests/plain_python tests/contrib/test_pydantic_ai_generated.py)
 # Most of these start many programs. Each of their folders keeps other tests in `make test`.
 SLOW_FILES := tests/cli/test_debugger.py tests/cli/test_program.py tests/engine/test_restore.py tests/project/test_benchmarks.py tests/sqlite/test_screens.py \
@@ -143,7 +143,7 @@ soak: postgres ## Search for faults for a long time: random calls, thread orders
 	$(SOAK) -n $(SOAK_PROCESSES) $(filter-out tests/soak,$(SEARCHES)) tests/tui/test_any_task.py
 	$(SOAK) tests/soak
 	$(SOAK) -n $(SOAK_PROCESSES) --postgres tests/programs $(wildcard tests/plain_python) tests/model tests/interleavings tests/crash \
-	    tests/postgres tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
+	    tests/deploys tests/postgres tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
 	$(SOAK) --postgres tests/soak
 	$(MAKE) SAMPLE= test-postgres test-hosted
 

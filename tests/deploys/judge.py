@@ -1,0 +1,246 @@
+"""Compares what a dry run predicts with what workers then do."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from deploys.case import Case
+from deploys.edits import SAFE
+from deploys.production import Production
+from deploys.program import STEPS, Place
+from deploys.source import source_of
+from deploys.world import Life, ends_with_removed
+from dura.app.dry_run.survey import replay_tasks
+from dura.records.dry_run import DeployReport, FindingKind
+from dura.states import TERMINAL
+from dura.testing import UnsafeDeploy, check_deploy
+from support.stores import Address, dump
+
+HARMS: Final = (
+    "repeated effect", "repeated question", "lost undo step", "step for a past round", "step before recorded outcomes", "stuck task",
+    "broken task",
+)  # fmt: skip
+
+_PATIENCE: Final = 600.0
+"""Seconds; no function hangs, however slow the machine is."""
+
+_WOULD_RUN: Final = (FindingKind.RENAMED, FindingKind.INSERTED, FindingKind.PAST_ROUNDS)
+_STEP_NAME: Final = re.compile(rf"(^|/)({'|'.join(STEPS)})\d+b?( \d)*$")
+
+
+@dataclass
+class Verdict:
+    case: Case
+    faults: list[str] = field(default_factory=list)
+    story: list[str] = field(default_factory=list)
+    """Where the tasks were, what was predicted, and what happened."""
+    seen: Counter[str] = field(default_factory=Counter)
+    """How often each situation, edit, harm and judgement has occurred."""
+
+    def __str__(self) -> str:
+        case, sources = self.case, [source_of(self.case.program)]
+        sources += [source_of(deploy.program) for deploy in case.deploys]
+        parts = [sources[0]]
+        for deploy, old, new in zip(case.deploys, sources, sources[1:], strict=False):
+            lines = list(difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm=""))[2:]
+            parts.append("\n".join([f"Deploy: {', '.join(deploy.edits)}", *lines]))
+        again = f"DURA_TEST_PROGRAMS={case.seed} .venv/bin/pytest tests/deploys"
+        return "\n\n".join([*parts, "\n".join(self.story), "\n".join(self.faults), again])
+
+
+@dataclass(frozen=True)
+class _Past:
+    """What a task had done at a deploy."""
+
+    finished: frozenset[Place]
+    owed: frozenset[Place]
+
+
+def judge(case: Case, address: Address, folder: Path) -> Verdict:
+    production = Production(case, address, folder)
+    try:
+        return _Trial(case, production).run()
+    finally:
+        production.engine.close()
+
+
+class _Trial:
+    def __init__(self, case: Case, production: Production) -> None:
+        self._case, self._production, self._world = case, production, production.world
+        self._verdict = Verdict(case)
+        self._harms: dict[str, dict[str, str]] = {life.who: {} for life in production.lives}
+        self._reports: dict[str, DeployReport] = {}
+        """Of the latest deploy, for each task with its children."""
+        self._pasts: dict[str, _Past] = {}
+        self._deploy, self._old = case.deploys[0], case.program
+        """The latest deploy, and the program that it has replaced."""
+
+    def run(self) -> Verdict:
+        production, verdict = self._production, self._verdict
+        for deploy in self._case.deploys:
+            for life in production.lives:
+                production.leave(life, deploy.stops[life.who])
+            for life in production.lives:
+                self._note_situation(life)
+                if self._pasts:
+                    self._harms[life.who].update(self._early_steps(life))
+            if not self._pasts:
+                self._check_unchanged()
+            self._old, self._deploy = self._world.program, deploy
+            production.deploy(deploy.program)
+            self._world.has_only_safe_edits &= set(deploy.edits) <= SAFE.keys()
+            verdict.seen.update(f"edit: {each}" for each in deploy.edits)
+            self._predict()
+        for life in production.lives:
+            if life.who in self._case.cancelled:
+                production.cancel(life)
+        production.finish()
+        for life in production.lives:
+            self._compare(life)
+        assert production.engine.check() == ()
+        verdict.faults += dict.fromkeys(self._world.faults)
+        verdict.seen.update({f"patched: {answer}": n for answer, n in self._world.patches_checked.items()})
+        return verdict
+
+    # --- the prediction ---------------------------------------------------------------------------------------------
+
+    def _check_unchanged(self) -> None:
+        try:
+            with self._world.dry():
+                check_deploy(self._production.app, store=self._production.address, timeout=_PATIENCE)
+        except UnsafeDeploy as unsafe:
+            self._verdict.faults.append(f"unchanged code is not safe: {_words(unsafe.report)}")
+
+    def _dry_run(self, life: Life) -> DeployReport:
+        """Each task gets a report of its own, so that a finding about one cannot cover up for another."""
+        app, address, clock = self._production.app, str(self._production.address), self._production.clock
+        with self._world.dry():
+            return replay_tasks(app, address, filter=f"queue:{life.who}", timeout=_PATIENCE, clock=clock)
+
+    def _predict(self) -> None:
+        production, verdict = self._production, self._verdict
+        before, undecidable = dump(production.address), False
+        for life in production.lives:
+            report = self._reports[life.who] = self._dry_run(life)
+            verdict.story.append(f"{life.who} is predicted: {_words(report)}")
+            self._pasts[life.who] = _Past(frozenset(life.finished), frozenset(life.owed))
+            life.called.clear()
+            if report.replayed != (live := sum(row.state not in TERMINAL for row in production.rows(life))):
+                verdict.faults.append(f"{report.replayed} of the {live} tasks of {life.who} were replayed")
+            if self._world.has_only_safe_edits and not report.is_safe:
+                # Such a history is also that of a task whose latest step was renamed.
+                if ends_with_removed(self._world.program, life.finished | life.waited):
+                    undecidable = True
+                else:
+                    verdict.faults.append(
+                        f"a safe edit is not reported safe for {life.who}: {_words(report)}"
+                    )
+        if dump(production.address) != before:
+            verdict.faults.append("the dry run has changed the store")
+        reports = self._reports.values()
+        if all(report.is_safe for report in reports):
+            verdict.seen["deploys: safe"] += 1
+        elif undecidable or not any(report.unsafe for report in reports):
+            verdict.seen["deploys: undecided"] += 1
+        else:
+            verdict.seen["deploys: unsafe"] += 1
+
+    def _note_situation(self, life: Life) -> None:
+        row, nodes = self._production.rows(life)[0], self._world.program.nodes
+        waits = [each for each in life.open_calls() if each in life.waited and each.node in nodes]
+        if row.state in TERMINAL:
+            situations = ["ended"]
+        elif row.is_undoing:
+            situations = [
+                "undoing"
+                if any(str(each) in life.effects for each in life.owed - life.finished)
+                else "to be undone"
+            ]
+        elif life.run is None:
+            situations = ["not begun"]
+        elif life.run.has_crashed:
+            situations = ["crashed"]
+        elif row.state == "sleeping" and row.due > self._production.clock():
+            situations = [f"parked at {nodes[each.node].kind}" for each in waits] or ["parked"]
+        else:
+            situations = ["woken" if waits else "drained"]
+        if row.state == "sleeping" and any(nodes[each.node].kind == "flaky" for each in waits):
+            situations = ["between retries"]
+        if row.state not in TERMINAL and any(
+            nodes[each.node].kind == "message" for each in life.happened - life.finished if each.node in nodes
+        ):
+            situations.append("with an unread message")
+        self._verdict.seen.update(f"left: {each}" for each in situations)
+        self._verdict.story.append(
+            f"{life.who} is {', '.join(situations)}; has finished {_listed(life.finished)}, and waits at {_listed(waits)}"
+        )
+
+    # --- what has happened ------------------------------------------------------------------------------------------
+
+    def _compare(self, life: Life) -> None:
+        verdict, report = self._verdict, self._reports[life.who]
+        harms = self._harms[life.who] | dict(self._early_steps(life)) | dict(self._other_harms(life))
+        words = "; ".join(f"{harm} {where}" for harm, where in harms.items())
+        cancelled = ", is cancelled" if life.is_cancelled else ""
+        verdict.story.append(f"{life.who} then calls {_listed(life.called)}{cancelled}: {words or 'no harm'}")
+        verdict.seen.update(f"harm: {harm}" for harm in harms)
+        if harms and self._world.has_only_safe_edits:
+            verdict.faults.append(f"a safe edit harms {life.who}: {words}")
+        elif harms and report.is_safe:
+            verdict.faults.append(f"a safe report, but {life.who} is harmed: {words}")
+        if life.who in self._case.cancelled or harms.keys() & {"stuck task", "broken task"}:
+            return
+        for finding in report.findings:
+            if finding.kind in _WOULD_RUN and _STEP_NAME.search(finding.step or ""):
+                verdict.seen["steps that would run"] += 1
+                if finding.step not in life.called:
+                    verdict.faults.append(f"{life.who} never runs {finding.step}: {finding.message}")
+
+    def _early_steps(self, life: Life) -> Iterator[tuple[str, str]]:
+        """Steps that the latest deploy has added, and that have run although the task had been beyond them."""
+        if "reorder" in self._deploy.edits:
+            return  # A finished call may have moved, so it does not show how far the task had come.
+        past, program = self._pasts[life.who], self._world.program
+        kept = [each for each in past.finished if each.node in program.nodes]
+        for place in sorted(life.finished):
+            is_step = place.node in program.nodes and program.nodes[place.node].kind in STEPS
+            has_run = is_step and place.node not in self._old.nodes and str(place) in life.effects
+            if has_run and any(program.precedes(place, later) for later in kept):
+                yield "step for a past round" if place.rounds else "step before recorded outcomes", str(place)
+
+    def _other_harms(self, life: Life) -> Iterator[tuple[str, str]]:
+        production = self._production
+        if twice := [effect for effect, times in life.effects.items() if times > 1]:
+            yield "repeated effect", _listed(twice)
+        if twice := [question for question, times in life.answers.items() if times > 1]:
+            yield "repeated question", _listed(twice)
+        rows = production.rows(life)
+        if live := [row for row in rows if row.state not in TERMINAL]:
+            yield (
+                "stuck task",
+                _listed(f"{production.app.info(row.task_id).name} ({row.sleep_cause})" for row in live),
+            )
+        if rows[0].state in ("failed", "cancelled"):
+            reason = production.engine.get_task(life.task_id).failure_reason or {}
+            lost = [each for each in self._pasts[life.who].owed if str(each) not in life.effects]
+            if lost or reason.get("type") == "UndoFailed":
+                yield "lost undo step", f"{_listed(lost)} ({reason.get('message')})"
+            elif rows[0].state == "failed" and "declined" not in reason["message"]:
+                yield "broken task", f"({reason['type']}: {reason['message']})"
+
+
+def _words(report: DeployReport) -> str:
+    return (
+        "; ".join(f"{each.judgement} {each.kind}: {each.message}" for each in report.findings)
+        or "no findings"
+    )
+
+
+def _listed(things: object) -> str:
+    return f"[{', '.join(sorted(map(str, things)))}]"
