@@ -91,6 +91,8 @@ class DeployReport:
     """How many others have an undecided one."""
     findings: tuple[Finding, ...]
     """In the order of `Judgement`, and then the largest first."""
+    failed: int = 0
+    """How many failed tasks the store has, if all unfinished ones were replayed. A requeue would resume them under the new code too."""
 
     @property
     def is_safe(self) -> bool:

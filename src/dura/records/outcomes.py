@@ -79,7 +79,9 @@ class History:
     step_spawns: dict[str, Stored] = field(default_factory=dict)
     """The outcomes of spawns inside steps."""
     writes: dict[str, Stored] = field(default_factory=dict)
-    """The outcomes of calls such as `emit` between the steps. They say nothing about how far the function has come."""
+    """The outcomes of calls such as `emit` between the steps. They have no place in the order of the others."""
+    last_writes: list[str] = field(default_factory=list)
+    """Those that were stored after all other outcomes."""
     of_this_attempt: set[str] = field(default_factory=set)
     """The outcomes that were stored since the task's last failed attempt."""
     former_names: dict[str, str] = field(default_factory=dict)

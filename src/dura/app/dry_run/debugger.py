@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import pdb
 import sys
 from collections.abc import Callable
@@ -27,10 +26,9 @@ from dura.app.running.reasons import in_one_line
 from dura.app.steps import StepCall, Undo
 from dura.errors import StepFailed
 from dura.records.dry_run import DeployReport, FindingKind
-from dura.records.outcomes import FAILURES, Ending, failure_in
+from dura.records.outcomes import FAILURES, failure_in
 from dura.redaction import Redaction
 from dura.states import TERMINAL
-from dura.store.operations.positions import Position
 from dura.text.display import printable
 
 
@@ -58,11 +56,11 @@ def debug_task(
                 debugger.say(
                     f"{position.name} takes no context, so all of its function is one step. It is not called."
                 )
-            session = _Session(debugger, _failed_step(position))
+            session = _Session(debugger, position.last_failure().get("step"))
             tracer = sys.gettrace()
             try:
                 # A task that was undone is shown on its way to the failure.
-                seen = survey.observe(replace(position, ending=""), runner, session.begin)
+                seen = survey.observe(replace(position, ending=""), runner, session.begin, guesses=False)
                 session.finish()
             finally:
                 sys.settrace(tracer)
@@ -81,7 +79,7 @@ class _Debugger(pdb.Pdb):
         super().__init__(nosigint=True)
         self._hide = hide
         self.own: OwnCode | None = None
-        self.calls_step = self.has_quit = self.restarts = False
+        self.calls_step = self.has_quit = self.restarts = self.is_over = False
         self._thread: int | None = None
         """The only one to step through, while a step's function is called on it."""
 
@@ -90,6 +88,9 @@ class _Debugger(pdb.Pdb):
 
         Call the real function of the next step, with all of its effects, and stop in it. Its result is not stored.
         """  # noqa: D403, D415 - `help` prints this
+        if self.is_over:
+            self.error("The function has ended, so no step comes next. Set a breakpoint, and type `restart`.")
+            return False
         self.calls_step = True
         self.set_continue()
         return True
@@ -127,7 +128,8 @@ class _Debugger(pdb.Pdb):
 
     def begin(self, own: OwnCode) -> None:
         """Prepare a replay that stops at breakpoints only."""
-        self.own, self.calls_step, self.has_quit, self.restarts = own, False, False, False
+        self.own = own
+        self.calls_step = self.has_quit = self.restarts = self.is_over = False
         self.reset()
         *_, (self.botframe, _) = walk_stack(sys._getframe())  # noqa: SLF001
         self.set_continue()
@@ -186,7 +188,9 @@ class _Session:
         sys.settrace(None)
         if trace is None or trace.run is None or debugger.has_quit:
             return
-        end = trace.end
+        end, debugger.is_over = trace.end, True
+        if debugger.calls_step:
+            debugger.say("No step was called, because the function did not come to one.")
         if end is None:
             has_returned = trace.run.is_left
             if not self._has_stopped and self._frames:
@@ -217,10 +221,11 @@ class _Session:
         is_next = (
             what not in ("task", "patch") and not isinstance(arguments, Undo) and replay.call(stored) is RUN
         )
-        if not self._has_stopped and self._frames and (is_next or stored == self._failed):
+        outcome = replay.history.outcomes.get(stored)
+        has_failed = outcome is not None and outcome.kind in FAILURES and stored == self._failed
+        if not self._has_stopped and self._frames and (is_next or has_failed):
             self._has_stopped = True
-            outcome = replay.history.outcomes.get(stored)
-            if outcome is not None and outcome.kind in FAILURES:
+            if outcome is not None and has_failed:
                 debugger.say(str(failure_in(stored, outcome)))
             else:
                 debugger.say(f"The task has not finished {name!r}.")
@@ -244,7 +249,7 @@ class _Session:
             return
         self.has_called = True
         trace.run.replay.withdraw(stored)
-        cast("DryStore", trace.run.store).real_step = stored
+        cast("DryStore", trace.run.store).real_step = stored, step.name
         step.fn, step.options, step.timeout, step.poll = self._debugger.enter(step.fn), None, None, None
 
 
@@ -256,16 +261,6 @@ class _DebugPolicy(DryPolicy):
     def note_call(self, name: str, what: str, arguments: object) -> None:
         super().note_call(name, what, arguments)
         self._note_call(name, what, arguments)
-
-
-def _failed_step(position: Position) -> str | None:
-    reason = (
-        Ending.read(position.ending).reason
-        if position.ending
-        else json.loads(position.failure_reason or "{}")
-    )
-    step = reason.get("step") if isinstance(reason, dict) else None
-    return step if isinstance(step, str) else None
 
 
 def _own_part(trace: TracebackType | None, own: OwnCode) -> TracebackType | None:

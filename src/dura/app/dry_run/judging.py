@@ -11,16 +11,21 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from difflib import SequenceMatcher
+from dis import opmap
 from itertools import accumulate
 from typing import Final, NamedTuple
 
 from dura.app.dry_run.trace import Call, Incident, Line, Trace
 from dura.app.running.reasons import UndoFailed, in_one_line
+from dura.errors import EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed
 from dura.records.dry_run import FindingKind, Judgement
 from dura.records.outcomes import FAILURES
 from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind
 from dura.store.operations.positions import OpenWait
+
+CUT_SHORT: Final = (FindingKind.NEEDS_RESULT, FindingKind.RAISES, FindingKind.WRITES, FindingKind.HANGS)
+"""What ends a replay early, without showing what would become of the task."""
 
 _EFFECTS: Final = frozenset({"step", "task", "map"})
 
@@ -40,6 +45,8 @@ _CALLS_OF_WAIT: Final = {
     WaitKind.MESSAGE: frozenset({"receive"}),
 }
 
+_DECISIONS: Final = (EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed)
+
 _MOST_COMPARED: Final = 20
 """New calls among which the most similar name is looked for."""
 
@@ -53,10 +60,12 @@ class Observation(NamedTuple):
     recorded: str | None = None
     line: Line | None = None
     what: str = "step"
-    """The kind of the call."""
+    """The kind of the call; `end` for what happens behind the place where the task stands."""
     detail: str = ""
     was: str | None = None
     """The `was=` that would give a step the recorded outcome; None if there is none."""
+    patch: str | None = None
+    """A patch that has kept the task on older code, and that the code does not ask for any more."""
 
 
 class Allowed:
@@ -73,7 +82,23 @@ class Allowed:
 
 def judge(trace: Trace, allowed: Allowed, follows: Callable[[str, str], bool]) -> list[Observation]:
     """What would happen to a task. `follows(a, b)` says whether another task shows that the call `b` comes after `a`."""
-    return list(_Judging(trace, allowed, follows).observations())
+    assert trace.run is not None
+    seen = list(_Judging(trace, allowed, follows).observations())
+    for patch in trace.run.replay.dropped_patches()[:1]:
+        seen = [each._replace(patch=patch) for each in seen]
+    return seen
+
+
+def observation_of(incident: Incident) -> Observation:
+    """What an incident means by itself."""
+    kind, lines, step, error, detail = incident
+    if kind is FindingKind.OTHER_ARGUMENTS:
+        judgement = Judgement.SAFE  # Unchanged code does that too, if it passes the time.
+    else:
+        judgement = Judgement.UNDECIDED if kind in CUT_SHORT else Judgement.UNSAFE
+    if error is not None:
+        detail = str(error) if kind is FindingKind.UNFIT else in_one_line(error)
+    return Observation(kind, judgement, step, line=next(iter(lines), None), detail=detail)
 
 
 class _Judging:
@@ -81,7 +106,8 @@ class _Judging:
         assert trace.run is not None
         self._trace, self._allowed, self._follows = trace, allowed, follows
         self._replay, self._position = trace.run.replay, trace.position
-        self._unreached = trace.unreached()
+        self._left = len(trace.unreached())
+        self._unreached = [step for step in trace.unreached() if step not in trace.position.history.writes]
         self._new = list(trace.new)
         """The calls that no observation explains yet."""
         self._places: dict[str, int] = {}
@@ -108,8 +134,27 @@ class _Judging:
             for step in trace.lost_undos():
                 yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
             if end is not None and (any(trace.unread.values()) or not trace.has_placeholders):
-                yield self._of_incident(end)._replace(judgement=Judgement.SAFE)
+                is_bug = (
+                    end.error is not None and end.kind is FindingKind.RAISES and not trace.has_placeholders
+                )
+                if is_bug and not self._is_expected(end):
+                    yield self._of_incident(end)._replace(what="end")
+                else:
+                    yield self._of_incident(end)._replace(judgement=Judgement.SAFE, what="end")
         yield from self._of_inserted()
+
+    def _is_expected(self, end: Incident) -> bool:
+        """Whether the old code would probably raise this too: it is raised on purpose, or has ended the last attempt."""
+        error = end.error
+        assert error is not None
+        if isinstance(error, _DECISIONS) or type(error).__name__ == self._position.last_failure().get("type"):
+            return True
+        last = error.__traceback__
+        while last is not None and last.tb_next is not None:
+            last = last.tb_next
+        if last is None or not self._trace.own.has(last.tb_frame):
+            return False
+        return last.tb_frame.f_code.co_code[last.tb_lasti] == opmap["RAISE_VARARGS"]
 
     def _in_order(self) -> list[str]:
         """The unreached calls; the open ones last."""
@@ -126,19 +171,11 @@ class _Judging:
         return not all(first is not None and self._follows(step, first) for step in ahead)
 
     def _of_incident(self, incident: Incident) -> Observation:
-        kind, lines, step, error, detail = incident
-        if kind is FindingKind.OTHER_ARGUMENTS:
-            judgement = Judgement.SAFE  # Unchanged code does that too, if it passes the time.
-        elif kind in (FindingKind.RAISES, FindingKind.NEEDS_RESULT, FindingKind.WRITES, FindingKind.HANGS):
-            judgement = Judgement.UNDECIDED
-        else:
-            judgement = Judgement.UNSAFE
-        if kind is FindingKind.RAISES and self._trace.has_placeholders and self._trace.new:
+        seen = observation_of(incident)
+        if seen.kind is FindingKind.RAISES and self._trace.has_placeholders and self._trace.new:
             # Most likely, it has met a placeholder.
-            kind, step = FindingKind.NEEDS_RESULT, self._trace.new[-1].name
-        if error is not None:
-            detail = str(error) if kind is FindingKind.UNFIT else in_one_line(error)
-        return Observation(kind, judgement, step, line=next(iter(lines), None), detail=detail)
+            return seen._replace(kind=FindingKind.NEEDS_RESULT, step=self._trace.new[-1].name)
+        return seen
 
     def _of_cut(self, end: Incident) -> Iterator[Observation]:
         """For a function that has ended early. A new call in the very place of an unreached one is most likely that one."""
@@ -157,13 +194,22 @@ class _Judging:
     def _of_unreached(self, recorded: str) -> Iterator[Observation]:
         wait, call = self._wait(recorded), self._successor(recorded)
         kind = None if wait is None else wait_target(wait.event).kind
+        if (
+            wait is not None
+            and kind is WaitKind.MESSAGE
+            and wait.timeout_at is None
+            and wait.event in self._trace.awaited
+        ):
+            return  # The same message wakes it for the new receive.
         if call is not None and (self._is_before_recorded(call) or not self._follows(recorded, call.name)):
             yield self._replaced(recorded, call)
         elif wait is not None and kind in (WaitKind.EVENT, WaitKind.MESSAGE) and wait.timeout_at is None:
             if self._trace.open.issubset(self._unreached):  # Another wait would wake it.
                 yield Observation(FindingKind.STRANDED, Judgement.UNSAFE, recorded=recorded)
         elif self._kinds(recorded):
-            yield Observation(FindingKind.REMOVED, Judgement.SAFE, recorded=recorded)
+            yield Observation(
+                FindingKind.REMOVED, Judgement.SAFE, recorded=recorded, what="wait" if wait else "step"
+            )
 
     def _replaced(self, recorded: str, call: Call) -> Observation:
         self._new.remove(call)
@@ -172,7 +218,9 @@ class _Judging:
         if call.what == "question":
             kind = FindingKind.ASKED_AGAIN
         elif call.what not in _EFFECTS:
-            kind = FindingKind.STRANDED if is_open and call.what != "sleep" else FindingKind.WAITS_AGAIN
+            wait = self._wait(recorded)
+            is_stranded = wait is not None and call.what != "sleep" and wait.event not in self._trace.awaited
+            kind = FindingKind.STRANDED if is_stranded else FindingKind.WAITS_AGAIN
         is_certain = self._is_before_recorded(call) or (is_open and call.what not in _EFFECTS)
         judgement = Judgement.UNSAFE if is_certain else Judgement.UNDECIDED
         line, was = next(iter(call.lines), None), None
@@ -200,13 +248,18 @@ class _Judging:
         for step in lost:
             yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
         owed = () if replay.history.owed is None else replay.history.owed.steps
-        finished = [step for step in replay.unregistered() if step not in lost]
-        for recorded, call in zip(
-            finished, (each for each in self._new if each.name not in owed), strict=False
-        ):
-            yield Observation(
-                FindingKind.RENAMED, Judgement.UNSAFE, call.name, recorded, None, "undo", "finished"
-            )
+        finished = [
+            step for step in self._in_order() if step in self._places and self._kinds(step) >= _EFFECTS
+        ]
+        for call in (each for each in self._new if each.name not in owed):
+            # The step of an `on_exit` is not owed any more once it has run.
+            former = [step for step in finished if step in owed or replay.is_exit(call.name)]
+            if former:
+                finished.remove(former[0])
+                judgement = Judgement.UNSAFE if replay.history.owed is not None else Judgement.UNDECIDED
+                yield Observation(
+                    FindingKind.RENAMED, judgement, call.name, former[0], None, "undo", "finished"
+                )
         if end is not None and not lost:
             if isinstance(end.error, UndoFailed):
                 yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, detail=str(end.error))
@@ -241,4 +294,4 @@ class _Judging:
         return self._position.waits.get(recorded)
 
     def _is_before_recorded(self, call: Call) -> bool:
-        return len(self._unreached) < call.unreached
+        return self._left < call.unreached

@@ -9,13 +9,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from time import monotonic
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, NoReturn, TypeVar, cast
 
 from dura.app.application import Dura
+from dura.app.dry_run.guesses import Guess
 from dura.app.dry_run.isolation import WriteRefused
 from dura.app.dry_run.store import DryStore
 from dura.app.dry_run.trace import Trace
 from dura.app.replay.failures import decisive
+from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import Stop
 from dura.app.running.policy import Policy
 from dura.app.running.run import TaskRun, watching_failures
@@ -67,6 +69,10 @@ class DryPolicy(Policy):
     def note_call(self, name: str, what: str, arguments: object) -> None:
         """See `Trace.note_call`."""
         self.trace.note_call(name, what, arguments)
+
+    def placeholder(self, used: Callable[[], NoReturn]) -> Placeholder:
+        """A guess, if the trace asks for one."""
+        return Placeholder(used) if self.trace.guess is None else Guess(used, truth=self.trace.guess)
 
     def note_need(self, name: str) -> None:
         """End a run that has gone past a call and needs its result. One that is undone has its own rules for that."""

@@ -5,7 +5,7 @@ No step begins, since each finds an outcome. What is not overridden here goes to
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -36,8 +36,8 @@ class DryStore(RunStore):
         self, trace: Trace, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]
     ) -> None:
         self._trace = trace
-        self.real_step: str | None = None
-        """The step whose function is called all the same, because a person has asked for that in the debugger."""
+        self.real_step: Container[str] = ()
+        """The names of the step whose function is called all the same, because a person has asked for that in the debugger."""
         super().__init__(engine, claim, owner)
 
     def _history(self) -> History:
@@ -59,7 +59,7 @@ class DryStore(RunStore):
 
     def find_step(self, step: str) -> Stored | None:
         """Give the step a placeholder."""
-        if step == self.real_step:
+        if step in self.real_step:
             return None
         self._trace.pretend(step)
         return self.keep(step, self._trace.result_if_renamed(step) or SKIPPED, None)
@@ -115,6 +115,8 @@ class DryStore(RunStore):
         outcomes: dict[str, Stored | None] = {}
         for each in calls:
             arrived = self._arrived(each)
+            if not trace.passed and not trace.is_open(each.step):
+                trace.awaited.add(each.event)
             trace.pretend(
                 each.step, may_stop=arrived is None and each is calls[-1] and not any(outcomes.values())
             )

@@ -5,6 +5,7 @@ Functions run on another thread, so that one that hangs can be left behind. Only
 
 from __future__ import annotations
 
+import json
 import linecache
 import re
 import sys
@@ -12,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from contextvars import copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from threading import Event, Thread
 from time import monotonic
@@ -21,7 +22,7 @@ from typing import Final
 from dura.app.application import Dura
 from dura.app.definition import Definition
 from dura.app.dry_run.isolation import read_only_engine, reading_only, task_ids
-from dura.app.dry_run.judging import Allowed, Observation, judge
+from dura.app.dry_run.judging import Allowed, Observation, judge, observation_of
 from dura.app.dry_run.runner import DryPolicy, Runner
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.dry_run.wording import allowed_by, sentences
@@ -35,7 +36,7 @@ from dura.locks import Lock
 from dura.records.dry_run import DeployReport, Finding, FindingKind, Judgement
 from dura.records.outcomes import child_in, group_in
 from dura.redaction import Redaction
-from dura.states import OutcomeKind
+from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.operations.positions import Position, follows, read_position
 from dura.stored_json.codec import decode
 from dura.text.durations import Duration
@@ -97,7 +98,10 @@ def replay_tasks(
         else:
             total, ids = task_ids(engine, filter)
             _Watch(survey, ids, seconds, lambda done: progress and progress(done, total)).run()
-        return survey.report(redaction)
+        report = survey.report(redaction)
+        if task is None and not filter:
+            report = replace(report, failed=engine.task_counts_by_state().get(State.FAILED, 0))
+        return report
 
 
 @dataclass(slots=True)
@@ -128,9 +132,14 @@ class Survey:
         return position
 
     def observe(
-        self, position: Position, runner: Runner, policy_of: Callable[[Trace], DryPolicy]
+        self,
+        position: Position,
+        runner: Runner,
+        policy_of: Callable[[Trace], DryPolicy],
+        *,
+        guesses: bool = True,
     ) -> list[Observation]:
-        """Replay a task, and return what would happen to it."""
+        """Replay a task, and return what would happen to it. `guesses`: whether it may be replayed twice more, to check its messages."""
         if (task := self.app.tasks.get(position.name)) is None:
             return [Observation(FindingKind.UNKNOWN_NAME, Judgement.UNSAFE)]
         definition = task.definition
@@ -141,14 +150,37 @@ class Survey:
             return [
                 Observation(FindingKind.RENAMED, Judgement.UNSAFE, line=_first_line(definition))
             ] * has_steps
-        trace = Trace(definition, position, self._allowed)
-        try:
-            runner.replay(policy_of(trace))
-        except StoreError:
-            raise
-        except Exception as error:  # noqa: BLE001 - one task must not stop the others
-            trace.note_end(FindingKind.RAISES, error=error)
-        return self.judge(trace)
+        if position.state in TERMINAL and position.ending and json.loads(position.ending).get("undone"):
+            return []  # A requeue spawns a new task.
+
+        def replay(guess: bool | None) -> Trace:
+            trace = Trace(definition, position, self._allowed)
+            trace.guess = guess
+            try:
+                runner.replay(policy_of(trace))
+            except StoreError:
+                raise
+            except Exception as error:  # noqa: BLE001 - one task must not stop the others
+                trace.note_end(FindingKind.RAISES, error=error)
+            return trace
+
+        seen = self.judge(trace := replay(None))
+        is_safe = all(each.judgement is Judgement.SAFE for each in seen)
+        if (
+            guesses
+            and is_safe
+            and trace.end is not None
+            and trace.has_placeholders
+            and any(trace.unread.values())
+        ):
+            # The messages count as fitting if they do on one of the two ways.
+            others = [replay(guess=True), replay(guess=False)]
+            misfits = [each.end for each in others if each.end and each.end.kind is FindingKind.UNFIT_MESSAGE]
+            fit = any(not any(each.unread.values()) and each.end not in misfits for each in others)
+            if fit or misfits:
+                seen = [each for each in seen if each.what != "end"]
+                seen += [] if fit else [observation_of(misfits[0])]
+        return seen
 
     def judge(self, trace: Trace) -> list[Observation]:
         """What would happen to a task that was replayed."""
@@ -351,7 +383,7 @@ def _finding(task_name: str, group: _Group, hide: Callable[[str], str]) -> Findi
     file, line = seen.line or (None, None)
     source = linecache.getline(*seen.line).strip() if seen.line else ""
     message, advice = sentences(
-        seen._replace(detail=hide(seen.detail)[:_LONGEST_DETAIL]), task_name, group.count
+        seen._replace(detail=hide(seen.detail)[:_LONGEST_DETAIL]), task_name, group.count, source
     )
     return Finding(
         kind=seen.kind, judgement=seen.judgement, task_name=task_name, count=group.count, example=group.example,

@@ -85,6 +85,10 @@ class Trace:
         self.passed = 0
         """How many calls without outcomes the function was let past."""
         self.has_placeholders = False
+        self.guess: bool | None = None
+        """If set, placeholders are guesses with this truth."""
+        self.awaited: set[str] = set()
+        """The events that new calls would wait for at once."""
         self.is_followed: Callable[[], bool] = bool
         """Whether a person in the debugger wants to see more of the function."""
         self.moved_at = monotonic()
@@ -95,8 +99,14 @@ class Trace:
             self.unread.setdefault(topic, deque()).append(value)
         history = position.history
         finished = (step for step, each in history.outcomes.items() if each.kind != OutcomeKind.TIMER)
-        self._unreached = [*dict.fromkeys(finished).keys() - history.unreached, *self.open]
+        self._unreached = [
+            *dict.fromkeys(finished).keys() - history.unreached,
+            *history.last_writes,
+            *self.open,
+        ]
         self._calls: dict[str, Call] = {}
+        self._owed_at: tuple[int, list[str]] = -1, []
+        """At the place where the task stands: how many calls were unreached, and the undo steps that were not registered."""
         self._lent: set[str] = set()
         self._last_spawn: Call | None = None
         self._is_later = self._has_passed_failure = False
@@ -131,6 +141,8 @@ class Trace:
         before, call.unreached = len(self._unreached), len(self.unreached())
         self._in_a_row = 0 if call.unreached < before else self._in_a_row + (call.wave != self._last_wave)
         self._last_wave = call.wave
+        if not self._is_later and call.unreached != self._owed_at[0]:
+            self._owed_at = call.unreached, self._unregistered()
         if self.is_open(name, call.first_name):
             self._is_later = True
             # What follows a step that has failed may come before the steps of a `finally` block, which have run.
@@ -197,19 +209,18 @@ class Trace:
     def unreached(self) -> list[str]:
         """The recorded calls that the function has not come to."""
         if self.run is not None and self._unreached:
-            has_reached, is_undone = self.run.replay.has_reached, self.run.replay.ending is not None
-            has_reached = self.run.replay.has_asked if is_undone else has_reached
+            has_reached = self.run.replay.has_asked if self.position.ending else self.run.replay.has_reached
             self._unreached = [step for step in self._unreached if not has_reached(step)]
         return self._unreached
 
     def lost_undos(self) -> list[str]:
-        """The undo steps that the task owes, and that the function has not registered."""
-        unregistered = () if self.run is None else self.run.replay.unregistered()
-        return [step for step in unregistered if step not in self.position.history.outcomes]
+        """The undo steps that the task owes, and that the function has not registered when it comes to where the task stands."""
+        has_come = self._is_later or self._owed_at[0] == len(self.unreached())
+        return self._owed_at[1] if has_come and not self.position.ending else self._unregistered()
 
     def is_curious(self) -> bool:
         """Whether the rest of the function could show something about this task."""
-        return bool(self.unreached() or self.lost_undos() or any(self.unread.values()) or self.is_followed())
+        return bool(self.unreached() or any(self.unread.values()) or self.is_followed())
 
     # --- lines of code ------------------------------------------------------------------------------------------------
 
@@ -240,6 +251,11 @@ class Trace:
             wave=self.passed,
             is_later=self._is_later,
         )
+
+    def _unregistered(self) -> list[str]:
+        return [
+            step for step in self._run().replay.unregistered() if step not in self.position.history.outcomes
+        ]
 
     def _run(self) -> TaskRun:
         assert self.run is not None, "only a run makes calls"

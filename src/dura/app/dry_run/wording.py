@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from dura.app.dry_run.judging import Observation
+from dura.app.dry_run.judging import CUT_SHORT, Observation
 from dura.records.dry_run import FindingKind, Judgement
 
 _WOULD: Final = {
@@ -18,10 +18,14 @@ _WOULD: Final = {
     "undo": "run the undo step",
 }
 
+_NEW_CALLS: Final = (FindingKind.RENAMED, FindingKind.INSERTED, FindingKind.PAST_ROUNDS)
 
-def sentences(seen: Observation, task_name: str, count: int) -> tuple[str, str]:
-    """The message and the advice for `count` tasks."""
-    message, advice = _sentences(seen, task_name, count == 1)
+
+def sentences(seen: Observation, task_name: str, count: int, source: str) -> tuple[str, str]:
+    """The message and the advice for `count` tasks. `source` is the line of the call."""
+    message, advice = _sentences(seen, task_name, count == 1, source)
+    if seen.patch is not None and seen.kind in _NEW_CALLS:
+        advice = f"`ctx.{seen.patch}` was false for the example. If you removed that condition, keep it until such tasks have ended."
     tasks = f"{count:,} {'task' if count == 1 else 'tasks'} of `{task_name}`"
     needs_advice = (
         seen.judgement in (Judgement.UNSAFE, Judgement.UNDECIDED) or seen.kind is FindingKind.REMOVED
@@ -33,35 +37,36 @@ def allowed_by(seen: Observation, task_name: str) -> str | None:
     """The name with which the caller can accept a finding; None if there is none."""
     if seen.kind is FindingKind.UNKNOWN_NAME:
         return task_name
-    if seen.kind in (FindingKind.NEEDS_RESULT, FindingKind.RAISES, FindingKind.WRITES, FindingKind.HANGS):
+    if seen.kind in CUT_SHORT:
         return None
     if seen.kind is FindingKind.STRANDED:
         return seen.recorded or seen.step
     return seen.step or seen.recorded
 
 
-def _sentences(seen: Observation, task_name: str, is_one: bool) -> tuple[str, str]:
+def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> tuple[str, str]:
     step, recorded, detail = seen.step, seen.recorded, seen.detail
     they, their, them, have, s = (
         ("it", "its", "it", "has", "s") if is_one else ("they", "their", "them", "have", "")
     )
+    these = "this task" if is_one else "these tasks"
     would, allow = f"would {_WOULD.get(seen.what, 'run')} `{step}`", f"allow `{allowed_by(seen, task_name)}`"
     match seen.kind:
         case FindingKind.ASKED_AGAIN if recorded is None:
             return (
                 f"would ask `{step}` again, because its text, details or type have changed.",
-                f"Keep the question as it was for {them}. If people should see the new one, {allow}.",
+                f"Keep the question as it was for {these}. If people should see the new one, {allow}.",
             )
         case FindingKind.STRANDED if recorded is None:
             return (
                 f"wait{s} in `{step}` for something else than the code does, and would be stuck there.",
-                f"Keep the kind and the topic of that wait until {they} {have} passed it.",
+                "Keep the kind and the topic of the wait while tasks wait there.",
             )
         case FindingKind.STRANDED:
             instead = "" if step is None else f", and `{step}` would not wake {them}"
             return (
                 f"wait{s} for `{recorded}` without end. The code does not wait for that{instead}.",
-                f"Keep that wait until {they} {have} passed it. If something still ends it, {allow}.",
+                f"Keep the old wait while tasks wait there. If something still ends it, {allow}.",
             )
         case FindingKind.RENAMED if step is None:
             return (
@@ -72,12 +77,15 @@ def _sentences(seen: Observation, task_name: str, is_one: bool) -> tuple[str, st
             reach = f"may never reach {their}" if detail == "perhaps" else f"never reach {their} {detail}"
             return (
                 f"{would}, and {reach} `{recorded}`.",
-                f"{_if_renamed(seen)} If it is something else, {allow}.",
+                f"{_if_renamed(seen, source)} If it is something else, {allow}.",
             )
         case FindingKind.INSERTED:
+            patch = f"`if ctx.patched({_quoted(step)}):`"
+            if not _spells(source, step):
+                patch = "`if ctx.patched(...):`, with the round or the item in the name"
             return (
                 f"{would}, although {they} {have} passed that place.",
-                f"To leave {them} out, put it under `if ctx.patched({json.dumps(step, ensure_ascii=False)}):`. To let {them} do it, {allow}.",
+                f"To skip it for {these}, put it under {patch}. If it should happen for {these} too, {allow}.",
             )
         case FindingKind.PAST_ROUNDS:
             return (
@@ -85,30 +93,35 @@ def _sentences(seen: Observation, task_name: str, is_one: bool) -> tuple[str, st
                 "To begin with the next round, put it under `if ctx.patched(...):`, with the round in the name. To catch up on "
                 "the past rounds, allow their names with a `*`.",
             )
+        case FindingKind.REMOVED if seen.what == "wait":
+            return (
+                f"would go on waiting for `{recorded}`, and then ignore its outcome.",
+                "That is safe if you removed it. Removing a wait does not wake a task.",
+            )
         case FindingKind.REMOVED:
             return (
                 f"would go on without {their} `{recorded}`.",
                 "That is safe if you removed it. If you renamed it and moved it further down, it would happen again.",
             )
         case FindingKind.LOST_UNDO if recorded is None:
-            return f"could not be undone: {detail}", f"Keep the old steps until {they} {have} ended."
+            return f"could not be undone: {detail}", f"Keep the old steps until {these} {have} ended."
         case FindingKind.LOST_UNDO:
             return (
-                f"owe{s} the undo step `{recorded}`, which the code does not register.",
-                f"Keep it, with its name, until {they} {have} ended. If it is not needed any more, {allow}.",
+                f"owe{s} the undo step `{recorded}`, and the code has not registered it where {they} stand{s}.",
+                f"Keep its name and its place until {these} {have} ended. If it is not needed any more, {allow}.",
             )
         case FindingKind.OTHER_ARGUMENTS:
             return f"would get the task that `{step}` has spawned with other arguments.", ""
         case FindingKind.UNKNOWN_NAME:
             return (
                 "would wait for ever, because the application has no task of that name.",
-                f"If you renamed it, add `was={json.dumps(task_name, ensure_ascii=False)}` to `@app.task`. If another application runs it, {allow}.",
+                f"If you renamed it, add `was={_quoted(task_name)}` to `@app.task`. If another application runs it, {allow}.",
             )
         case FindingKind.UNFIT:
             unused = "" if step is None else f" If the function never reads it, {allow}."
             return (
                 f"would be stuck: {detail}",
-                f"Let the code accept what is stored, for example with a default for a new field.{unused}",
+                f"Let the code accept what is stored: keep old fields and values, and give new fields a default.{unused}",
             )
         case FindingKind.UNFIT_MESSAGE:
             return (
@@ -123,7 +136,7 @@ def _sentences(seen: Observation, task_name: str, is_one: bool) -> tuple[str, st
 
 def _cut_short(seen: Observation, they: str, their: str, s: str) -> tuple[str, str]:
     step, detail = seen.step, seen.detail
-    short = seen.judgement is not Judgement.SAFE
+    short = seen.what != "end"
     before = f" before coming to where {they} stand{s}" if short else f" after {their} last finished step"
     match seen.kind:
         case FindingKind.NEEDS_RESULT:
@@ -142,16 +155,29 @@ def _cut_short(seen: Observation, they: str, their: str, s: str) -> tuple[str, s
                 f"hang{s} between steps{before}{detail}.",
                 "Put what takes long into a step, or raise the timeout.",
             )
+        case _ if seen.judgement is Judgement.SAFE:
+            return f"would raise an exception{before}, as the code intends or as before: {detail}", ""
         case _:
             return (
                 f"would raise an exception{before}: {detail}",
-                "The function runs without its hooks here. Look at the example in the debugger.",
+                "Look at the example in the debugger. The cause may be an old result, or that no hooks are called here.",
             )
 
 
-def _if_renamed(seen: Observation) -> str:
+def _spells(source: str, name: str | None) -> bool:
+    """Whether a line of code has this name as a constant. If not, the name may differ between the rounds of a loop."""
+    return f'"{name}"' in source or f"'{name}'" in source
+
+
+def _quoted(name: str | None) -> str:
+    return json.dumps(name, ensure_ascii=False)
+
+
+def _if_renamed(seen: Observation, source: str) -> str:
+    if seen.was is not None and _spells(source, (seen.step or "").rpartition("/")[2]):
+        return f"If you renamed it, add `was={_quoted(seen.was)}`."
     if seen.was is not None:
-        return f"If you renamed it, add `was={json.dumps(seen.was, ensure_ascii=False)}`."
+        return f"If you renamed it, add `was=`, and compute the old name as you do the new one. Here, it is {_quoted(seen.was)}."
     if seen.what == "task":
         return "If you renamed the task, add `was=` with its old name to `@app.task`. A key or a scope has to stay as it was."
     return f"If you renamed it or its scope, keep the name `{seen.recorded}`."

@@ -19,12 +19,15 @@ from typing import Final
 from dura.app.replay.placeholders import Placeholder
 from dura.app.steps import Undo, called_twice
 from dura.errors import Unfit
-from dura.records.outcomes import Attempts, Ending, History, Owed, Stored
+from dura.records.outcomes import Attempts, Ending, History, Owed, Stored, write_in
 from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
 
 _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 """Outcomes that say nothing about how far the function has come."""
+
+_PATCH: Final = "patched("
+"""Begins the name of the write that holds a patch's answer. Writes have the syntax of calls, so that no step has such a name."""
 
 _MOST_OPEN: Final = 20
 """Unfinished calls whose names are stored with the undo steps."""
@@ -158,9 +161,9 @@ class Replay:
 
     def has_reached(self, name: str) -> bool:
         """Whether the function has come to a recorded call, also under a new name. The step of an `on_exit` is at the end of its block."""
-        if name in self._asked:
-            return name in self._delivered or name not in self._undos
-        return name in self._key_names.values()
+        if name in self._delivered:
+            return True
+        return name not in self._undos if name in self._asked else name in self._key_names.values()
 
     def stored_name(self, name: str, was: str | None = None) -> str:
         """The name under which earlier runs know a step. They may have had older code, or newer."""
@@ -217,20 +220,28 @@ class Replay:
         A `finally` block writes nothing when its run is merely parked. It does when the task is undone, since it is left for good then.
         """
         if (found := self.history.writes.get(name)) is not None:
+            self._delivered[name] = None
             return found
         skipping = self.skipping
         follows_skipped = skipping is not None and bool(skipping.in_a_row or skipping.is_past_the_end)
         return SKIP if follows_skipped or self.phase is ENDED or self.phase is UNDOING else RUN
 
-    def patch(self, name: str, step: str) -> Stored | None:
-        """Note a call of `ctx.patched`. Returns the answer that an earlier run has stored as the write `step`.
+    def patch(self, name: str) -> tuple[str, bool | None]:
+        """Note a call of `ctx.patched`. Returns the name of its write, and the answer that an earlier run has stored.
 
         Raises:
             InvalidValue: The name was used before.
         """
+        step = f"{_PATCH}{name!r})"
         if self.numbered(step) != step:
             raise called_twice("patch", name, self.task_id)
-        return self.history.writes.get(step)
+        found = self.write(step)
+        return step, bool(write_in(found)[0]) if isinstance(found, Stored) else None
+
+    def dropped_patches(self) -> list[str]:
+        """The writes of the patches that were false for this task, and that the function has not asked for."""
+        unasked = (each for each in self.history.writes.items() if each[0] not in self._delivered)
+        return [step for step, found in unasked if step.startswith(_PATCH) and not write_in(found)[0]]
 
     def is_past_history(self, retrying: Iterable[str]) -> bool:
         """Whether no earlier run has come further than the function is now. `retrying`: the steps that have begun and not finished."""
@@ -244,7 +255,7 @@ class Replay:
             if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
                 return False
         waits = (step for step in self.waits() if not history.waits[step])
-        return all(map(self.has_reached, waits)) and all(map(self.has_reached, retrying))
+        return all(map(self.has_reached, (*history.last_writes, *waits, *retrying)))
 
     def earlier(self, name: str) -> Stored | None:
         """The outcome that an earlier run has stored, also for a call that it has cancelled."""
@@ -405,8 +416,10 @@ class Replay:
         finished = reversed(self._finished.copy().items())
         latest = (step for step, kind in finished if kind not in _NO_CALLS and step not in self._exits)
         unfinished = self._asked.difference(self.history.outcomes, self._finished, self._undos)
+        # The step of a block that was left is no undo step any more, but would become one again if the task failed now.
+        exits = sorted(self._exits.intersection(unfinished))
         return Owed(
-            steps=[*self._undos, *self.unregistered()],
+            steps=[*self._undos, *exits, *self.unregistered()],
             after=None if self.missed() else next(latest, None) or self._last(),
             open=sorted(unfinished)[:_MOST_OPEN],
             hung=hung,

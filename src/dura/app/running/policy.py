@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from time import monotonic
-from typing import ClassVar
+from typing import ClassVar, NoReturn
 
+from dura.app.replay.placeholders import Placeholder
 from dura.app.running.store import Owner, RunStore
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
@@ -25,6 +26,10 @@ class Policy:
 
     def note_call(self, name: str, what: str, arguments: object) -> None:
         """Note that the function makes a call. `what` is its kind, as messages name it: `step`, `sleep`, `task` and so on."""
+
+    def placeholder(self, used: Callable[[], NoReturn]) -> Placeholder:
+        """What a skipped call returns."""
+        return Placeholder(used)
 
     def note_need(self, name: str) -> None:
         """Note that the function uses the result of a call that was skipped."""

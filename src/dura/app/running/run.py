@@ -42,7 +42,7 @@ from dura.errors import (
 )
 from dura.locks import Lock
 from dura.log import logger_of
-from dura.records.outcomes import Stored, write_in
+from dura.records.outcomes import Stored
 from dura.states import State
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
@@ -231,22 +231,19 @@ class TaskRun:
         """See `Context.patched`. Only a run that could go on from here stores an answer."""
         if self.executing() is not None:
             raise self.asked_in_step(name, "patch")
-        # With the syntax of a call, so that no step has this name.
-        replay, step = self.replay, self.engine.database.storable_step(f"patched({name!r})")
         with suppress(Stop):  # The function ends at its next step.
             self.allow(name, "patch")
         try:
-            if (found := replay.patch(name, step)) is not None:
-                return bool(write_in(found)[0])
+            step, stored = self.replay.patch(name)
         except InvalidValue:
             self.misused = True
             raise
-        if replay.phase is WORKING:
+        if stored is None and self.replay.phase is WORKING:
             with suppress(Stop):
-                answer = replay.is_past_history(self.store.retrying_steps())
-                self.store.keep_answer(step, answer)
+                answer = self.replay.is_past_history(self.store.retrying_steps())
+                self.store.keep_answer(self.engine.database.storable_step(step), answer)
                 return answer
-        return False
+        return bool(stored)
 
     def register(self, undo: Undo) -> None:
         """Register an undo step."""
@@ -300,7 +297,7 @@ class TaskRun:
 
     def placeholder(self, name: str) -> Any:
         """What a skipped call returns."""
-        return Placeholder(partial(self.needs, name))
+        return (Placeholder if self.policy is None else self.policy.placeholder)(partial(self.needs, name))
 
     def needs(self, name: str) -> NoReturn:
         """End the function or the undo step that uses the result of a skipped call."""

@@ -1,4 +1,4 @@
-"""The failed calls of steps. They are history for people: no run reads them.
+"""The failed calls of steps. They are history for people. A run only reads them to find where a requeued task had failed.
 
 A call is recorded in the transaction that counts its failure, or that stores the outcome of its step.
 """

@@ -47,6 +47,10 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     apart = {OutcomeKind.STEP_SPAWN: history.step_spawns, OutcomeKind.WRITE: history.writes}
     for step, value, kind, was, owner, params in outcomes.fetchall():
         apart.get(kind, history.outcomes)[step] = Stored(value, "", kind)
+        if kind == OutcomeKind.WRITE:
+            history.last_writes.append(step)
+        elif history.last_writes and kind != OutcomeKind.STEP_SPAWN:
+            history.last_writes.clear()
         if owner == run_id:
             history.of_this_attempt.add(step)
         if was is not None:

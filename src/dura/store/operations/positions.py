@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from dura.records.outcomes import History
+from dura.records.outcomes import Ending, History
 from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.history import read_history
+from dura.stored_json.codec import decode
 
 _MOST_CHILDREN: Final = 1_000
 """Completed children of one task whose results are read."""
@@ -54,6 +55,7 @@ class Position:
     meta: str
     ending: str
     failure_reason: str | None
+    """Of the latest attempt, or of the one before it."""
     had_context: bool
     history: History
     waits: dict[str, OpenWait]
@@ -68,15 +70,26 @@ class Position:
     """The topics and values (JSON) of the unread messages, in their order."""
     children: Sequence[ChildResult]
 
+    def last_failure(self) -> dict[str, Any]:
+        """Why the task is undone, or why its last attempt has failed; empty if neither."""
+        reason = Ending.read(self.ending).reason if self.ending else decode(self.failure_reason)
+        return reason if isinstance(reason, dict) else {}
+
 
 def retrying_steps(connection: Connection, task_id: str) -> list[str]:
-    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them."""
+    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them.
+
+    After a requeue, only its failed calls show that a step had begun. They do not count if the task begins from scratch.
+    """
     rows = connection.execute(
         """
-        SELECT a.step_name FROM step_attempts a WHERE a.task_id = :task AND a.step_name != '' AND NOT EXISTS (
-            SELECT 1 FROM checkpoints c WHERE c.task_id = :task AND (
-                c.checkpoint_name = a.step_name OR c.was = a.step_name
-                OR c.updated_at > COALESCE(a.begun_at, a.due_at, a.abandoned_at)))
+        SELECT DISTINCT a.step_name FROM (
+            SELECT step_name, COALESCE(begun_at, due_at, abandoned_at) AS at FROM step_attempts WHERE task_id = :task AND step_name != ''
+            UNION ALL SELECT step_name, ended_at FROM dura_failed_calls
+            WHERE task_id = :task AND EXISTS (SELECT 1 FROM checkpoints WHERE task_id = :task)
+        ) a WHERE NOT EXISTS (
+            SELECT 1 FROM checkpoints c WHERE c.task_id = :task
+            AND (c.checkpoint_name = a.step_name OR c.was = a.step_name OR (c.updated_at > a.at AND COALESCE(c.kind, '') != 'write')))
         """,
         {"task": task_id},
     )
@@ -87,7 +100,9 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
     """Read a task in the caller's read transaction. Returns None if it does not exist."""
     row = connection.execute(
         """
-        SELECT r.run_id, t.task_name, t.params, t.state, r.attempt, r.queue, t.meta, t.ending, r.failure_reason, t.undoes,
+        SELECT r.run_id, t.task_name, t.params, t.state, r.attempt, r.queue, t.meta, t.ending,
+               (SELECT f.failure_reason FROM runs f WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
+                ORDER BY f.attempt DESC LIMIT 1), t.undoes,
                t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1)
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
@@ -114,7 +129,7 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
         had_context=bool(undoes),
         history=history,
         waits=_waits(connection, task_id) if history.waits else {},
-        retrying=retrying_steps(connection, task_id) if history.attempts else (),
+        retrying=retrying_steps(connection, task_id) if history.attempts or has_failed else (),
         tried=frozenset(history.attempts).union(_failed(connection, task_id) if has_failed else ()),
         timed=_timed(connection, task_id) if history.outcomes else frozenset(),
         unread=_unread(connection, task_id) if has_unread else (),
