@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Literal
 
@@ -47,6 +48,10 @@ def program(app, kind, calls, done):
                 await ctx.sleep(name, "1d")
             elif what == "ask":
                 await ctx.ask(name, "Go on?")
+            elif what == "receive":
+                await ctx.receive(name)
+            elif what == "restart":
+                await ctx.restart()
             elif what == "undo":
                 ctx.on_failure(name, done.append, name)
             elif what == "fail":
@@ -71,6 +76,8 @@ CHANGES = {
     "reserve undo:refund event:packed ship": [("safe", "removed", None, "charge")],
     "reserve pay undo:refund event:packed ship": [("unsafe", "renamed", "pay", "charge")],
     "reserve charge weigh undo:refund event:packed ship": [("unsafe", "inserted", "weigh", None)],
+    "reserve charge event:packed undo:refund ship": [("unsafe", "lost_undo", None, "refund")],
+    "reserve restart: charge undo:refund event:packed": [("unsafe", "inserted", "restart", None)],
     "reserve charge event:packed ship": [("unsafe", "lost_undo", None, "refund")],
     "reserve charge undo:refund event:boxed ship": [("unsafe", "stranded", "boxed", "packed")],
     "reserve charge undo:refund ship": [("unsafe", "stranded", None, "packed")],
@@ -93,6 +100,7 @@ def test_a_change_under_waiting_tasks(sandbox, app, new, done, kind, calls):
     ("old", "calls", "findings"),
     [
         ("ask:ok", "ask:fine", [("unsafe", "asked_again", "fine", "ok")]),
+        ("receive:next", "receive:command", []),
         ("sleep:trial", "sleep:test", [("unsafe", "waits_again", "test", "trial")]),
         ("sleep:trial bill", "bill", [("safe", "removed", None, "trial")]),
         ("fail:charge", "fail:charge", []),
@@ -128,7 +136,7 @@ def test_a_finding_has_the_count_an_example_the_line_and_advice_that_works(sandb
     [finding] = raised.value.report.findings
     assert (finding.count, finding.file, finding.source) == (3, __file__, "ctx.step(step, print)")
     assert finding.example in ids
-    assert 'add `was="charge"`' in finding.advice
+    assert 'compute the old name as you do the new one. Here, it is "charge".' in finding.advice
     step = Step("pay", was="charge")
     assert check_deploy(new).replayed == 3
 
@@ -144,7 +152,7 @@ def test_the_advice_names_the_first_name_of_a_step_without_its_scope(sandbox, ap
     order.spawn()
     sandbox.drain()
     step = Step("bill")
-    assert 'add `was="charge"`' in report_of(app).findings[0].advice
+    assert 'it is "charge".' in report_of(app).findings[0].advice
     step = Step("bill", was="charge")
     assert found(app) == []
 
@@ -457,3 +465,108 @@ def test_a_task_that_has_run_a_step_under_both_names_does_not_make_a_rename_safe
     app.emit("packed")
     sandbox.drain()
     assert found(app) == [("undecided", "renamed", "pay", "charge")]
+
+
+def test_a_retrying_branch_does_not_hide_a_rename_in_another(sandbox, app):
+    name = "charge"
+
+    @app.task
+    async def order(ctx: AsyncContext) -> None:
+        async def charges() -> None:
+            for number in range(2):
+                await ctx.step(f"{name} {number}", int)
+
+        await asyncio.gather(ctx.step("flaky", int, "no number"), charges())
+
+    order.spawn()
+    sandbox.drain()
+    assert found(app) == []
+    name = "pay"
+    assert found(app) == [("undecided", "renamed", "pay 0", "charge 0")]
+
+
+@pytest.mark.parametrize("how", [{}, {"from_step": "charge"}, {"keep_checkpoints": False}])
+def test_failed_tasks_are_counted_and_unchanged_code_is_safe_after_each_kind_of_requeue(
+    sandbox, app, new, done, how
+):
+    failed = program(app, "ordinary", "reserve charge fail:ship", done).spawn()
+    sandbox.advance(hours=1)
+    program(new, "ordinary", "reserve pay fail:ship", done)
+    assert (check_deploy(new).replayed, check_deploy(new).failed) == (0, 1)
+    assert found(new, filter="state:failed")[0] == ("unsafe", "renamed", "pay", "charge")
+    app.engine.requeue_task(failed.task_id, **how)
+    assert found(app) == []
+
+
+def test_a_step_on_a_thread_is_not_new_because_others_have_overtaken_it(sandbox, app):
+    items = [1, 2, 3]
+
+    @app.task
+    def order(ctx: Context) -> None:
+        with ThreadPoolExecutor(1) as threads:
+            list(threads.map(lambda item: ctx.step(f"pack {item}", int), items))
+        raise OSError
+
+    order.spawn()
+    sandbox.drain()
+    items.insert(0, 0)  # As if its worker had been killed in that step.
+    assert check_deploy(app).is_safe
+
+
+@pytest.mark.parametrize(
+    ("kind_now", "findings"), [(str, []), (int, [("unsafe", "unfit_message", "command", None)])]
+)
+def test_an_unread_message_is_checked_behind_results_that_do_not_exist_yet(sandbox, app, kind_now, findings):
+    message_kind = str
+
+    @app.task
+    def order(ctx: Context) -> None:
+        if not ctx.ask("ok", "Go on?"):
+            raise GiveUp("refused")
+        if ctx.step("weigh", dict)["kilos"] * 2 > 5:
+            ctx.receive("command", message_kind)
+
+    handle = order.spawn()
+    sandbox.drain()
+    handle.send("go")
+    message_kind = kind_now
+    assert found(app) == findings
+
+
+def test_an_old_result_that_breaks_the_next_line_is_undecided(sandbox, app):
+    key = "total"
+
+    @app.task
+    def order(ctx: Context) -> int:
+        return ctx.wait_for_event("billed")[key]
+
+    order.spawn()
+    sandbox.drain()
+    app.emit("billed", {"total": 1})
+    assert found(app) == []
+    key = "amount"
+    assert found(app) == [("undecided", "raises", None, None)]
+    assert check_deploy(app, allow=["order"]).is_safe
+
+
+def test_advice_on_patches_is_right_for_a_loop_and_for_a_patch_that_is_removed_too_early(sandbox, app):
+    version = 1
+
+    @app.task
+    def plan(ctx: Context) -> None:
+        for month in range(3):
+            if version == 2 or (version == 3 and ctx.patched(f"fee {month}")):
+                ctx.step(f"fee {month}", int)
+            ctx.sleep(f"month {month}", "30d")
+
+    plan.spawn()
+    sandbox.drain()
+    version = 2
+    assert (
+        "`if ctx.patched(...):`, with the round or the item in the name" in report_of(app).findings[0].advice
+    )
+    version = 3
+    sandbox.advance(days=30)
+    assert found(app) == []
+    version = 2
+    assert "`ctx.patched('fee 0')` was false" in report_of(app).findings[0].advice

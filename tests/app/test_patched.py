@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dura import AsyncContext, Context, GiveUp, RetryAfter, TaskFailed
+from dura import AsyncContext, Context, GiveUp, RetryAfter, Step, TaskFailed
 from support.kinds import both_kinds, task_of
 
 
@@ -193,3 +193,81 @@ def test_scopes_have_their_own_patches_and_a_checked_replay_gets_the_same_answer
         return [ctx.scope(item).patched("fee") and ctx.step(item, bool, item) for item in "ab"]
 
     assert sandbox.check_replay(job).result() == [True, True]
+
+
+@both_kinds
+@pytest.mark.parametrize(("how", "answer"), [({}, False), ({"keep_checkpoints": False}, True)])
+def test_a_requeued_task_stands_at_its_failed_step_unless_it_begins_anew(app, kind, how, answer):
+    deployed = False
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> bool:
+        passed = deployed and ctx.patched("fee")
+        await ctx.step(Step("book", attempts=1), int, "1" if deployed else "no number")
+        return passed
+
+    handle = job.spawn()
+    with pytest.raises(TaskFailed):
+        handle.result()
+    deployed = True
+    app.engine.requeue_task(handle.task_id, **how)
+    assert handle.result() is answer
+
+
+def test_a_write_between_steps_shows_that_the_task_has_passed(sandbox, app):
+    deployed = False
+
+    @app.task
+    def job(ctx: Context) -> bool:
+        passed = deployed and ctx.patched("sale")
+        app.emit("sold")
+        if not deployed:
+            raise OSError
+        return passed
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    sandbox.advance(seconds=1)
+    assert handle.result() is False
+
+
+def test_the_end_of_an_old_wait_is_no_new_step_for_a_branch_that_is_behind(sandbox, app):
+    deployed = False
+
+    @app.task
+    async def job(ctx: AsyncContext) -> bool:
+        napped = asyncio.Event()
+
+        async def nap() -> None:
+            await ctx.sleep("nap", 1)
+            napped.set()
+
+        async def behind() -> bool:
+            passed = deployed and await napped.wait() and ctx.patched("late")
+            await ctx.sleep("long", 5)
+            return passed
+
+        return (await asyncio.gather(nap(), behind()))[1]
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    sandbox.advance(seconds=5)
+    assert handle.result() is False
+
+
+def test_a_new_task_that_is_cancelled_cleans_up_with_the_new_code(sandbox, app):
+    @app.task
+    def job(ctx: Context) -> None:
+        ctx.on_failure("undo", int)
+        try:
+            ctx.wait_for_event("never")
+        finally:
+            app.emit("new" if ctx.patched("release") else "old")
+
+    handle = job.spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert (app.emit("new"), app.emit("old")) == (False, True)

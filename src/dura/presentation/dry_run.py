@@ -30,7 +30,13 @@ def report_cells(report: DeployReport, width: int | None = None) -> list[Cell]:
     return [
         *(line for finding in report.findings for line in (*_finding(finding, width), ())),
         _verdict(report),
+        *_failed(report),
     ]
+
+
+def _failed(report: DeployReport) -> list[Cell]:
+    text = f"Not replayed: {plural(report.failed, 'failed task')}. Before a requeue, use the filter state:failed."
+    return [((text, FAINT),)] if report.failed else []
 
 
 def _finding(finding: Finding, width: int | None) -> list[Cell]:

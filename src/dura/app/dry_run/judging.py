@@ -128,25 +128,25 @@ class _Judging:
             return
         elif end is not None and self._is_behind():
             yield from self._of_cut(end)
+        elif trace.restart is not None and self._is_behind():
+            judgement = Judgement.UNSAFE if trace.open else Judgement.UNDECIDED
+            line = next(iter(trace.restart.lines), None)
+            yield Observation(FindingKind.INSERTED, judgement, "restart", line=line, what="restart")
         else:
             for recorded in self._in_order():
                 yield from self._of_unreached(recorded)
             for step in trace.lost_undos():
                 yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
             if end is not None and (any(trace.unread.values()) or not trace.has_placeholders):
-                is_bug = (
-                    end.error is not None and end.kind is FindingKind.RAISES and not trace.has_placeholders
-                )
-                if is_bug and not self._is_expected(end):
-                    yield self._of_incident(end)._replace(what="end")
-                else:
-                    yield self._of_incident(end)._replace(judgement=Judgement.SAFE, what="end")
+                seen = self._of_incident(end)._replace(what="end")
+                is_harmless = trace.has_placeholders or self._is_expected(end)
+                yield seen._replace(judgement=Judgement.SAFE) if is_harmless else seen
         yield from self._of_inserted()
 
     def _is_expected(self, end: Incident) -> bool:
-        """Whether the old code would probably raise this too: it is raised on purpose, or has ended the last attempt."""
-        error = end.error
-        assert error is not None
+        """Whether the old code would probably end so too: it writes, or raises on purpose, or as in the last attempt."""
+        if end.kind is not FindingKind.RAISES or (error := end.error) is None:
+            return end.kind is not FindingKind.HANGS
         if isinstance(error, _DECISIONS) or type(error).__name__ == self._position.last_failure().get("type"):
             return True
         last = error.__traceback__
@@ -225,7 +225,11 @@ class _Judging:
         judgement = Judgement.UNSAFE if is_certain else Judgement.UNDECIDED
         line, was = next(iter(call.lines), None), None
         first = self._position.history.former_names.get(recorded, recorded)
-        if call.step is not None and call.step.poll is None and first.startswith(call.step.scope):
+        if (
+            call.step is not None
+            and not (call.step.poll or call.step.is_exit)
+            and first.startswith(call.step.scope)
+        ):
             was = first.removeprefix(call.step.scope)
         detail = "begun" if is_open else "finished"
         return Observation(kind, judgement, call.name, recorded, line, call.what, detail, was)
@@ -294,4 +298,6 @@ class _Judging:
         return self._position.waits.get(recorded)
 
     def _is_before_recorded(self, call: Call) -> bool:
-        return self._left < call.unreached
+        if call.on_thread:
+            return call.before_wait and not any(step in self._position.waits for step in self._unreached)
+        return self._left < call.unreached and not call.may_be_old

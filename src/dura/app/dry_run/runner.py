@@ -144,6 +144,8 @@ class Runner:
         if self._loop is None:
             selector = _Selector()
             self._loop = asyncio.Runner(loop_factory=lambda: EventLoop(selector)), selector
+            # Nobody has to hear of the asyncio tasks that functions leave behind.
+            self._loop[0].get_loop().set_exception_handler(lambda *_: None)
         loop, policy.selector = self._loop
         loop.run(handler.run(self._engine, claim, _at_once), context=copy_context())
 

@@ -111,11 +111,11 @@ class DryStore(RunStore):
                 trace.note(change, each.step)
         if trace.run.loop is not None:
             # The branches that are behind catch up before any goes past the place where it stands.
-            calls = [each for each in calls if not trace.is_open(each.step)] or calls
+            calls = [each for each in calls if each.step not in trace.open] or calls
         outcomes: dict[str, Stored | None] = {}
         for each in calls:
             arrived = self._arrived(each)
-            if not trace.passed and not trace.is_open(each.step):
+            if not trace.passed and each.step not in trace.open:
                 trace.awaited.add(each.event)
             trace.pretend(
                 each.step, may_stop=arrived is None and each is calls[-1] and not any(outcomes.values())

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
+from threading import get_ident
 from time import monotonic
 from traceback import walk_stack, walk_tb
 from types import CodeType, FrameType
@@ -51,9 +52,15 @@ class Call:
     """`Trace.passed` at that time."""
     is_later: bool
     """Whether it comes after a call at which the task stands, so that it would not be made at once."""
+    may_be_old: bool
+    """Whether old code, too, may make it before recorded calls: after a failure, those of a `finally` block may have been made already."""
+    on_thread: bool
+    """Whether the function has made it on another thread, so that its order among the others means nothing."""
     step: StepCall | None = None
     unreached: int = 0
     """How many recorded calls were unreached when it got its placeholder."""
+    before_wait: bool = False
+    """Whether an open wait was among them."""
 
 
 class Incident(NamedTuple):
@@ -87,6 +94,8 @@ class Trace:
         self.has_placeholders = False
         self.guess: bool | None = None
         """If set, placeholders are guesses with this truth."""
+        self.restart: Call | None = None
+        """The call of `ctx.restart`, if the function has made it."""
         self.awaited: set[str] = set()
         """The events that new calls would wait for at once."""
         self.is_followed: Callable[[], bool] = bool
@@ -110,6 +119,7 @@ class Trace:
         self._lent: set[str] = set()
         self._last_spawn: Call | None = None
         self._is_later = self._has_passed_failure = False
+        self._thread = get_ident()
         self._in_a_row, self._last_wave = 0, -1
 
     # --- what the function does ---------------------------------------------------------------------------------------
@@ -117,9 +127,13 @@ class Trace:
     def note_call(self, name: str, what: str, arguments: object) -> None:
         """Note a call."""
         self.moved_at = monotonic()
-        if what == "task":  # Its step is named when it is decided.
+        if what == "call":
+            self.restart = self._describe(name, "restart", name)
+        elif what == "task":  # Its step is named when it is decided.
             self._last_spawn = self._describe(name, what, name)
-        elif name not in self.position.history.outcomes and not isinstance(arguments, Undo):
+        elif (
+            what != "patch" and name not in self.position.history.outcomes and not isinstance(arguments, Undo)
+        ):
             if isinstance(arguments, StepCall):
                 self._calls[name] = self._describe(name, what, arguments.first_name)
                 self._calls[name].step = arguments
@@ -143,11 +157,14 @@ class Trace:
         self._last_wave = call.wave
         if not self._is_later and call.unreached != self._owed_at[0]:
             self._owed_at = call.unreached, self._unregistered()
-        if self.is_open(name, call.first_name):
-            self._is_later = True
-            # What follows a step that has failed may come before the steps of a `finally` block, which have run.
-            self._has_passed_failure |= call.first_name in self.position.tried
-        elif call.what != "result" and not self._has_passed_failure:
+        if call.first_name in self.position.tried and call.first_name not in self.position.history.attempts:
+            self._has_passed_failure = True  # It has failed for good, and the task was requeued.
+        elif name in self.open or call.first_name in self.open or call.first_name in self.position.tried:
+            # An async function begins all of its steps at once, also while other branches are behind.
+            others = any(self.open.isdisjoint((each.name, each.first_name)) for each in self._calls.values())
+            self._is_later |= call.step is None or run.loop is None or not (others or self.new)
+        elif call.what != "result":
+            call.before_wait = any(step in self.position.waits for step in self._unreached)
             self.new.append(call)
         if self._in_a_row > _MOST_IN_A_ROW:
             raise self.stop(Incident(FindingKind.NEEDS_RESULT, call.lines, name))
@@ -201,11 +218,6 @@ class Trace:
 
     # --- how far it has come ------------------------------------------------------------------------------------------
 
-    def is_open(self, name: str, first_name: str | None = None) -> bool:
-        """Whether the task has begun a call that has no outcome."""
-        first_name = first_name or name
-        return name in self.open or first_name in self.open or first_name in self.position.tried
-
     def unreached(self) -> list[str]:
         """The recorded calls that the function has not come to."""
         if self.run is not None and self._unreached:
@@ -242,14 +254,19 @@ class Trace:
         return tuple((frame.f_code.co_filename, frame.f_lineno) for frame in self.frames(innermost))
 
     def _describe(self, name: str, what: str, first_name: str) -> Call:
+        delivered, on_thread = self._run().replay.delivered, get_ident() != self._thread
+        latest = next(reversed(self.position.history.outcomes), None)
+        is_resumed = self.position.attempt > 1 and not self.open and latest in delivered
         return Call(
             name=name,
             what=what,
             first_name=first_name,
             lines=self.lines(),
-            delivered=len(self._run().replay.delivered),
-            wave=self.passed,
-            is_later=self._is_later,
+            delivered=0 if on_thread else len(delivered),
+            wave=0 if on_thread else self.passed,
+            is_later=self._is_later and not on_thread,
+            may_be_old=self._has_passed_failure or is_resumed,
+            on_thread=on_thread,
         )
 
     def _unregistered(self) -> list[str]:

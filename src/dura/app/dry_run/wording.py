@@ -35,10 +35,8 @@ def sentences(seen: Observation, task_name: str, count: int, source: str) -> tup
 
 def allowed_by(seen: Observation, task_name: str) -> str | None:
     """The name with which the caller can accept a finding; None if there is none."""
-    if seen.kind is FindingKind.UNKNOWN_NAME:
+    if seen.kind is FindingKind.UNKNOWN_NAME or seen.kind in CUT_SHORT:
         return task_name
-    if seen.kind in CUT_SHORT:
-        return None
     if seen.kind is FindingKind.STRANDED:
         return seen.recorded or seen.step
     return seen.step or seen.recorded
@@ -78,6 +76,11 @@ def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> 
             return (
                 f"{would}, and {reach} `{recorded}`.",
                 f"{_if_renamed(seen, source)} If it is something else, {allow}.",
+            )
+        case FindingKind.INSERTED if seen.what == "restart":
+            return (
+                f"would restart before coming to where {they} stand{s}, and repeat {their} finished steps.",
+                f"To let {these} go on, put the restart under `if ctx.patched(...):`. If {they} should begin anew, {allow}.",
             )
         case FindingKind.INSERTED:
             patch = f"`if ctx.patched({_quoted(step)}):`"
@@ -131,7 +134,8 @@ def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> 
         case FindingKind.UNREADABLE:
             return f"cannot be read: {detail}", "Run `dura check` on the store."
         case _:
-            return _cut_short(seen, they, their, s)
+            message, advice = _cut_short(seen, they, their, s)
+            return message, f"{advice} To deploy without knowing, {allow}."
 
 
 def _cut_short(seen: Observation, they: str, their: str, s: str) -> tuple[str, str]:
@@ -177,7 +181,7 @@ def _if_renamed(seen: Observation, source: str) -> str:
     if seen.was is not None and _spells(source, (seen.step or "").rpartition("/")[2]):
         return f"If you renamed it, add `was={_quoted(seen.was)}`."
     if seen.was is not None:
-        return f"If you renamed it, add `was=`, and compute the old name as you do the new one. Here, it is {_quoted(seen.was)}."
+        return f"If you renamed it, add `was=`, and compute the old name as you do the new one. Here, it is {_quoted(seen.was)}. A call without that option has to keep its name."
     if seen.what == "task":
         return "If you renamed the task, add `was=` with its old name to `@app.task`. A key or a scope has to stay as it was."
     return f"If you renamed it or its scope, keep the name `{seen.recorded}`."

@@ -11,7 +11,7 @@ skipped, and a placeholder stands for its result. If the function needs the real
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, KeysView
+from collections.abc import Callable, Iterable, Iterator, KeysView
 from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
@@ -90,8 +90,8 @@ class Replay:
     """
 
     __slots__ = (
-        "_asked", "_counts", "_delivered", "_exits", "_finished", "_key_names", "_undos", "_withdrawn", "ending", "history", "phase",
-        "skipping", "task_id",
+        "_asked", "_counts", "_delivered", "_exits", "_finished", "_has_new_outcome", "_key_names", "_undos", "_withdrawn", "ending",
+        "history", "phase", "skipping", "task_id",
     )  # fmt: skip
 
     def __init__(self, task_id: str, history: History, ending: Ending | None = None) -> None:
@@ -104,6 +104,8 @@ class Replay:
         """Those whose outcomes it has got, in that order."""
         self._finished: dict[str, str | None] = {}
         """The kinds of the outcomes that this run has stored, in order. Their values can be large."""
+        self._has_new_outcome = False
+        """Whether one of those belongs to a call that no earlier run has begun."""
         self._withdrawn: set[str] = set()
         """Steps whose earlier outcomes are not given to the function any more."""
         self._undos: dict[str, Undo] = {}
@@ -243,19 +245,20 @@ class Replay:
         unasked = (each for each in self.history.writes.items() if each[0] not in self._delivered)
         return [step for step, found in unasked if step.startswith(_PATCH) and not write_in(found)[0]]
 
-    def is_past_history(self, retrying: Iterable[str]) -> bool:
-        """Whether no earlier run has come further than the function is now. `retrying`: the steps that have begun and not finished."""
-        history = self.history
-        if self._finished:
+    def is_past_history(self, retrying: Callable[[], Iterable[str]]) -> bool:
+        """Whether no earlier run has come further than the function is now. `retrying` reads the steps that have begun and not finished."""
+        history, finished = self.history, bool(self._finished)
+        if self._has_new_outcome:
             return True
-        for step, outcome in reversed(history.outcomes.items()):
+        # Once an open call has ended, the outcomes are behind the function. Other branches may still have open calls.
+        for step, outcome in () if finished else reversed(history.outcomes.items()):
             if step in self._delivered:
                 break
             # An async function may have called those that it has not got yet.
             if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
                 return False
         waits = (step for step in self.waits() if not history.waits[step])
-        return all(map(self.has_reached, (*history.last_writes, *waits, *retrying)))
+        return all(map(self.has_reached, (*(() if finished else history.last_writes), *waits, *retrying())))
 
     def earlier(self, name: str) -> Stored | None:
         """The outcome that an earlier run has stored, also for a call that it has cancelled."""
@@ -274,6 +277,8 @@ class Replay:
             self.history.step_spawns[step], self.history.child_params[step] = outcome, params
         elif outcome.kind != OutcomeKind.WRITE:
             self._finished[step] = outcome.kind
+            if not self._has_new_outcome:
+                self._has_new_outcome = step not in self.history.waits and step not in self.history.attempts
 
     @property
     def finished(self) -> KeysView[str]:

@@ -228,7 +228,7 @@ class TaskRun:
             raise
 
     def patched(self, name: str) -> bool:
-        """See `Context.patched`. Only a run that could go on from here stores an answer."""
+        """See `Context.patched`."""
         if self.executing() is not None:
             raise self.asked_in_step(name, "patch")
         with suppress(Stop):  # The function ends at its next step.
@@ -238,12 +238,16 @@ class TaskRun:
         except InvalidValue:
             self.misused = True
             raise
-        if stored is None and self.replay.phase is WORKING:
-            with suppress(Stop):
-                answer = self.replay.is_past_history(self.store.retrying_steps())
+        if stored is not None:
+            return stored
+        replay, answer = self.replay, False
+        with suppress(Stop):
+            answer = replay.is_past_history(tuple if self.stopped else self.store.retrying_steps)
+            # The undo steps that a task owes show that it has come further too.
+            answer = answer and not (self.collects_undos and replay.unregistered())
+            if not self.stopped:
                 self.store.keep_answer(self.engine.database.storable_step(step), answer)
-                return answer
-        return bool(stored)
+        return answer
 
     def register(self, undo: Undo) -> None:
         """Register an undo step."""

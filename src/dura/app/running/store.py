@@ -316,7 +316,7 @@ class RunStore:
     @_ends_run
     def retrying_steps(self) -> Sequence[str]:
         """See `positions.retrying_steps`."""
-        if self.replay.finished or not (self.replay.history.attempts or self.claim.task.attempt > 1):
+        if not (self.replay.history.attempts or self.claim.task.attempt > 1):
             return ()
         return self.engine.database.read(partial(positions.retrying_steps, task_id=self.task_id))
 

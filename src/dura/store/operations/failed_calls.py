@@ -46,6 +46,11 @@ def record(tx: Transaction, task_id: str, run_id: str, call: Failure) -> None:
         _trim(tx, task_id, call.step)
 
 
+def rewind(tx: Transaction, task_id: str) -> None:
+    """Note that the calls of a task no longer show where it stands, because it goes back to an earlier step."""
+    tx.execute("UPDATE dura_failed_calls SET rewound = 1 WHERE task_id = ?", (task_id,))
+
+
 def forget(tx: Transaction, task_id: str) -> None:
     """Delete the calls of a task."""
     tx.execute("DELETE FROM dura_failed_calls WHERE task_id = ?", (task_id,))

@@ -32,7 +32,7 @@ from dura.store.lifecycle.outcomes import has_kind, write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
-from dura.store.operations import attempts, doubts, messages, rates, streams
+from dura.store.operations import attempts, doubts, failed_calls, messages, rates, streams
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import Member, follow_replacements, last_failures
@@ -107,6 +107,7 @@ def requeue(
             {"task": task_id, "run": task.run.run_id},
         )
     if from_step is not None or (not keep_checkpoints and task.ending is None):
+        failed_calls.rewind(tx, task_id)
         mailbox.give_back_dropped(tx, task_id)
         streams.withdraw_dropped(tx, task_id)
     if task.ending is None:

@@ -79,14 +79,13 @@ class Position:
 def retrying_steps(connection: Connection, task_id: str) -> list[str]:
     """The first names of the steps that have begun and have no outcome, unless the task has gone on without them.
 
-    After a requeue, only its failed calls show that a step had begun. They do not count if the task begins from scratch.
+    After a requeue, only its failed calls show that a step had begun.
     """
     rows = connection.execute(
         """
         SELECT DISTINCT a.step_name FROM (
             SELECT step_name, COALESCE(begun_at, due_at, abandoned_at) AS at FROM step_attempts WHERE task_id = :task AND step_name != ''
-            UNION ALL SELECT step_name, ended_at FROM dura_failed_calls
-            WHERE task_id = :task AND EXISTS (SELECT 1 FROM checkpoints WHERE task_id = :task)
+            UNION ALL SELECT step_name, ended_at FROM dura_failed_calls WHERE task_id = :task AND rewound IS NULL
         ) a WHERE NOT EXISTS (
             SELECT 1 FROM checkpoints c WHERE c.task_id = :task
             AND (c.checkpoint_name = a.step_name OR c.was = a.step_name OR (c.updated_at > a.at AND COALESCE(c.kind, '') != 'write')))
@@ -183,7 +182,9 @@ def _waits(connection: Connection, task_id: str) -> dict[str, OpenWait]:
 
 
 def _failed(connection: Connection, task_id: str) -> list[str]:
-    rows = connection.execute("SELECT step_name FROM dura_failed_calls WHERE task_id = ?", (task_id,))
+    rows = connection.execute(
+        "SELECT step_name FROM dura_failed_calls WHERE task_id = ? AND rewound IS NULL", (task_id,)
+    )
     return [step for (step,) in rows.fetchall()]
 
 

@@ -5,6 +5,8 @@ ALTER TABLE step_attempts ADD COLUMN result_form text COLLATE "C";
 
 ALTER TABLE checkpoints ADD COLUMN given_by text COLLATE "C";
 
+ALTER TABLE dura_failed_calls ADD COLUMN rewound bigint;
+
 ALTER TABLE tasks ADD COLUMN has_refusals bigint;
 
 ALTER TABLE dura_messages ADD COLUMN refused_by text COLLATE "C";

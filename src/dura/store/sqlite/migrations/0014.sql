@@ -5,6 +5,8 @@ ALTER TABLE step_attempts ADD COLUMN result_form TEXT;  -- JSON: the form of the
 
 ALTER TABLE checkpoints ADD COLUMN given_by TEXT;       -- the operator who has given this result by hand
 
+ALTER TABLE dura_failed_calls ADD COLUMN rewound INTEGER;  -- 1 once a requeue has put the task back to an earlier step
+
 ALTER TABLE tasks ADD COLUMN has_refusals INTEGER;      -- 1 once it has set a message aside
 
 -- Messages that earlier versions have set aside are not offered.
