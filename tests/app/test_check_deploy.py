@@ -570,3 +570,17 @@ def test_advice_on_patches_is_right_for_a_loop_and_for_a_patch_that_is_removed_t
     assert found(app) == []
     version = 2
     assert "`ctx.patched('fee 0')` was false" in report_of(app).findings[0].advice
+
+
+def test_a_result_that_does_not_fit_is_not_quoted_if_its_step_has_the_name_of_a_secret(sandbox, app):
+    returns = str
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.step(Step("api_token", returns=returns), str, "hunter2")
+        ctx.wait_for_event("packed")
+
+    order.spawn()
+    sandbox.drain()
+    returns = int
+    assert report_of(app).findings[0].message.endswith("must be int, not str.")

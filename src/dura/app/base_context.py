@@ -217,12 +217,12 @@ class BaseContext:
             if stored is SKIPPED:
                 return run.placeholder(step.name)
         try:
-            return step.codec.load(decode(stored.value))
+            # By the step's name, the error knows whether it may quote the value.
+            return step.codec.load(decode(stored.value), f"step {step.name!r}")
         except Unfit as error:
-            named = Unfit(f"step {step.name!r}: {error}")
             if run.unfit_values is not None and run.collects_undos:
-                return run.unfit_values.placeholder(named)
-            raise run.leave_to_others(named) from error
+                return run.unfit_values.placeholder(error)
+            raise run.leave_to_others(error) from error
 
     def _payload(self, name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
         """The payload of an event that was waited for, or the default."""

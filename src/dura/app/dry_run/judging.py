@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from difflib import SequenceMatcher
 from dis import opmap
-from itertools import accumulate
+from itertools import accumulate, islice
 from typing import Final, NamedTuple
 
 from dura.app.dry_run.trace import Call, Incident, Line, Trace
@@ -47,7 +47,7 @@ _CALLS_OF_WAIT: Final = {
 
 _DECISIONS: Final = (EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed)
 
-_MOST_COMPARED: Final = 20
+_MOST_COMPARED: Final = 8
 """New calls among which the most similar name is looked for."""
 
 
@@ -273,12 +273,14 @@ class _Judging:
     def _successor(self, recorded: str) -> Call | None:
         """The new call that may be an unreached one under another name."""
         kinds, place = self._kinds(recorded), self._places.get(recorded, len(self._places))
-        similar = [call for call in self._new if call.what in kinds]
-        in_place = [call for call in similar if not call.is_later and self._furthest[call.delivered] < place]
+        similar = (call for call in self._new if call.what in kinds and not call.is_later)
+        in_place = list(
+            islice((call for call in similar if self._furthest[call.delivered] < place), _MOST_COMPARED)
+        )
         calls = [call for call in in_place if self._is_before_recorded(call)]
         calls = calls or [call for call in in_place if call.wave == in_place[0].wave]
         return max(
-            calls[:_MOST_COMPARED],
+            calls,
             key=lambda call: (
                 call.name not in self._allowed,
                 SequenceMatcher(None, recorded, call.name).ratio(),

@@ -42,7 +42,7 @@ class Call:
 
     name: str
     what: str
-    """`step`, `map`, `task`, `undo`, `sleep`, `event`, `receive`, `question` or `result`."""
+    """`step`, `map`, `task`, `sleep`, `event`, `receive`, `question`, `result` or `restart`."""
     first_name: str
     lines: tuple[Line, ...]
     """Of the application's code, the innermost first."""
@@ -108,11 +108,7 @@ class Trace:
             self.unread.setdefault(topic, deque()).append(value)
         history = position.history
         finished = (step for step, each in history.outcomes.items() if each.kind != OutcomeKind.TIMER)
-        self._unreached = [
-            *dict.fromkeys(finished).keys() - history.unreached,
-            *history.last_writes,
-            *self.open,
-        ]
+        self._unreached = {*set(finished).difference(history.unreached), *history.last_writes, *self.open}
         self._calls: dict[str, Call] = {}
         self._owed_at: tuple[int, list[str]] = -1, []
         """At the place where the task stands: how many calls were unreached, and the undo steps that were not registered."""
@@ -164,7 +160,7 @@ class Trace:
             others = any(self.open.isdisjoint((each.name, each.first_name)) for each in self._calls.values())
             self._is_later |= call.step is None or run.loop is None or not (others or self.new)
         elif call.what != "result":
-            call.before_wait = any(step in self.position.waits for step in self._unreached)
+            call.before_wait = not self._unreached.isdisjoint(self.position.waits)
             self.new.append(call)
         if self._in_a_row > _MOST_IN_A_ROW:
             raise self.stop(Incident(FindingKind.NEEDS_RESULT, call.lines, name))
@@ -174,7 +170,7 @@ class Trace:
 
     def result_if_renamed(self, name: str) -> Stored | None:
         """The next unreached result, if a new step may be that one under another name. With it, the function can show whether that is so."""
-        call, replay = self.new[-1] if self.new else None, self._run().replay
+        call, replay = self.new[-1] if 0 < len(self.new) <= _MOST_IN_A_ROW else None, self._run().replay
         if (
             call is None
             or call.name != name
@@ -183,7 +179,7 @@ class Trace:
             or name in self.known_as_new
         ):
             return None
-        outcomes, unreached = self.position.history.outcomes, set(self.unreached()) - self._lent
+        outcomes, unreached = self.position.history.outcomes, self._unreached - self._lent
         ahead = takewhile(lambda step: step not in replay.delivered, reversed(outcomes))
         results = [step for step in ahead if step in unreached and outcomes[step].kind is None]
         with suppress(Unfit):
@@ -218,11 +214,10 @@ class Trace:
 
     # --- how far it has come ------------------------------------------------------------------------------------------
 
-    def unreached(self) -> list[str]:
+    def unreached(self) -> set[str]:
         """The recorded calls that the function has not come to."""
         if self.run is not None and self._unreached:
-            has_reached = self.run.replay.has_asked if self.position.ending else self.run.replay.has_reached
-            self._unreached = [step for step in self._unreached if not has_reached(step)]
+            self._unreached = self.run.replay.unreached_of(self._unreached)
         return self._unreached
 
     def lost_undos(self) -> list[str]:

@@ -167,6 +167,11 @@ class Replay:
             return True
         return name not in self._undos if name in self._asked else name in self._key_names.values()
 
+    def unreached_of(self, names: set[str]) -> set[str]:
+        """Those of some names that the function has not come to; see `has_reached`. In a task that is undone, registering a step reaches it."""
+        left = names.difference(self._delivered).difference(self._key_names.values())
+        return left.difference(self._asked) | left.intersection(self._undos if self.ending is None else ())
+
     def stored_name(self, name: str, was: str | None = None) -> str:
         """The name under which earlier runs know a step. They may have had older code, or newer."""
         history = self.history

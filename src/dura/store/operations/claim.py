@@ -280,27 +280,7 @@ _BY_ID: Final = with_fragments(
     "WHERE r.run_id = ? AND +r.state = 'pending'"
 )
 
-_TYPES: Final = (
-    int,
-    int,
-    str,
-    str,
-    int,
-    str,
-    str,
-    int,
-    str,
-    int,
-    int,
-    int,
-    str,
-    str,
-    int,
-    int,
-    int,
-    str,
-    int,
-)
+_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int, str, int)  # fmt: skip
 """Of what is read of a pending run and its task, in a sound store."""
 
 _SORT_KEY: Final = len(_TYPES)
