@@ -210,7 +210,7 @@ BREACHES = {
         "INSERT INTO step_attempts (task_id, step_name) VALUES ('ghost', 's')"
     ],
     "every failed call belongs to a task": [
-        "INSERT INTO dura_failed_calls SELECT 'ghost', 1, 'r', 's', 1, enqueue_at, enqueue_at, '{}' FROM tasks LIMIT 1"
+        "INSERT INTO dura_failed_calls SELECT 'ghost', 1, 'r', 's', 1, enqueue_at, enqueue_at, '{}', NULL FROM tasks LIMIT 1"
     ],
     "every run and checkpoint belongs to a task": [
         "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at) VALUES ('ghost', 's', '1', '2026-01-01T00:00:00.000000+00:00')",

@@ -120,6 +120,7 @@ def take_back(path: Path, version: int) -> None:
                 store.execute(f"DROP INDEX dura_messages_{index}")
             for column in ("refused_by", "offered_until", "wake_at", "wakes"):
                 store.execute(f"ALTER TABLE dura_messages DROP COLUMN {column}")
+            store.execute("ALTER TABLE dura_failed_calls DROP COLUMN rewound")
         if version < 5:
             store.execute("DROP INDEX runs_lost")
         if version < 6:
