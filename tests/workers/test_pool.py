@@ -196,6 +196,20 @@ def test_no_run_is_claimed_once_stop_was_asked_for(store: DurableEngine) -> None
     assert state_of(store, task.task_id) == "pending"
 
 
+def test_a_run_that_is_claimed_as_the_worker_stops_goes_back_without_a_warning(store, caplog):
+    task = store.spawn_task(name="job", params=None)
+
+    class SetByTheClaim(threading.Event):
+        def is_set(self):
+            if state_of(store, task.task_id) == "running":
+                self.set()
+            return super().is_set()
+
+    run_worker(store, handlers={"job": lambda *_: None}, worker_id="w", stop_event=SetByTheClaim())
+    assert state_of(store, task.task_id) == "pending"
+    assert [each.getMessage() for each in caplog.records if each.levelname == "WARNING"] == []
+
+
 def test_a_drain_finishes_the_run_in_hand(store: DurableEngine, pool: Callable[..., Pool]) -> None:
     began, may_end = threading.Event(), threading.Event()
 

@@ -227,7 +227,9 @@ def run_handler(
         return failed(claim, error, may_read=True)
 
 
-def give_back_runs(engine: DurableEngine, tasks: Sequence[ClaimedTask], patience: float) -> None:
+def give_back_runs(
+    engine: DurableEngine, tasks: Sequence[ClaimedTask], patience: float, *, have_begun: bool = True
+) -> None:
     """Give back unfinished runs in one transaction, and log what becomes of them.
 
     If the store cannot be written within `patience` seconds, they stay claimed until their leases run out or their process has
@@ -249,10 +251,12 @@ def give_back_runs(engine: DurableEngine, tasks: Sequence[ClaimedTask], patience
             logger.warning("%s: task %s could not be given back: %s", task.name, task.task_id, why)
         return
     for task, reason in zip(tasks, lost, strict=True):
-        if reason is None:
+        if reason is not None:
+            report_lost(task, reason)
+        elif have_begun:
             logger.warning("%s: task %s was given back unfinished", task.name, task.task_id)
         else:
-            report_lost(task, reason)
+            logger.info("%s: task %s was given back before it began", task.name, task.task_id)
 
 
 def _end_child(error: BaseException | None) -> None:

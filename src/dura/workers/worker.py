@@ -350,7 +350,7 @@ class Worker:
         """Run the task's handler. Defers the run if there is none here, gives it back if the pool is to stop."""
         if self._options.stop_event.is_set():
             self._release_slot(wakes=False)
-            give_back_runs(self.engine, [task], GIVE_BACK_SECONDS)
+            give_back_runs(self.engine, [task], GIVE_BACK_SECONDS, have_begun=False)
             self.task = None
             return
         handler, async_runs = self._options.handlers.get(task.name), self.async_runs
