@@ -170,7 +170,7 @@ def test_recording_goes_on_after_the_clock_was_set_back_or_its_notes_were_damage
 
 def test_a_name_that_only_fails_shows_at_once_and_alarms_within_two_minutes(site, path, capsys):
     with registered_pool(site.engine):
-        site.spawn(retry=RetryStrategy(kind="fixed", base_seconds=600), max_attempts=9)
+        site.spawn(retry=RetryStrategy(kind="fixed", base_seconds=600, jitter_factor=0), max_attempts=9)
         site.minute(59)
         site.fail()
         assert site.first_line() == "? mail has only failed so far: TimeoutError: no answer"
