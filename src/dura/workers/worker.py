@@ -157,7 +157,7 @@ class Worker:
         """Whether a commit may have claimed a run that this worker has not received."""
         self.claim_lock = Lock()
         """Held from before a claim until `task` is set."""
-        self._request = ClaimRequest(
+        self.request = ClaimRequest(
             worker_id=worker_id,
             lease_seconds=options.claim_timeout_secs,
             queues=None if options.queues is None else tuple(options.queues),
@@ -198,6 +198,11 @@ class Worker:
     def event_loop(self) -> asyncio.AbstractEventLoop | None:
         """The loop of its pool's async runs."""
         return None if self.async_runs is None else self.async_runs.loop()
+
+    def note_unknown_claim(self) -> None:
+        """Note that a commit whose answer was lost may have claimed runs with its id. It gives them back before its next claim."""
+        # An id that the application has chosen may be that of other processes too. Then the lease decides.
+        self._claim_unknown = self.worker_id.startswith(default_worker_id(""))
 
     def _is_done(self) -> bool:
         return self.abandoned or (self._options.stop_event.is_set() and self.task is None)
@@ -293,7 +298,7 @@ class Worker:
             if self._claim_unknown:
                 self.engine.database.write(partial(give_back_unreceived, worker_id=self.worker_id))
                 self._claim_unknown = False
-            request = self._request_within_room() if claims and self._options.async_names else self._request
+            request = self._request_within_room() if claims and self._options.async_names else self.request
             if settling is None:
                 self.task = self.engine.claim_next(request) if claims else None
                 # This worker was idle and found a run, so there may be more. After a first async one it looks again itself.
@@ -309,8 +314,7 @@ class Worker:
                 settling.write()
                 self._settling = self.task = None
         except CommitUnknown:
-            # An id that the application has chosen may be that of other processes too. Then the lease decides.
-            self._claim_unknown = self.worker_id.startswith(default_worker_id(""))
+            self.note_unknown_claim()
             raise
         finally:
             if self._has_slot and (self.task is None or self.task.name not in self._options.async_names):
@@ -325,9 +329,9 @@ class Worker:
     def _request_within_room(self) -> ClaimRequest:
         """Reserve a slot, in case the best run is async. If none is free, ask for an ordinary run."""
         if self.async_runs is None:
-            return self._request
+            return self.request
         self._has_slot = self.async_runs.slots.reserve(waits=self._settling is None)
-        return self._request if self._has_slot else self.async_runs.slots.narrowed(self._request)
+        return self.request if self._has_slot else self.async_runs.slots.narrowed(self.request)
 
     def _release_slot(self, *, wakes: bool) -> None:
         if self._has_slot and self.async_runs is not None:
@@ -344,7 +348,7 @@ class Worker:
             return
         due = self.engine.seconds_until_due()
         seconds = longest if due is None else min(longest, max(due, min(-due, _OVERDUE_WAIT), _SHORTEST_WAIT))
-        options.signal.wait(self._request.max_priority, version, seconds)
+        options.signal.wait(self.request.max_priority, version, seconds)
 
     def _run(self, task: ClaimedTask) -> None:
         """Run the task's handler. Defers the run if there is none here, gives it back if the pool is to stop."""

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from dura.app.replay.state import Stop
 from dura.app.running.async_attempt import AsyncAttempt
+from dura.app.running.async_keeping import keep
 from dura.app.running.async_timers import Activity
 from dura.app.running.retrying import Retry, pending_retry
 from dura.app.running.run import TaskRun
@@ -215,7 +216,7 @@ class Work:
             return False
         entries, self.unstored, self._committed = list(self.unstored.values()), {}, False
         if len(entries) == 1 and entries[0].outcome is not None:
-            await self._report({entries[0].step: await self._call(self._run.store.keep, *entries[0])})
+            await self._report({entries[0].step: await keep(self._run.store, self._call, entries[0])})
         else:
             await self._report(await self._call(self._run.store.keep_all, entries) if entries else {})
         return True

@@ -22,6 +22,7 @@ from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
+from dura.app.running.staying import stay_or_park
 from dura.app.running.store import RunStore
 from dura.app.steps import Undo
 from dura.checks import check_wait_name
@@ -425,14 +426,14 @@ class TaskRun:
         """The outcomes of steps that wait together. If one has none, park the run."""
         found = {each.step: outcome for each in waits if (outcome := self.recorded(each.step)) is not None}
         if wanted := [each for each in waits if each.step not in found]:
-            found |= self.threads.alone(self.look, wanted).outcomes
+            found |= stay_or_park(self, wanted).outcomes
         return [found[each.step] for each in waits]
 
     def wait(self, name: str, event: str, timeout: float | None, **how: Any) -> Stored:
         """A waiting step's outcome. If it has none, park the run. `how`: further fields of `Wait`."""
         return (
             self.recorded(name)
-            or self.threads.alone(self.look, [self.wanted(name, event, timeout, **how)]).outcomes[name]
+            or stay_or_park(self, [self.wanted(name, event, timeout, **how)]).outcomes[name]
         )
 
     # --- the end of the run -------------------------------------------------------------------------------------------
