@@ -28,7 +28,12 @@ from dura.store.core.backend import PoolLock
 from dura.store.core.interrupts import start_clean_up
 from dura.store.core.marks import mark_of
 from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, ClaimRequest, give_back_unreceived
+from dura.store.operations.claim import (
+    DEFAULT_LEASE_SECONDS,
+    ClaimRequest,
+    anything_due,
+    give_back_unreceived,
+)
 from dura.workers import django_connections
 from dura.workers.executor import (
     GIVE_BACK_SECONDS,
@@ -59,6 +64,14 @@ _ERROR_PAUSE: Final = 0.05
 
 _BUSY_PAUSE: Final = 0.05
 """Seconds before a draining worker tries again to get the write lock; its busy timeout may be zero."""
+
+_PARKING_SECONDS: Final = 0.05
+"""What it takes to park a run and claim it again, without its replay, if another process ends its wait."""
+
+_LONGEST_STAY: Final = 1.0
+
+_STAY_CHECK_SECONDS: Final = 0.025
+"""How often a run that stays at a wait checks for what no commit announces, such as a due time or a stop."""
 
 
 class Loop(Protocol):
@@ -100,6 +113,8 @@ class WorkerOptions:
 
     executing: set[CurrentClaim] = field(default_factory=set)
     """The claims whose handlers are executing."""
+    workers: set[Worker] = field(default_factory=set)
+    """Those that are working."""
     moved: list[StoreMoved] = field(default_factory=list)
     """Why the pool has stopped, if its store has moved."""
 
@@ -153,6 +168,8 @@ class Worker:
         """The run that this worker has claimed and not settled yet."""
         self._settling: Settling | None = None
         """The outcome of `task` to be recorded, once its handler has ended."""
+        self._claimed_at = 0.0
+        """When it last began to claim, by the monotonic clock."""
         self._claim_unknown = False
         """Whether a commit may have claimed a run that this worker has not received."""
         self.claim_lock = Lock()
@@ -199,10 +216,45 @@ class Worker:
         """The loop of its pool's async runs."""
         return None if self.async_runs is None else self.async_runs.loop()
 
+    def seconds_to_stay(self) -> float:
+        """How long its run may stay at a wait: as long as parking and replaying may take. 0 if the pool needs this worker."""
+        if self._is_needed():
+            return 0.0
+        # A replay does nothing that the run has not done since its claim.
+        seconds = _PARKING_SECONDS + time.monotonic() - self._claimed_at
+        return min(seconds, _LONGEST_STAY, self.request.lease_seconds / 4)
+
+    def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
+        """Wait until `is_over`, which is asked after commits, or until the pool needs this worker; for `seconds` at most."""
+        options, until = self._options, time.monotonic() + seconds
+        if options.heartbeat is not None:
+            options.heartbeat.beat()  # The run may go from wait to wait for hours.
+        while (left := until - time.monotonic()) > 0:
+            version = options.signal.version
+            if is_over() or self._is_needed():
+                return
+            options.signal.watch(version, min(left, _STAY_CHECK_SECONDS))
+
+    def is_free_for(self, max_priority: int | None) -> bool:
+        """Whether it is idle or about to claim, and takes all runs up to this priority."""
+        if self.abandoned or (self._settling is None and self.task is not None):
+            return False
+        return self.max_priority is None or (max_priority is not None and max_priority <= self.max_priority)
+
     def note_unknown_claim(self) -> None:
         """Note that a commit whose answer was lost may have claimed runs with its id. It gives them back before its next claim."""
         # An id that the application has chosen may be that of other processes too. Then the lease decides.
         self._claim_unknown = self.worker_id.startswith(default_worker_id(""))
+
+    def _is_needed(self) -> bool:
+        """Whether the pool drains, or a run is due that this worker could claim while no other one is free to."""
+        if self.is_stopping():
+            return True
+        # The workers come first: one that is busy by now has committed its claim, so the read does not find that run.
+        if any(other.is_free_for(self.max_priority) for other in self._options.workers.copy()):
+            return False
+        database = self.engine.database
+        return database.read(partial(anything_due, now=database.now(), request=self.request))
 
     def _is_done(self) -> bool:
         return self.abandoned or (self._options.stop_event.is_set() and self.task is None)
@@ -211,6 +263,7 @@ class Worker:
         options, give_up, pause = self._options, None, _ERROR_PAUSE
         logger.info("worker %s started", self.worker_id)
         try:
+            options.workers.add(self)
             while not self._is_done():
                 try:
                     if options.heartbeat is not None:
@@ -241,6 +294,7 @@ class Worker:
                 start_clean_up((self.engine.return_claim, (self.task,)))
             raise
         finally:
+            options.workers.discard(self)
             django_connections.close()
             self.engine.close()
             logger.info("worker %s stopped", self.worker_id)
@@ -289,6 +343,7 @@ class Worker:
             StoreError: The outcome could not be written; the next call tries again.
         """
         backoff, began, settling = self._options.backoff, time.monotonic(), self._settling
+        self._claimed_at = began
         # After an error it only settles, so that the next error cannot come from the claim.
         claims = not (
             self._options.stop_event.is_set() or (settling is not None and settling.has_failed)

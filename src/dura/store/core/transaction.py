@@ -72,8 +72,8 @@ class Transaction:
     """An open write transaction. `now` is its time in the store's format."""
 
     __slots__ = (
-        "checked_due", "connection", "counted_by_triggers", "counters", "due_timer", "execute", "executemany",
-        "invalidates_claims", "now", "workers_to_wake",
+        "checked_due", "connection", "counted_by_triggers", "counters", "due_timer", "ends_waits", "execute",
+        "executemany", "invalidates_claims", "now", "workers_to_wake",
     )  # fmt: skip
 
     def __init__(
@@ -85,6 +85,8 @@ class Transaction:
         self.now = now
         self.workers_to_wake = 0
         """Runs that have become due, or will. A worker that is woken for a sleeping run waits until that is due."""
+        self.ends_waits = False
+        """Whether something has happened that a step waits for. Its run may stay at that wait without being parked."""
         self.invalidates_claims = False
         """Whether the commit changes the claims version."""
         self.due_timer = due_timer

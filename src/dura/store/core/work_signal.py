@@ -45,6 +45,7 @@ class WorkSignal:
         """Rises whenever there may be work."""
         self._lock = Lock()
         self._waiting: list[_Waiter] = []
+        self._watching: list[_Waiter] = []
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -72,8 +73,20 @@ class WorkSignal:
             start_clean_up((self._pass_on, (waiter,)))
             raise
 
+    def watch(self, version: int, timeout: float) -> None:
+        """`wait`, for a worker whose run stays at a wait. Every notification wakes it, in addition to the idle workers."""
+        waiter = _Waiter(None, math.inf)
+        with self._lock:
+            if self.version != version:
+                return
+            self._watching.append(waiter)
+        if not waiter.woken.acquire(timeout=timeout):
+            with self._lock:
+                if waiter in self._watching:
+                    self._watching.remove(waiter)
+
     def notify(self, runs: int = 1) -> None:
-        """Wake up to `runs` workers of each lane."""
+        """Wake up to `runs` idle workers of each lane, and all that `watch`."""
         with self._lock:
             self.version += 1
             self._wake(runs)
@@ -108,6 +121,8 @@ class WorkSignal:
         self.notify()
 
     def _wake(self, runs: int) -> None:
+        while self._watching:
+            self._watching.pop().woken.release()
         woken: dict[int | None, int] = {}
         for waiter in self._waiting[:]:
             woken[waiter.lane] = woken.get(waiter.lane, 0) + 1
