@@ -31,6 +31,12 @@ class Pool(Protocol):
     def event_loop(self) -> asyncio.AbstractEventLoop | None:
         """The loop of its async runs, if it can have one."""
 
+    def seconds_to_stay(self) -> float:
+        """How long an ordinary run may keep its worker at a wait; 0 if the pool needs the worker."""
+
+    def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
+        """Keep the worker idle until `is_over`, which is asked after commits, or until the pool needs it; for `seconds` at most."""
+
 
 class Run(Protocol):
     """What a worker may ask of the run of an application's function."""

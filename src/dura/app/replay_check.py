@@ -84,6 +84,13 @@ class ReplayCheck(Policy):
         self._step_at = time.monotonic() + _DRAIN_SECONDS
         return False
 
+    def seconds_to_stay(self) -> float:
+        """No run stays at a wait."""
+        return 0.0
+
+    def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
+        """Return at once."""
+
     def is_full(self) -> bool:
         """No run stays at a wait."""
         return True
