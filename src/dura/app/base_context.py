@@ -217,8 +217,10 @@ class BaseContext:
             if stored is SKIPPED:
                 return run.placeholder(step.name)
         try:
+            if type(value := decode(stored.value)) in step.codec.as_is:
+                return value
             # By the step's name, the error knows whether it may quote the value.
-            return step.codec.load(decode(stored.value), f"step {step.name!r}")
+            return step.codec.load(value, f"step {step.name!r}")
         except Unfit as error:
             if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(error)

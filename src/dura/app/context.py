@@ -100,7 +100,7 @@ class Context(BaseContext):
         run, step = self._run, attempt.step
         run.threads.enter(attempt)
         try:
-            if (retry := pending_retry(run, step)) is not None:
+            if run.replay.history.attempts and (retry := pending_retry(run, step)) is not None:
                 raise run.pause(*retry)
             if not attempt.can_begin() and (found := attempt.prepare()) is not None:
                 return found

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.context import Context
 from dura.app.definition import Definition
@@ -35,6 +35,8 @@ from dura.store.operations.streams import BETWEEN_STEPS
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
+
+_NO_HOOKS: Final = nullcontext()
 
 
 def current_context() -> Context | AsyncContext | None:
@@ -76,9 +78,10 @@ class Handler:
         assert claim is not None, "a handler has a claim"
         run = TaskRun(self.definition, engine, claim)
         context = Context(run)
-        run.context = context if self.definition.app.hooks else None
+        run.context = context if self.definition.app.hooks.added else None
         try:
-            function = self._bind(context, run, *self._prepare(run))
+            args, kwargs = self._prepare(run)
+            function = self._bind(context, run, args, kwargs)
             if run.collects_undos:
                 with self._hooks(run):
                     _undo(run, context, function)
@@ -101,8 +104,10 @@ class Handler:
         run.store.try_to_flush()
         return run.outcome()
 
-    def _hooks(self, run: TaskRun) -> Around:
+    def _hooks(self, run: TaskRun) -> AbstractContextManager[object]:
         """Enter the hooks around a run. They must not keep a task from undoing its steps."""
+        if not self.definition.app.hooks.running:
+            return _NO_HOOKS
         hooks = Around()
         try:
             hooks.open(self.definition.app.hooks.running, run.context, may_fail=not run.collects_undos)
@@ -113,6 +118,8 @@ class Handler:
 
     def _work(self, run: TaskRun, function: Callable[[], Any]) -> Any:
         try:
+            if not self.definition.app.hooks.running:
+                return self._complete(run, _call(run, function))
             with self._hooks(run):
                 return self._complete(run, _call(run, function))
         except BaseException as error:
@@ -184,8 +191,7 @@ class Handler:
         if run.stopped:
             raise Stop
         run.is_left = True
-        if run.spawns.undecided:
-            run.decide(run.spawns)
+        run.decide_spawns()
         if run.store.has_outbox():
             run.store.flush()
         run.note_unreached()

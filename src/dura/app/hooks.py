@@ -87,10 +87,10 @@ class HookLists:
         self.running: tuple[Callable[..., Any], ...] = ()
         self.stepping: tuple[Callable[..., Any], ...] = ()
         self.ended: tuple[Callable[..., Any], ...] = ()
-        self._added: list[tuple[object, Origin]] = []
+        self.added: list[tuple[object, Origin]] = []
 
     def __bool__(self) -> bool:
-        return bool(self._added)
+        return bool(self.added)
 
     def add(self, hooks: object) -> None:
         """Add the methods of an object, unless it was added before. It replaces the object that the same line has added earlier."""
@@ -107,19 +107,19 @@ class HookLists:
                 )
         if isgeneratorfunction(found.get("ended")):
             raise InvalidValue("the hook ended surrounds nothing, so it must not yield. Remove its `yield`.")
-        if any(each is hooks for each, _ in self._added):
+        if any(each is hooks for each, _ in self.added):
             return
         origin = origin_of(hooks, with_text=True)
-        for index, (_, earlier) in enumerate(self._added):
+        for index, (_, earlier) in enumerate(self.added):
             if origin.repeats_line(earlier):
                 if origin.is_copy_of_script(earlier):
                     return
-                self._added[index] = hooks, origin
+                self.added[index] = hooks, origin
                 break
         else:
-            self._added.append((hooks, origin))
+            self.added.append((hooks, origin))
         for name in _METHODS:
-            methods = [getattr(each, name, None) for each, _ in self._added]
+            methods = [getattr(each, name, None) for each, _ in self.added]
             calls = [
                 contextmanager(method) if isgeneratorfunction(method) else method
                 for method in methods

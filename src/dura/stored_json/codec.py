@@ -31,6 +31,9 @@ _write: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
 )  # fmt: skip
 """What `_encoder` makes anew for each value, which takes longer than encoding a small one. It leaves cycles to `check_bounds`."""
 
+_scan: Final = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
+"""What `json.loads` calls in the end. Skipping white space before and after it takes longer than reading a small value."""
+
 _SCALARS: Final = frozenset({bool, int, str})
 
 
@@ -101,6 +104,13 @@ def decode(text: str | bytes | None) -> Any:
     if text is None:
         return None
     try:
+        if type(text) is str:
+            try:
+                value, end = _scan(text, 0)
+                if end == len(text):
+                    return value
+            except StopIteration:
+                pass
         return json.loads(text)
     except raised_by_dura(RecursionError):
         return with_deep_stack(json.loads, text)

@@ -210,8 +210,7 @@ def run_handler(
             return None
         if type(result) is Settlement:
             return result
-        text = encode(result, f"the result of run {task.run_id}")
-        return Settlement.of(task, result=text)
+        return Settlement.of(task, encode(result, f"the result of run {task.run_id}"))
     except WorkflowSuspended:
         if claim.ended:
             logger.debug("%s: task %s is parked", task.name, task.task_id)

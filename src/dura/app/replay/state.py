@@ -278,12 +278,12 @@ class Replay:
         """Note an outcome after its commit, or with None its deletion. `params` (JSON): those of a task that a step has spawned."""
         if outcome is None:
             self._finished.pop(step, None)
-        elif outcome.kind == OutcomeKind.STEP_SPAWN:  # The step's next attempt may be in this run.
-            self.history.step_spawns[step], self.history.child_params[step] = outcome, params
-        elif outcome.kind != OutcomeKind.WRITE:
-            self._finished[step] = outcome.kind
+        elif (kind := outcome.kind) is None or kind not in (OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE):
+            self._finished[step] = kind
             if not self._has_new_outcome:
                 self._has_new_outcome = step not in self.history.waits and step not in self.history.attempts
+        elif kind == OutcomeKind.STEP_SPAWN:  # The step's next attempt may be in this run.
+            self.history.step_spawns[step], self.history.child_params[step] = outcome, params
 
     @property
     def finished(self) -> KeysView[str]:

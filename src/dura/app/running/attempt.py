@@ -46,7 +46,7 @@ class Attempt:
 
     __slots__ = (
         "_keeps_result",
-        "_lock",
+        "_locks",
         "_polled_at",
         "_spawns",
         "as_is",
@@ -83,18 +83,18 @@ class Attempt:
         """What the function has raised."""
         self.hooks: Around | None = None
         """Those that are open around the function."""
-        self._lock = Lock()
-        self._spawns: Spawns | None = None
+        self._locks: list[Lock] = []
+        self._spawns: list[Spawns] = []
+        """Few calls need a lock or spawns. Any thread may make them, and the first one counts."""
         self._polled_at = ""
 
     @property
     def spawns(self) -> Spawns:
         """The spawns inside the function. Each call of a poll has its own."""
-        with self._lock:
-            if self._spawns is None:
-                scope = f"{self.step.first_name} {self._polled_at}".rstrip()
-                self._spawns = Spawns(self.run.replay, f"in {scope}: ", real_time)
-        return self._spawns
+        if not self._spawns:
+            scope = f"{self.step.first_name} {self._polled_at}".rstrip()
+            self._spawns.append(Spawns(self.run.replay, f"in {scope}: ", real_time))
+        return self._spawns[0]
 
     def count(self) -> tuple[int, int]:
         """The number of this attempt, from 1, and how many the step has."""
@@ -232,7 +232,10 @@ class Attempt:
         if step.poll is not None and (result is None or native(result) is False):
             return None
         try:
-            dumped = dump_result(run.claim, step.codec, result, step.name)
+            codec = step.codec
+            dumped = (
+                result if type(result) in codec.as_is else dump_result(run.claim, codec, result, step.name)
+            )
             if dumped is result and is_scalar(result):
                 self.as_is = Stored(encode(result, "the step's result")), result
                 return self.as_is[0]
@@ -251,7 +254,8 @@ class Attempt:
 
     def abandon(self, *, keeps_result: bool) -> bool:
         """Stop waiting for the function. Returns False if it has returned meanwhile. `keeps_result`: store what it returns later."""
-        with self._lock:
+        self._locks.append(Lock())
+        with self._locks[0]:
             if self.has_returned or self.is_abandoned:
                 return False
             self.is_abandoned, self._keeps_result = True, keeps_result
@@ -264,16 +268,18 @@ class Attempt:
         Raises:
             Stop: It was abandoned, so nobody wants its result.
         """
-        with self._lock:
-            self.has_returned = True
+        self.has_returned = True
+        if self._locks:
+            with self._locks[0]:
+                pass  # An `abandon` that has not seen the return has to finish first.
         if self.is_abandoned:
             run, step = self.run, self.step
             late = Entry(step.name, outcome if self._keeps_result else None, step.was)
             run.store.note_late_return(step.first_name, late)
             run.engine.close()
             raise Stop
-        if self._spawns is not None:
-            self.run.decide(self._spawns)
+        if self._spawns:
+            self.run.decide(self._spawns[0])
 
     def _wait_for_abandoned(self) -> None:
         """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""

@@ -122,6 +122,12 @@ def scope_in_context() -> str:
 class TaskRun:
     """The run of a task's function. It reads the task's history when it is made."""
 
+    __slots__ = (
+        "__weakref__", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim", "committing",
+        "context", "definition", "engine", "error", "exits", "is_left", "is_reported", "locals", "loop", "may_expire", "misused", "offers",
+        "policy", "refusals", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
+    )  # fmt: skip
+
     def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
         self.definition, self.engine, self.claim = definition, engine, claim
         self.policy: Policy | None = claim.policy
@@ -129,8 +135,8 @@ class TaskRun:
         self.store: RunStore = open_store(engine, claim, ref(self))
         self.replay: Replay = self.store.replay
         self.task_id: str = self.store.task_id
-        self.spawns = Spawns(self.replay, "", None if definition.takes_context else real_time)
-        """Those between the steps."""
+        self._spawns: list[Spawns] = []
+        """The first one counts. It is made on demand, by any thread."""
         self.loop: Loop | None = None
         """Of an async function."""
         self.threads = StepThreads()
@@ -162,6 +168,13 @@ class TaskRun:
         self._hung = self._has_unseen = False
         self._process = os.getpid()
         self._failure_watcher = watching_failures.get()
+
+    @property
+    def spawns(self) -> Spawns:
+        """The spawns between the steps."""
+        if not self._spawns:
+            self._spawns.append(Spawns(self.replay, "", None if self.definition.takes_context else real_time))
+        return self._spawns[0]
 
     @property
     def stopped(self) -> bool:
@@ -278,8 +291,7 @@ class TaskRun:
         if found is not RUN and found is not SKIP:
             self.replay.note_delivery(name)
             return found  # type: ignore[return-value]
-        if self.spawns.undecided:
-            self.decide(self.spawns)
+        self.decide_spawns()
         return None if found is RUN else self.skip(name)
 
     def skip(self, name: str) -> Stored:
@@ -357,6 +369,11 @@ class TaskRun:
                 self._decide(spawns, everything=everything)
         except Unfit as error:
             raise self._mismatch(spawns, error) from None
+
+    def decide_spawns(self) -> None:
+        """`decide` the calls between the steps, if any are undecided."""
+        if self._spawns and self._spawns[0].undecided:
+            self.decide(self._spawns[0])
 
     def keyed(self, new: NewTask) -> NewTask:
         """Give a key to a task that cannot be spawned as a step. The same call with the same params gets it again in the next run."""
@@ -467,7 +484,7 @@ class TaskRun:
         """Prepare a second call of a function that is replayed for its undo steps."""
         self.replay.collect_again()
         self.locals.clear()
-        self.spawns, self.exits = Spawns(self.replay), None
+        self._spawns, self.exits = [Spawns(self.replay)], None
 
     def begin_undoing(self) -> list[Undo]:
         """End the replay. Returns the undo steps, the latest first."""
@@ -667,8 +684,12 @@ class StepThreads:
 
     def enter(self, step: Executing) -> None:
         """Note that this thread executes a step. Check afterwards whether the run has ended: the thread that ends it waits for steps last."""
-        with self._ending:
-            self.busy[get_ident()] = step
+        self.busy[thread := get_ident()] = step
+        # `alone` takes the lock before it looks for steps, so one of the two threads sees the other.
+        if self._ending.locked():
+            self.leave(thread)
+            with self._ending:
+                self.busy[thread] = step
 
     def leave(self, thread: int | None = None) -> None:
         """Note that nobody has to wait for a thread any more; by default for this one."""

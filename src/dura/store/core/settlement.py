@@ -33,6 +33,8 @@ class Settlement(NamedTuple):
     """The steps that the claim has stored, where a failover can lose commits (see `failover`)."""
 
     @classmethod
-    def of(cls, task: ClaimedTask, **how: Any) -> Settlement:
+    def of(cls, task: ClaimedTask, result: str | None = None, **how: Any) -> Settlement:
         """That of a claimed run."""
-        return cls(task.run_id, task.task_id, task.queue, task.name, task.claim_token, task.linked, **how)
+        return cls(
+            task.run_id, task.task_id, task.queue, task.name, task.claim_token, task.linked, result, **how
+        )
