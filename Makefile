@@ -168,10 +168,10 @@ images: $(STAMP) ## Update the images in docs/images
 pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 	DURA_TEST_PICTURES=take $(BIN)/pytest -n 2 tests/tui/test_pictures.py
 
-bench: postgres ## Compare dura with other queues (about 30 minutes), and update docs/benchmarks.md
+bench: postgres ## Compare dura with other queues (about 35 minutes), and update docs/benchmarks.md
 	@$(BIN)/python -m benchmarks --publish
 
-bench-quick: postgres ## The same in small (about two minutes), without the update
+bench-quick: postgres ## The same in small (about three minutes), without the update
 	@$(BIN)/python -m benchmarks --scale quick
 
 clean: ## Remove the virtual environment and caches

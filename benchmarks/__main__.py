@@ -25,7 +25,7 @@ def main() -> int:
     options = _options()
     if options.list:
         for row in ROWS.values():
-            print(f"{row.id:16} {row.title}{'' if row in PUBLISHED else ' (not published)'}")
+            print(f"{row.id:20} {row.title}{'' if row in PUBLISHED else ' (not published)'}")
         return 0
     if options.rewrite:
         publish(load_results(PUBLISHED_RESULTS), PAGE)
@@ -57,10 +57,16 @@ def _measure(options: argparse.Namespace, results: Results) -> None:
                 environments.interpreter(system)
             except Unavailable as reason:
                 raise SystemExit(f"{system.title}: {reason}. Leave it out with --peers.") from None
+        for name in [name for name in plan if ROWS[name].sync_delay]:
+            try:
+                environments.slow_disk(ROWS[name].sync_delay)
+            except Unavailable as reason:
+                say(f"The row {name} is left out: {reason}.")
+                del plan[name]
         runner = Runner(folder, environments, options.scale)
         began = time.monotonic()
         for number, (name, systems) in enumerate(plan.items(), start=1):
-            say(f"{number:2}/{len(plan)}  {name:16}", end="")
+            say(f"{number:2}/{len(plan)}  {name:21}", end="")
             rounds = options.rounds or min(ROUNDS[options.scale], ROWS[name].most_rounds)
             result = runner.run(ROWS[name], systems, rounds)
             results.rows[name] = saved.rows[name] = result

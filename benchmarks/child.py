@@ -5,8 +5,11 @@ from __future__ import annotations
 import importlib
 import json
 import logging
+import os
 import platform
 import sys
+import tempfile
+import time
 from typing import Any
 
 from benchmarks.store import Store
@@ -19,6 +22,8 @@ def main() -> None:
     adapter = importlib.import_module(f"benchmarks.adapters.{spec['adapter']}").System
     workload = importlib.import_module(f"benchmarks.workloads.{spec['workload']}")
     logging.disable(logging.ERROR)
+    if spec["sync_delay"]:
+        _verify_slow_sync(spec["sync_delay"])
     watch = Watch()
     watch.install()
     kind = importlib.import_module("benchmarks.server_store").ServerStore if spec["server"] else Store
@@ -35,6 +40,16 @@ def main() -> None:
         "python": platform.python_version(),
     }
     print(json.dumps(answer), flush=True)
+
+
+def _verify_slow_sync(seconds: float) -> None:
+    """The loader only warns if it cannot preload a library."""
+    with tempfile.TemporaryFile() as file:
+        os.fsync(file)  # The first may be slow on any disk.
+        began = time.perf_counter()
+        os.fsync(file)
+        if time.perf_counter() - began < seconds:
+            raise RuntimeError(f"syncs are not slowed down: {os.environ['LD_PRELOAD']} was not loaded")
 
 
 if __name__ == "__main__":

@@ -22,9 +22,11 @@ _WANTED: Final = (3, 13)
 
 _PYPI_SECONDS: Final = 600
 
+_SLOW_SYNC: Final = ROOT / "benchmarks" / "slow_sync.c"
+
 
 class Unavailable(Exception):  # noqa: N818 - a state, not an error
-    """The system cannot be measured on this machine; the message says why."""
+    """The system or row cannot be measured on this machine; the message says why."""
 
 
 def cache_folder() -> Path:
@@ -106,6 +108,26 @@ class Environments:
             "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONWARNINGS": "ignore",
         }
+
+    def slow_disk(self, seconds: float) -> dict[str, str]:
+        """The environment variables that add so many seconds to each sync. The library for that is compiled once.
+
+        Raises:
+            Unavailable: It cannot be compiled here.
+        """
+        digest = hashlib.sha256(_SLOW_SYNC.read_bytes()).hexdigest()
+        library = self._folder / f"slow-sync-{digest[:12]}-{seconds}.so"
+        if not library.exists():
+            if sys.platform != "linux":
+                raise Unavailable("it needs Linux, to slow down each sync with LD_PRELOAD")
+            if shutil.which("cc") is None:
+                raise Unavailable(
+                    "it needs a C compiler, and `cc` is not in PATH (on Debian: apt install gcc)"
+                )
+            self._folder.mkdir(parents=True, exist_ok=True)
+            options = ["-shared", "-fPIC", f"-DDELAY_NANOSECONDS={round(seconds * 1e9)}"]
+            _run(["cc", *options, "-o", str(library), str(_SLOW_SYNC)])
+        return {"LD_PRELOAD": str(library)}
 
     def _source(self, system: System) -> Path:
         """The folder with dura's packages. That of an earlier commit is taken from git once."""

@@ -56,6 +56,8 @@ class Row:
     """How many of its measures the page shows."""
     most_rounds: int = ROUNDS["full"]
     """Unless `--rounds` asks for more."""
+    sync_delay: float = 0.0
+    """Seconds that are added to each sync of a file."""
 
     def options_for(self, system: System, scale: str) -> dict[str, Any]:
         """The workload's options for one system."""

@@ -13,6 +13,8 @@ from benchmarks.systems import (
     CHAT,
     CHAT_ON_SERVER,
     DBOS,
+    DBOS_ASYNC,
+    DBOS_ASYNC_ON_SERVER,
     DBOS_CHAT,
     DBOS_CHAT_ON_SERVER,
     DBOS_CHAT_TUNED,
@@ -21,6 +23,7 @@ from benchmarks.systems import (
     ENGINE,
     ENGINE_ON_SERVER,
     HUEY,
+    POTATOQ,
     RELEASE,
     System,
 )
@@ -31,6 +34,13 @@ _TIME: Final = (Measure("seconds", "seconds"),)
 _LARGE_TO_EMPTY: Final = (Measure("large", "seconds", reference="an empty store"),)
 _FIVE_STEPS: Final = {"workers": 8, "steps": 5}
 _LARGE: Final = {"tiny": {"size": 2_000}, "quick": {"size": 300_000}, "full": {"size": 1_000_000}}
+_SHORT: Final = {"full": {"seconds": 1.5}}
+
+
+def _async_steps(name: str, title: str, ours: System, peer: System) -> Row:
+    """Async tasks should reach at least 0.8 of the rate of ordinary ones."""
+    measures = (Measure("rate", "rate", reference="ordinary tasks"), *_RATE_AND_CPU[1:])
+    return Row(name, title, "async_drain", measures, ours, (peer,), _FIVE_STEPS, _SHORT, fill=0.25)
 
 
 def _rate_limit(name: str, title: str, system: System) -> Row:
@@ -111,6 +121,7 @@ PUBLISHED: Final = (
         _FIVE_STEPS,
         fill=0.25,
     ),
+    _async_steps("async-steps", "Async five-step tasks, `Dura`", APP, DBOS_ASYNC),
     Row(
         "waiting",
         "Tasks that wait 20 ms, `Dura`, 32 workers",
@@ -120,10 +131,49 @@ PUBLISHED: Final = (
         (HUEY, RELEASE),
         {"workers": 32, "wait": 0.02},
     ),
-    Row("empty-app", "Empty tasks, `Dura`", "drain", _RATE_AND_CPU, APP, (HUEY,), {"workers": 8}, fill=1.0),
+    Row(
+        "empty-app",
+        "Empty tasks, `Dura`",
+        "drain",
+        _RATE_AND_CPU,
+        APP,
+        (HUEY, POTATOQ),
+        {"workers": 8},
+        fill=1.0,
+    ),
+    Row(
+        "async-empty",
+        "Empty async tasks, `Dura`",
+        "async_drain",
+        _RATE_AND_CPU,
+        APP,
+        (DBOS_ASYNC,),
+        {"workers": 8},
+        _SHORT,
+        fill=1.0,
+    ),
+    Row(
+        "slow-disk",
+        "Empty tasks, `Dura`, 2 ms per sync",
+        "drain",
+        _RATE,
+        APP,
+        (HUEY, POTATOQ),
+        {"workers": 8},
+        _SHORT,
+        fill=0.3,
+        sync_delay=0.002,
+    ),
     Row("empty", "Empty tasks", "drain", _RATE_AND_CPU, ENGINE, (HUEY, RELEASE), {"workers": 8}, fill=1.0),
     Row(
-        "empty-1", "Empty tasks, 1 worker", "drain", _RATE_AND_CPU, ENGINE, (HUEY,), {"workers": 1}, fill=1.0
+        "empty-1",
+        "Empty tasks, 1 worker",
+        "drain",
+        _RATE_AND_CPU,
+        ENGINE,
+        (HUEY, POTATOQ),
+        {"workers": 1},
+        fill=1.0,
     ),
     Row(
         "processes",
@@ -133,7 +183,34 @@ PUBLISHED: Final = (
         ENGINE,
         fill=1.5,
     ),
-    Row("spawn", "Spawns from one thread", "spawn", _RATE, ENGINE, (HUEY,), sized={"full": {"seconds": 2.0}}),
+    Row(
+        "spawn",
+        "Spawns from one thread",
+        "spawn",
+        _RATE,
+        ENGINE,
+        (HUEY, POTATOQ),
+        sized={"full": {"seconds": 2.0}},
+    ),
+    Row(
+        "web-spawns",
+        "Spawns beside a busy pool, `Dura`",
+        "web_spawns",
+        (
+            Measure("p99", "seconds", "99th percentile"),
+            Measure("median", "seconds", "median"),
+            Measure("rate", "rate", "the pool's rate"),
+        ),
+        APP,
+        (POTATOQ,),
+        {"workers": 8},
+        sized={
+            "tiny": {"processes": 1, "may_run_out": True},
+            "quick": {"processes": 4, "may_run_out": False},
+            "full": {"seconds": 3.0},
+        },
+        fill=0.75,
+    ),
     Row("latency", "From spawn to start", "latency", _TIME, ENGINE, (HUEY,)),
     Row("recovery", "Recovery after `kill -9`, `Dura`", "recovery", _TIME, APP, (DBOS_WAL,), timed=False),
     Row("claims", "A claim, large store", "claims", _LARGE_TO_EMPTY, ENGINE, sized=_LARGE, timed=False),
@@ -164,6 +241,12 @@ PUBLISHED: Final = (
         (DBOS_ON_SERVER,),
         _FIVE_STEPS,
         fill=0.25,
+    ),
+    _async_steps(
+        "postgres-async-steps",
+        "PostgreSQL: async five-step tasks, `Dura`",
+        APP_ON_SERVER,
+        DBOS_ASYNC_ON_SERVER,
     ),
     Row(
         "postgres-empty",
@@ -199,10 +282,10 @@ PUBLISHED: Final = (
 )
 
 
-def _growth(shape: str, title: str, size: int) -> Row:
-    """An async task against one of a tenth of its size. Neither ratio should exceed 15."""
+def _growth(shape: str, title: str, size: int, *, in_turn: bool = False) -> Row:
+    """A task against one of a tenth of its size. Neither ratio should exceed 15."""
     return Row(
-        f"growth-{shape}",
+        f"{'in-turn' if in_turn else 'growth'}-{shape}",
         title,
         "growth",
         (
@@ -210,14 +293,13 @@ def _growth(shape: str, title: str, size: int) -> Row:
             Measure("large memory", "bytes", "memory", reference="memory for a tenth"),
         ),
         APP,
-        options={"shape": shape},
+        options={"shape": shape, "in_turn": in_turn},
         sized={"tiny": {"size": 20}, "quick": {"size": size}},
         timed=False,
     )
 
 
 UNPUBLISHED: Final = (
-    Row("async-steps", "Async five-step tasks", "async_drain", _RATE_AND_CPU, APP, (), _FIVE_STEPS, fill=0.1),
     Row(
         "async-waiting",
         "1,000 async tasks that wait 1 s",
@@ -262,6 +344,8 @@ UNPUBLISHED: Final = (
     _growth("turns", "An async task of 3,000 turns", 3_000),
     _growth("steps", "`asyncio.gather` over 10,000 steps", 10_000),
     _growth("children", "`asyncio.gather` over 1,000 children", 1_000),
+    _growth("children", "An ordinary task that waits for 1,000 children in turn", 1_000, in_turn=True),
+    _growth("messages", "An ordinary task that waits for 1,000 messages in turn", 1_000, in_turn=True),
 )
 
 ROWS: Final = {row.id: row for row in (*PUBLISHED, *UNPUBLISHED)}

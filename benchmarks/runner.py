@@ -128,6 +128,7 @@ class Runner:
             "adapter": system.adapter,
             "journal": system.journal,
             "server": server,
+            "sync_delay": row.sync_delay,
             "workload": row.workload,
             "options": row.options_for(system, self._scale),
             "path": path,
@@ -135,7 +136,8 @@ class Runner:
             "second": False,
         }
         command = [self._environments.interpreter(system), "-m", "benchmarks.child", json.dumps(spec)]
-        return MeasuredProcess(command, self._environments.variables(system))
+        disk = self._environments.slow_disk(row.sync_delay) if row.sync_delay else {}
+        return MeasuredProcess(command, self._environments.variables(system) | disk)
 
 
 def _commit() -> str:

@@ -36,6 +36,7 @@ class System:
 
 _PSYCOPG: Final = "psycopg[binary]==3.3.10"
 _HUEY: Final = "3.5.5"
+_POTATOQ: Final = "26.1a8"
 _DBOS: Final = "3.9.0"
 _ABSURD: Final = "0.5.1"
 
@@ -50,6 +51,7 @@ RELEASE: Final = System(
     "dura-1.3.0", "dura 1.3.0", "dura_1_3_0", 4_000, ("dura==1.3.0",), ignores_python=True
 )
 HUEY: Final = System("huey", f"huey {_HUEY}", "huey", 8_000, (f"huey=={_HUEY}",))
+POTATOQ: Final = System("potatoq", f"potatoq {_POTATOQ}", "potatoq", 3_000, (f"potatoq=={_POTATOQ}",))
 DBOS: Final = System(
     "dbos",
     f"DBOS {_DBOS}, no WAL (default)",
@@ -60,6 +62,8 @@ DBOS: Final = System(
 )
 DBOS_WAL: Final = replace(DBOS, id="dbos-wal", title=f"DBOS {_DBOS}, WAL", adapter="dbos_wal", journal="wal")
 DBOS_ON_SERVER: Final = replace(DBOS, id="dbos-postgres", title=f"DBOS {_DBOS}", on_server=True)
+DBOS_ASYNC: Final = replace(DBOS_WAL, id="dbos-async", adapter="dbos_async")
+DBOS_ASYNC_ON_SERVER: Final = replace(DBOS_ON_SERVER, id="dbos-async-postgres", adapter="dbos_async")
 CHAT: Final = replace(APP, id="chat", adapter="dura_chat")
 CHAT_ON_SERVER: Final = replace(CHAT, id="chat-postgres", on_server=True)
 DBOS_CHAT: Final = replace(DBOS, id="dbos-chat", title=f"DBOS {_DBOS}, defaults", adapter="dbos_chat")

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 Step = Callable[[str, Callable[[], Any]], Any]
 """Runs a durable step: its name, and the function that computes its result."""
 
 Job = Callable[[Any, Step], None]
 """What a handler does, given the task's params and a function to run steps."""
+
+AsyncStep = Callable[[str, Callable[[], Awaitable[Any]]], Awaitable[Any]]
+AsyncJob = Callable[[Any, AsyncStep], Awaitable[None]]
+"""The same for async handlers. A system that has them runs these with `async_pool`, which is like `pool`."""
+
+CONCURRENCY: Final = 100
+"""How many async handlers run at the same time."""
 
 
 class Adapter(Protocol):

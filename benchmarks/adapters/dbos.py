@@ -27,8 +27,8 @@ from dbos import DBOS  # type: ignore[import-not-found]
 from benchmarks.adapters import Job
 from benchmarks.turn import PAUSE_SECONDS, async_reply
 
-_QUEUE = "bench"
-_POLL_SECONDS = 0.01
+QUEUE = "bench"
+POLL_SECONDS = 0.01
 _jobs: list[Job] = []
 _has_job = threading.Event()
 
@@ -72,13 +72,13 @@ class System:
         DBOS.launch()
 
     def spawn(self, params: Any, *, steps: bool = False) -> None:
-        DBOS.enqueue_workflow(_QUEUE, _task, params)
+        DBOS.enqueue_workflow(QUEUE, _task, params)
 
     @contextmanager
     def pool(self, workers: int, job: Job) -> Iterator[None]:
         _jobs.append(job)
         _has_job.set()
-        DBOS.register_queue(_QUEUE, polling_interval_sec=_POLL_SECONDS)
+        DBOS.register_queue(QUEUE, polling_interval_sec=POLL_SECONDS)
         yield
 
     @contextmanager

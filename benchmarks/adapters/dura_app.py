@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, ClassVar
+from queue import SimpleQueue
+from typing import Any, ClassVar, Final
 
-from benchmarks.adapters import Job, no_steps
+from benchmarks.adapters import CONCURRENCY, AsyncJob, Job, no_steps
 from benchmarks.adapters.shared import Engine
-from benchmarks.turn import PATIENCE_SECONDS, PAUSE_SECONDS, async_reply
+from benchmarks.turn import PATIENCE_SECONDS, PAUSE_SECONDS, async_reply, reply
 from dura import AsyncContext, Context, Dura, DurableEngine
+
+_SENDER_PAUSE: Final = 0.002
+"""Seconds from the receipt of a message to the next one, so that the task has to wait for each."""
 
 
 class System(Engine):
@@ -39,7 +44,22 @@ class System(Engine):
             yield
 
     @contextmanager
-    def workers(self, workers: int, concurrency: int = 100) -> Iterator[None]:
+    def async_pool(self, workers: int, job: AsyncJob) -> Iterator[None]:
+        """The same with async tasks."""
+
+        @self.app.task
+        async def plain(params: int) -> None:
+            await job(params, no_steps)
+
+        @self.app.task
+        async def steps(ctx: AsyncContext, params: int) -> None:
+            await job(params, ctx.step)
+
+        with self.workers(workers):
+            yield
+
+    @contextmanager
+    def workers(self, workers: int, concurrency: int = CONCURRENCY) -> Iterator[None]:
         """Run a pool for the application's tasks."""
         with self.app.workers(workers, concurrency=concurrency):
             yield
@@ -71,6 +91,37 @@ class System(Engine):
 
         with self.workers(4):
             yield lambda size: self.app.tasks[shape].spawn(size).result(PATIENCE_SECONDS)
+
+    @contextmanager
+    def task_in_turn(self, shape: str) -> Iterator[Callable[[int], None]]:
+        """Run a pool. Gives a function that completes an ordinary task that waits for so many `children` or `messages` in turn."""
+        child = self.app.task(reply)
+        received: SimpleQueue[None] = SimpleQueue()
+        seen: set[tuple[int, int]] = set()
+
+        @self.app.task
+        def children(ctx: Context, size: int) -> None:
+            for number in range(size):
+                child.spawn(number).result()
+
+        @self.app.task
+        def messages(ctx: Context, size: int) -> None:
+            for number in range(size):
+                ctx.receive(f"message {number}")
+                if (size, number) not in seen:  # A replay gets here again.
+                    seen.add((size, number))
+                    received.put(None)
+
+        def complete(size: int) -> None:
+            handle = self.app.tasks[shape].spawn(size)
+            for number in range(size if shape == "messages" else 0):
+                time.sleep(_SENDER_PAUSE)
+                handle.send(number)
+                received.get(timeout=PATIENCE_SECONDS)
+            handle.result(PATIENCE_SECONDS)
+
+        with self.workers(4):
+            yield complete
 
     def spawn(self, params: Any, *, steps: bool = False) -> None:
         self.spawn_many([params], steps=steps)

@@ -1,27 +1,34 @@
-"""A pool that works through async tasks with steps."""
+"""A pool that works through async tasks, and for comparison through the same tasks as ordinary functions."""
 
 from __future__ import annotations
 
-from benchmarks.adapters import no_steps
+from typing import Any
+
+from benchmarks.adapters import AsyncStep, no_steps
 from benchmarks.store import Store
 from benchmarks.tally import Tally
-from dura import AsyncContext
+from benchmarks.workloads.drain import measure
 
 
-def run(store: Store, *, workers: int, seconds: float, tasks: int, steps: int) -> dict[str, float]:
-    store.fill(tasks, steps=True)
+def run(store: Store, *, workers: int, seconds: float, tasks: int, steps: int = 0) -> dict[str, float]:
+    """Only dura's tasks with steps are compared with ordinary ones."""
+    store.fill(tasks, steps=steps > 0)
+    metrics = {}
+    if store.ours and steps:
+        other = store.beside("ordinary")
+        other.fill(tasks, steps=True)
+        metrics["ordinary tasks"] = measure(other, workers, seconds, tasks, steps)["rate"]
     tally = Tally(store.watch, tasks)
+    names = [f"step {number}" for number in range(steps)]
 
-    async def job(ctx: AsyncContext, params: int) -> None:
-        for number in range(steps):
-            await ctx.step(f"step {number}", _nothing)
+    async def job(params: Any, step: AsyncStep) -> None:
+        for name in names:
+            await step(name, _nothing)
         tally.job(params, no_steps)
 
-    with store.open(workers=workers) as system:
-        system.app.task(name="steps")(job)
-        with system.workers(workers):
-            window = tally.window(seconds)
-    return {"rate": window.rate, "cpu": window.cpu / window.jobs}
+    with store.open(workers=workers) as system, system.async_pool(workers, job):
+        window = tally.window(seconds)
+    return {**metrics, "rate": window.rate, "cpu": window.cpu / window.jobs}
 
 
 async def _nothing() -> int:

@@ -8,6 +8,11 @@ from benchmarks.tally import Tally
 
 def run(store: Store, *, workers: int, seconds: float, tasks: int, steps: int = 0) -> dict[str, float]:
     store.fill(tasks, steps=steps > 0)
+    return measure(store, workers, seconds, tasks, steps)
+
+
+def measure(store: Store, workers: int, seconds: float, tasks: int, steps: int) -> dict[str, float]:
+    """The rate and the processor time per task, on a store that is filled."""
     tally = Tally(store.watch, tasks, steps=steps)
     with store.open(workers=workers) as system, system.pool(workers, tally.job):
         window = tally.window(seconds)

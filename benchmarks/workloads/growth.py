@@ -1,4 +1,4 @@
-"""The time and memory of one async task, and of one that is a tenth as long."""
+"""The time and memory of one task, and of one that is a tenth as long."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import time
 from benchmarks.store import Store
 
 
-def run(store: Store, *, shape: str, size: int) -> dict[str, float]:
+def run(store: Store, *, shape: str, size: int, in_turn: bool) -> dict[str, float]:
     """Memory is how far the peak of the process has risen since a task of size 1, so the small task runs first."""
     metrics: dict[str, float] = {}
-    with store.open() as system, system.long_task(shape) as complete:
+    with store.open() as system, (system.task_in_turn if in_turn else system.long_task)(shape) as complete:
         complete(1)
         before = _peak_bytes()
         for time_key, memory_key, count in (

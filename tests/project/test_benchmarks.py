@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import os
 import re
 import sqlite3
 import subprocess
@@ -19,11 +20,16 @@ from dura import DurableEngine
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks.md"
 
-ONE_ROW_PER_WORKLOAD = (
-    "steps", "waiting", "processes", "spawn", "latency", "recovery", "claims", "first-screen", "monitor",
-    "async-steps", "async-waiting", "replay", "turns", "growth-children", "rates", "answer", "tokens", "idle",
-    "dry-run",
-)  # fmt: skip
+ROWS_OF_EACH_WORKLOAD = (
+    ("steps", "async-steps", "waiting"),
+    ("processes", "spawn", "web-spawns"),
+    ("latency", "recovery", "dry-run"),
+    ("claims", "first-screen", "monitor"),
+    ("async-waiting", "replay", "turns", "growth-children", "in-turn-messages"),
+    ("rates",),
+    ("answer", "tokens", "idle"),
+)
+"""Each group is one run of the command, whose start takes as long as a tiny row."""
 
 
 @pytest.fixture
@@ -47,19 +53,33 @@ def row_result(harness: Any, key: str, **rounds: list[float]) -> Any:
     return results.RowResult("2026-01-01", "abc1234", 1.0, 0.001, series)
 
 
-@pytest.mark.parametrize("row", ONE_ROW_PER_WORKLOAD)
-def test_row_is_measured_and_reported(row: str, tmp_path: Path, harness: Any) -> None:
-    command = [sys.executable, "-m", "benchmarks", "--scale", "tiny", "--rows", row, "--peers"]
-    places = ["--python", sys.executable, "--cache", str(tmp_path)]
-    done = subprocess.run([*command, *places], cwd=ROOT, capture_output=True, text=True, timeout=120)
+def run_tiny(cache: Path, *rows: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "benchmarks", "--scale", "tiny", "--rows", *rows, "--peers"]
+    places = ["--python", sys.executable, "--cache", str(cache)]
+    return subprocess.run(
+        [*command, *places], cwd=ROOT, env=os.environ | variables, capture_output=True, text=True, timeout=360
+    )
+
+
+@pytest.mark.parametrize("rows", ROWS_OF_EACH_WORKLOAD, ids="+".join)
+def test_rows_are_measured_and_reported(rows: tuple[str, ...], tmp_path: Path, harness: Any) -> None:
+    done = run_tiny(tmp_path, *rows)
     assert done.returncode == 0, done.stderr
 
-    definition = harness("rows").ROWS[row]
-    [series] = json.loads((tmp_path / "last-run.json").read_text())["rows"][row]["series"]
-    keys = {key for measure in definition.measures for key in (measure.key, measure.reference) if key}
-    assert keys <= series["rounds"][0].keys()
-    assert f"| {definition.title}" in done.stdout
+    for row in rows:
+        definition = harness("rows").ROWS[row]
+        [series] = json.loads((tmp_path / "last-run.json").read_text())["rows"][row]["series"]
+        keys = {key for measure in definition.measures for key in (measure.key, measure.reference) if key}
+        assert keys <= series["rounds"][0].keys()
+        assert f"| {definition.title}" in done.stdout
     assert not (tmp_path / "stores").exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the row needs Linux")
+def test_slow_disk_says_that_it_needs_a_compiler(tmp_path: Path) -> None:
+    done = run_tiny(tmp_path, "slow-disk", PATH=str(tmp_path))
+    assert done.returncode == 1
+    assert "The row slow-disk is left out: it needs a C compiler" in done.stderr
 
 
 @pytest.mark.parametrize("options", [{}, {"factory": type("Own", (sqlite3.Connection,), {})}])
@@ -85,7 +105,8 @@ def test_connection_is_not_closed_while_it_is_read_back(options, harness, monkey
 
 def test_every_workload_is_tried(harness: Any) -> None:
     rows = harness("rows").ROWS
-    assert {rows[name].workload for name in ONE_ROW_PER_WORKLOAD} == {row.workload for row in rows.values()}
+    tried = {rows[name].workload for group in ROWS_OF_EACH_WORKLOAD for name in group}
+    assert tried == {row.workload for row in rows.values()}
 
 
 def test_built_store_is_one_that_the_engine_could_have_left(tmp_path: Path, harness: Any) -> None:
