@@ -27,6 +27,7 @@ from dura.store.operations import (
     offers,
     operators,
     rates,
+    stays,
     streams,
 )
 from dura.store.operations.checkpoints import Holder, Result, keep_all
@@ -251,6 +252,8 @@ def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -
     offers.due(tx.connection, tx.now)
     offers.wake(tx, offers.of_names(tx.connection, {task.name}, offers.Cursor(tx.now))[0], anew=True)
     events.arrived(tx.connection, [task_id])
+    stays.has_happened(tx.connection, replace(wait, event="paid"))
+    stays.may_stay(tx.connection, wait, task.queue)
     events.wait_for_any(tx, [wait])
     history.append(tx, task_id, holder, [Entry("next", CANCELLED)])
     events.wait_for_any(tx, [wait])

@@ -70,6 +70,9 @@ _PARKING_SECONDS: Final = 0.05
 
 _LONGEST_STAY: Final = 1.0
 
+_LEASE_PART: Final = 0.25
+"""How much of its lease a stay may take. Not every pool renews the leases of its runs."""
+
 _STAY_CHECK_SECONDS: Final = 0.025
 """How often a run that stays at a wait checks for what no commit announces, such as a due time or a stop."""
 
@@ -222,7 +225,7 @@ class Worker:
             return 0.0
         # A replay does nothing that the run has not done since its claim.
         seconds = _PARKING_SECONDS + time.monotonic() - self._claimed_at
-        return min(seconds, _LONGEST_STAY, self.request.lease_seconds / 4)
+        return min(seconds, _LONGEST_STAY, self.request.lease_seconds * _LEASE_PART)
 
     def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
         """Wait until `is_over`, which is asked after commits, or until the pool needs this worker; for `seconds` at most."""
