@@ -13,6 +13,7 @@ from dura.app.replay.causes import Missing
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.spawns import Spawn
 from dura.app.replay.state import SKIPPED
+from dura.app.running.async_gathering import only_waits
 from dura.app.running.attempt import attempt_in
 from dura.app.running.reasons import failure_of
 from dura.app.running.run import TaskRun, context_of_run, run_in_context
@@ -103,6 +104,7 @@ class Handle(Generic[R]):
         self._wait(seconds)
         return self._outcome()
 
+    @only_waits
     async def aresult(self, timeout: Duration | None = None) -> R:
         """`result`, for async code."""
         seconds = timeout_of(timeout)

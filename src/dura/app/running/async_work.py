@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from dura.app.replay.state import Stop
 from dura.app.running.async_attempt import AsyncAttempt
+from dura.app.running.async_gathering import mark_gathered
 from dura.app.running.async_keeping import keep
 from dura.app.running.async_timers import Activity
 from dura.app.running.retrying import Retry, pending_retry
@@ -280,6 +281,8 @@ class Work:
         if not waits:
             return False
         self._noted.update(each.step for each in waits)
+        if len(calls) > 1:
+            waits = mark_gathered(waits, {name: call.waiters for name, call in calls.items()})
         few = len(waits) <= _FEW_WAITS
         try:
             found: Look = await self._call(

@@ -2,6 +2,9 @@
 
 A run that waits for one thing sleeps on its event. One that waits for several sleeps on `ANY_EVENT` if each of them wakes it, or on
 `ALL_EVENTS` if only the last one does. Then every outcome is stored when it comes, so nobody has to look again for those that came before.
+
+Under `ANY_EVENT`, some waits for tasks may be gathered: their `asked_at` says since when. If such a task completes, its outcome is stored
+likewise, and only the last one wakes the run. If it fails or is cancelled, it wakes the run at once.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from typing import Final, NamedTuple
 
 from dura.records.outcomes import REMOVED, Stored
 from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED, LIMIT_STEP
-from dura.states import State
+from dura.states import OutcomeKind, State
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.limits import free_place, take_place
@@ -23,6 +26,8 @@ SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
 
 IS_STEP_WAIT: Final = f"(step_name != '{AWAITED}' AND step_name != '{LIMIT_STEP}')"
 """Whether a row of `waits` is a step's own wait, as SQL."""
+
+_IS_GATHERED: Final = f"(w.asked_at IS NOT NULL AND w.event_name LIKE '{ENDED}%')"
 
 ALL_ROWS: Final = 2**63 - 1
 
@@ -102,10 +107,12 @@ def wake_waiting(
         after: Only waits after this row.
         most: Only so many waits.
     """
+    # A run that is due has a timer or timeout whose outcome comes first, so none of its waits counts as gathered.
     waits = tx.locked_rows(
         with_fragments(
             f"""
         SELECT w.rowid, w.step_name, r.wake_event = '{ALL_EVENTS}',
+               r.wake_event = '{ANY_EVENT}' AND {_IS_GATHERED} AND r.available_at > ?,
                r.state = 'sleeping' AND (r.wake_event = w.event_name OR r.wake_event IN {SEVERAL_EVENTS})
                AND (w.timeout_at IS NULL OR w.timeout_at >= ?), {RUN_COLUMNS}
         FROM waits w INDEXED BY waits_event_name CROSS JOIN runs r ON r.run_id = w.run_id
@@ -113,28 +120,32 @@ def wake_waiting(
         WHERE @of_event AND w.rowid > ? ORDER BY @wait_order LIMIT ?
         """  # noqa: S608 - constants
         ),
-        (at, event, after, most),
-        task=5,
+        (tx.now, at, event, after, most),
+        task=6,
     )
     woken: dict[str, None] = {}
-    for _, step, needs_all, sleeps_on_it, *columns in waits:
+    for _, step, needs_all, is_gathered, sleeps_on_it, *columns in waits:
         run = Run(*columns)
         # A task may wait for one event in two steps; it is woken once.
-        if (
-            sleeps_on_it
-            and run.task_id not in woken
-            and (not needs_all or _is_last(tx, run, step, outcome()))
-        ):
+        if not sleeps_on_it or run.task_id in woken:
+            continue
+        if needs_all:
+            wakes = _is_last(tx, run, step, outcome(), IS_STEP_WAIT)
+        elif is_gathered and (end := outcome()) != REMOVED and end.kind == OutcomeKind.RESULT:
+            wakes = _is_last(tx, run, step, end, _IS_GATHERED)
+        else:
+            wakes = True
+        if wakes:
             make_pending(tx, run, State.SLEEPING, available_at=tx.now)
             woken[run.task_id] = None
     return Woken(tuple(woken), waits[-1][0] if len(waits) == most else None)
 
 
-def _is_last(tx: Transaction, run: Run, step: str, outcome: Stored) -> bool:
-    """Store the outcome of one of the steps that a run waits for together. Returns whether it was the last one."""
+def _is_last(tx: Transaction, run: Run, step: str, outcome: Stored, among: str) -> bool:
+    """Store the outcome of one of the steps that a run waits for together. Returns whether it was the last of `among` (SQL)."""
     write(tx, run.task_id, step, outcome, run.run_id)
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
-    others = f"SELECT 1 FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} LIMIT 1"  # noqa: S608 - a constant
+    others = f"SELECT 1 FROM waits w WHERE task_id = ? AND {among} LIMIT 1"  # noqa: S608 - a constant
     return tx.execute(others, (run.task_id,)).fetchone() is None
 
 

@@ -28,6 +28,7 @@ from dura.reserved import (
     ALL_EVENTS,
     ANY_EVENT,
     AWAITED,
+    ENDED,
     MESSAGE_EVENT,
     POLL_EVENT,
     StateNamespace,
@@ -75,6 +76,8 @@ class Wait:
     """JSON: what a person is asked, if the step waits for an answer. `event` is then a new name, for a question that is new."""
     together: str = ""
     """Steps with the same text here wait for all of their events; empty: the step waits for its own."""
+    is_gathered: bool = False
+    """For a wait for a task: whether its end only wakes the run if it has not completed, or is the last of the gathered ones."""
     polled_at: str = ""
     """For a step that asks again and again (`POLL_EVENT`): when it did so last. `timeout_seconds` is then the time until it does again."""
     gives_up_seconds: float | None = None
@@ -174,6 +177,8 @@ def look(
         renew_lease(tx, run.run_id, wanted[0].token, wanted[0].lease_seconds)
     if not parks or (not events if together else outcomes):
         return Look(outcomes, min(deadlines))
+    gathered = [each.step for each in wanted if each.is_gathered]
+    blocked = []
     if run.linked == LIMITED:
         blocked = [_blocked_key(tx, each) for each in wanted]
         if any(blocked) if together else all(blocked):
@@ -181,6 +186,9 @@ def look(
                 f"task {run.task_id} has the only place of {next(filter(None, blocked))!r}, and would wait for ever for a task that "
                 "needs it. Give their limits different keys, or do not wait for that task."
             )
+    if gathered:
+        # The last one never ends if it is blocked, and the run must look again to find that out.
+        _note_gathered(tx, run.task_id, [] if any(blocked) else gathered)
     # A wait that changed code has left behind may never end, so the last of these would not be recognised.
     several = (
         ALL_EVENTS if together and _count_waits(tx, run.task_id) == len(wanted) - len(ended) else ANY_EVENT
@@ -242,6 +250,17 @@ def lock_awaited(tx: Transaction, wanted: Sequence[Wait]) -> None:
     tx.lock_runs([wanted[0].run_id])
 
 
+def _note_gathered(tx: Transaction, task_id: str, steps: Sequence[str]) -> None:
+    """Store that exactly these waits of a task are gathered (see `waking`)."""
+    tx.execute(
+        f"""
+        UPDATE waits SET asked_at = CASE WHEN step_name IN (SELECT value FROM json_each(?)) THEN ? END
+        WHERE task_id = ? AND event_name LIKE '{ENDED}%'
+        """,  # noqa: S608 - a constant
+        (json.dumps(steps), tx.now, task_id),
+    )
+
+
 def _count_waits(tx: Transaction, task_id: str) -> int:
     found = tx.execute(f"SELECT count(*) FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (task_id,))  # noqa: S608 - constants
     return int(found.fetchone()[0])
@@ -255,7 +274,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             return _Ending("", 0, known, is_new=False), wanted.event, None
         forget(tx, wanted.task_id, wanted.step)
     registered = tx.execute(
-        "SELECT event_name, timeout_at, question FROM waits WHERE task_id = ? AND step_name = ?",
+        "SELECT event_name, timeout_at, question, asked_at FROM waits WHERE task_id = ? AND step_name = ?",
         (wanted.task_id, wanted.step),
     ).fetchone()
     event_name = wanted.event
@@ -301,6 +320,11 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             wanted.question and tx.now,
         ),
     )
+    if registered is not None and registered[3] and wanted.kind is WaitKind.TASK and not wanted.is_gathered:
+        tx.execute(
+            "UPDATE waits SET asked_at = NULL WHERE task_id = ? AND step_name = ?",
+            (wanted.task_id, wanted.step),
+        )
     if registered is None and wanted.question is not None:
         report_question(tx, wanted.task_id, task_name, wanted.step, wanted.question)
     return None, event_name, deadline
