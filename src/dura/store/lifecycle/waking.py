@@ -27,7 +27,7 @@ SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
 IS_STEP_WAIT: Final = f"(step_name != '{AWAITED}' AND step_name != '{LIMIT_STEP}')"
 """Whether a row of `waits` is a step's own wait, as SQL."""
 
-_IS_GATHERED: Final = f"(w.asked_at IS NOT NULL AND w.event_name LIKE '{ENDED}%')"
+_IS_GATHERED: Final = f"(w.asked_at IS NOT NULL AND +w.event_name LIKE '{ENDED}%')"
 
 ALL_ROWS: Final = 2**63 - 1
 

@@ -255,7 +255,7 @@ def _note_gathered(tx: Transaction, task_id: str, steps: Sequence[str]) -> None:
     tx.execute(
         f"""
         UPDATE waits SET asked_at = CASE WHEN step_name IN (SELECT value FROM json_each(?)) THEN ? END
-        WHERE task_id = ? AND event_name LIKE '{ENDED}%'
+        WHERE task_id = ? AND +event_name LIKE '{ENDED}%'
         """,  # noqa: S608 - a constant
         (json.dumps(steps), tx.now, task_id),
     )
