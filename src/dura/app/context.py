@@ -15,7 +15,7 @@ from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_payload
 from dura.app.replay.placeholders import Placeholder
-from dura.app.replay.state import SKIPPED, Stop
+from dura.app.replay.state import ENDED, SKIPPED, Stop
 from dura.app.running.attempt import Attempt
 from dura.app.running.retrying import Retry, pending_retry
 from dura.app.running.run import TaskRun
@@ -104,9 +104,9 @@ class Context(BaseContext):
                 raise run.pause(*retry)
             if not attempt.can_begin() and (found := attempt.prepare()) is not None:
                 return found
-            if run.stopped or run.is_draining():
+            if run.replay.phase is ENDED or run.is_draining():
                 raise run.pause()
-            if step.is_once and (found := attempt.begin_once()) is not None:
+            if step.options is not None and step.is_once and (found := attempt.begin_once()) is not None:
                 return found
             try:
                 outcome = attempt.call() if step.timeout is None else attempt.call_within(step.timeout)

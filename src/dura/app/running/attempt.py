@@ -107,12 +107,12 @@ class Attempt:
 
     def can_begin(self) -> bool:
         """Whether the function can be called without `prepare`."""
-        run, step = self.run, self.step
-        may_wait = step.poll is not None or step.demand is not None or step.name in run.replay.history.waits
-        may_wait = (
-            may_wait or (step.is_exit and run.store.may_have_abandoned()) or run.store.may_be_in_doubt(step)
-        )
-        return not may_wait and run.store.is_live() and not run.store.may_have_items(step.first_name)
+        store, step = self.run.store, self.step
+        if step.poll is not None or step.demand is not None or step.name in store.replay.history.waits:
+            return False
+        if (step.is_exit and store.may_have_abandoned()) or store.may_be_in_doubt(step):
+            return False
+        return store.is_live() and not store.may_have_items(step.first_name)
 
     def prepare(self) -> Stored | Wait | None:
         """Ask the store whether to call the function. If not, returns the step's outcome, or what it waits for."""

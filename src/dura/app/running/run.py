@@ -291,7 +291,8 @@ class TaskRun:
         if found is not RUN and found is not SKIP:
             self.replay.note_delivery(name)
             return found  # type: ignore[return-value]
-        self.decide_spawns()
+        if self._spawns:
+            self.decide_spawns()
         return None if found is RUN else self.skip(name)
 
     def skip(self, name: str) -> Stored:

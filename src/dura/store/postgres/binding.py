@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Collection, Iterable
+from typing import Any, Final, cast
 
 from dura.errors import InvalidValue, NotStorable
 
@@ -39,7 +39,7 @@ def bind(text: bytes, values: Iterable[Any]) -> Bound:
         elif isinstance(value, float):
             parameter, kind = b"%r" % float(value), _FLOAT
         else:
-            parameter = _encoded("{" + ",".join(map(_element, value)) + "}")
+            parameter = _encoded(_array(value))
         parameters.append(parameter)
         types.append(kind)
     if len(types) > _MOST_PARAMETERS:
@@ -53,6 +53,18 @@ def _encoded(text: str) -> bytes:
     if "\0" in text:
         raise NotStorable("PostgreSQL cannot store a name or key with a NUL character. Leave it out.")
     return text.encode()
+
+
+def _array(values: Collection[str | int | None]) -> str:
+    """Most arrays hold only whole numbers, or only texts without a character to escape. Those need no call for each element."""
+    kinds = set(map(type, values))
+    if kinds == {int}:
+        return "{" + ",".join(map(str, values)) + "}"
+    if kinds == {str}:
+        text = '","'.join(cast("Collection[str]", values))
+        if "\\" not in text and text.count('"') == 2 * (len(values) - 1):
+            return f'{{"{text}"}}'
+    return "{" + ",".join(map(_element, values)) + "}"
 
 
 def _element(value: str | int | None) -> str:

@@ -52,6 +52,8 @@ _SET_LOCAL_ROLE: Final = translate("SELECT set_config('role', ?, true)")[0]
 
 _FAILED, _SYNCED, _LOST = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC, pq.ConnStatus.BAD
 _DONE: Final = pq.ExecStatus.COMMAND_OK
+_IDLE: Final = pq.TransactionStatus.IDLE
+_IN_TRANSACTION: Final = (pq.TransactionStatus.INTRANS, pq.TransactionStatus.INERROR)
 
 _Preparing = dict[int, Bound]
 """The statements that an exchange prepares, by the positions of the results that this adds."""
@@ -141,11 +143,11 @@ class ServerConnection:
     @property
     def in_transaction(self) -> bool:
         """Whether the server has begun a transaction, which may have failed since."""
-        return self._libpq.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.INERROR)
+        return self._libpq.transaction_status in _IN_TRANSACTION
 
     def is_idle(self) -> bool:
         """Whether it can be used for a new transaction. A server that ends a session says so, or closes the socket."""
-        return self._libpq.transaction_status == pq.TransactionStatus.IDLE and not self.wait(0)
+        return self._libpq.transaction_status == _IDLE and not self.wait(0)
 
     def execute(self, sql: str, values: Values = ()) -> Rows:
         """Add a statement, with `?` or `:name` for values. Lists and tuples become arrays."""
@@ -242,6 +244,8 @@ class ServerConnection:
                 if isinstance(refusal, Unreachable):
                     self.close()
                 raise refusal
+        if not preparing:
+            return results
         return [each for position, each in enumerate(results) if position not in preparing]
 
     def _broken(self, code: str, message: str, *, commits: bool) -> StoreError:

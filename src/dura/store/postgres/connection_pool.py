@@ -182,12 +182,13 @@ class ConnectionPool:
             connection.close()
 
     def _take(self, idle: list[ServerConnection]) -> ServerConnection | None:
-        with suppress(IndexError):
+        try:
             while not (connection := idle.pop()).is_idle():
                 self.broken_at = monotonic()
                 connection.close()
-            return connection
-        return None
+        except IndexError:
+            return None
+        return connection
 
     def _put_back(self, connection: ServerConnection, idle: list[ServerConnection]) -> None:
         connection.discard()

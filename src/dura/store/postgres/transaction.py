@@ -142,6 +142,8 @@ class ServerTransaction(Transaction):
         return 0  # The server vacuums by itself.
 
     def write_counters(self, statement: str = ADD_TO_COUNTER) -> None:
+        if not self.counters:
+            return
         for queue, name, _ in self.counters:
             check_indexable(name + queue, "a task's name and queue together")
         self.server.executemany(
