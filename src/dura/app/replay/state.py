@@ -263,7 +263,8 @@ class Replay:
             if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
                 return False
         waits = (step for step in self.waits() if not history.waits[step])
-        return all(map(self.has_reached, (*(() if finished else history.last_writes), *waits, *retrying())))
+        known = (*(() if finished else history.last_writes), *waits)
+        return all(map(self.has_reached, known)) and all(map(self.has_reached, retrying()))
 
     def earlier(self, name: str) -> Stored | None:
         """The outcome that an earlier run has stored, also for a call that it has cancelled."""
