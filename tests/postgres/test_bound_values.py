@@ -239,3 +239,11 @@ def test_half_an_operation_cannot_be_committed_after_the_server_has_hung(
     assert mine.broken
     with pytest.raises(psycopg.OperationalError):
         mine.commit()
+
+
+def test_texts_arrive_in_an_array_whether_or_not_one_of_them_needs_escaping(
+    connection: ServerConnection,
+) -> None:
+    for texts in [[], ['a","b'], ["a", None], *(["a", odd] for odd in ODD_TEXTS)]:
+        found = connection.execute("SELECT * FROM unnest(?::text[])", (texts,)).fetchall()
+        assert [text for (text,) in found] == texts

@@ -95,3 +95,14 @@ def test_the_text_is_what_the_standard_module_writes_with_characters_as_they_are
 def test_sql_null_and_json_null_are_both_none() -> None:
     assert decode(None) is None
     assert decode("null") is None
+
+
+@pytest.mark.parametrize("text", ['{"a": 1}', ' {"a": 1}', '{"a": 1}\n', b' {"a": 1} '])
+def test_white_space_around_a_stored_value_is_ignored(text: str | bytes) -> None:
+    assert decode(text) == {"a": 1}
+
+
+@pytest.mark.parametrize("text", ["", "1 2", "{} x", "[1,", '{"a": }', "nul"])
+def test_text_that_is_not_exactly_one_value_is_refused(text: str) -> None:
+    with pytest.raises(json.JSONDecodeError):
+        decode(text)

@@ -39,7 +39,7 @@ def bind(text: bytes, values: Iterable[Any]) -> Bound:
         elif isinstance(value, float):
             parameter, kind = b"%r" % float(value), _FLOAT
         else:
-            parameter = _encoded(_array(value))
+            parameter = _encoded(_array(tuple(value)))
         parameters.append(parameter)
         types.append(kind)
     if len(types) > _MOST_PARAMETERS:
