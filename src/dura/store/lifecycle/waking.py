@@ -123,6 +123,7 @@ def wake_waiting(
         (tx.now, at, event, after, most),
         task=6,
     )
+    tx.ends_waits |= bool(waits)
     woken: dict[str, None] = {}
     for _, step, needs_all, is_gathered, sleeps_on_it, *columns in waits:
         run = Run(*columns)
