@@ -188,7 +188,7 @@ class TaskCalls(OpenedStore):
         Returns:
             Why the run could not be settled (it is no longer the caller's), or None; and the next run, or None.
         """
-        turn = Turn(self._with_steps(settlement), wanted)
+        turn = Turn(self.with_steps(settlement), wanted)
         lost, task, again = self._retry_without_damaged_runs(partial(self._take_turn, turn))
         if again and task is None:
             # If that fails, the run is settled all the same; the next call meets the error again.
@@ -207,7 +207,7 @@ class TaskCalls(OpenedStore):
         """
 
         def operation(tx: Transaction) -> None:
-            done = self.database.checked(tx, self._with_steps(settlement))
+            done = self.database.checked(tx, self.with_steps(settlement))
             if done.result is not None:
                 transitions.complete(tx, done.run_id, done.token, done.result)
             else:
@@ -219,7 +219,8 @@ class TaskCalls(OpenedStore):
             return error
         return None
 
-    def _with_steps(self, settlement: Settlement) -> Settlement:
+    def with_steps(self, settlement: Settlement) -> Settlement:
+        """The settlement with the steps that a failover could have lost, for a pool."""
         if not self.database.may_lose_commits:
             return settlement
         return settlement._replace(steps=tuple(claim_notes(settlement.run_id, settlement.token).stored))
@@ -233,13 +234,13 @@ class TaskCalls(OpenedStore):
         if claim is None:
             return lost, None, more
         try:
-            task = self._claimed_task(claim, before)
+            task = self.claimed_task(claim, before)
         except BaseException:
             start_clean_up((self.return_claim, (claim,)))
             raise
         return lost, task, task is None
 
-    def _claimed_task(self, claim: Claim, version: int) -> ClaimedTask | None:
+    def claimed_task(self, claim: Claim, version: int) -> ClaimedTask | None:
         """The claimed task. None if its params cannot be read; then it has failed. `version`: see `remember`."""
         try:
             params = decode(claim.params)

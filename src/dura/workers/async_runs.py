@@ -1,8 +1,8 @@
 """Async handlers: many runs at the same time on one event loop, which has a thread of its own.
 
-A worker claims a run and hands it over. Everything that waits for the store happens on other threads, so that a commit never stops the
-loop. The pool's main thread looks after the leases (`lease_keeper`), so that a handler that blocks the loop does not lose those of all
-others.
+A worker claims a run and hands it over, and a run that completes claims the next async one itself (`succession`). Everything that waits
+for the store happens on other threads (`store_calls`), so that a commit never stops the loop. The pool's main thread looks after the
+leases (`lease_keeper`), so that a handler that blocks the loop does not lose those of all others.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ import asyncio
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
-from queue import SimpleQueue
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from dura.current import CurrentClaim, Listening, Pool, current
 from dura.engine import DurableEngine
@@ -23,6 +23,8 @@ from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
+from dura.store.core.write_queue import WriteRequest
+from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.passing import Search
 from dura.workers import django_connections
 from dura.workers.event_loop import EventLoop
@@ -36,17 +38,14 @@ from dura.workers.executor import (
 )
 from dura.workers.loop_watch import LoopWatch
 from dura.workers.slots import Slots
-from dura.workers.worker import WorkerOptions
+from dura.workers.store_calls import StoreCalls
+from dura.workers.succession import Succession
+from dura.workers.worker import Worker, WorkerOptions
 
 logger = logger_of("dura.workers")
 
-R = TypeVar("R")
-
 Call = Callable[..., Awaitable[Any]]
 """Calls a function that waits for the store, on another thread."""
-
-_STORE_THREADS: Final = 16
-"""Threads that wait for the store. Their operations share commits."""
 
 _CANCEL_SECONDS: Final = 1.5
 """How long cancelled handlers may take to end."""
@@ -77,7 +76,9 @@ class AsyncRuns:
         self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._store_threads = _StoreThreads()
+        self._call = StoreCalls(options.engine.database)
+        self._requests: dict[str, ClaimRequest] = {}
+        """By worker: its request, for async runs only."""
         self._running: dict[int, ClaimedTask] = {}
         """By their identities: a run that was parked can be claimed again while its function still ends here."""
         self._interruptible: dict[int, asyncio.Task[None]] = {}
@@ -99,7 +100,9 @@ class AsyncRuns:
         loop = self._loop or self.loop()
         # From now on, its lease is renewed here. The loop may be blocked.
         self._running[id(task)] = task
-        loop.call_soon_threadsafe(lambda: loop.create_task(self._execute(handler, task, pool)))
+        loop.call_soon_threadsafe(
+            lambda: loop.create_task(self._execute(handler, task, cast("Worker", pool)))
+        )
 
     def loop(self) -> asyncio.AbstractEventLoop:
         """The event loop. It starts when it is first needed."""
@@ -131,22 +134,8 @@ class AsyncRuns:
         loop.run_until_complete(loop.shutdown_asyncgens())
         loop.close()
 
-    async def call(self, function: Callable[..., R], *args: Any) -> R:
-        """Call a function that waits for the store, on another thread. If the caller is cancelled, that is raised afterwards."""
-        called = _StoreCall(partial(function, *args))
-        self._store_threads.submit(called.execute)
-        cancelled = None
-        while not called.is_done:
-            try:
-                await called.wait()
-            except asyncio.CancelledError as error:
-                cancelled = error
-        if (raised := cancelled or called.error) is not None:
-            raise raised
-        return cast("R", called.result)
-
-    async def _execute(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
-        claim = CurrentClaim(self._engine, task)
+    async def _execute(self, handler: AsyncHandler, task: ClaimedTask, pool: Worker) -> None:
+        claim, variables, succession = CurrentClaim(self._engine, task), copy_context(), None
         claim.pool = pool
         current.set(claim)
         this = asyncio.current_task()
@@ -157,7 +146,7 @@ class AsyncRuns:
         try:
             try:
                 django_connections.renew_for_async()
-                settlement = await handler.run(self._engine, claim, self.call)
+                settlement = await handler.run(self._engine, claim, self._call)
             except Exception as error:
                 if isinstance(error, StoreError) and not self._engine.database.was_unavailable(error):
                     raise
@@ -168,14 +157,22 @@ class AsyncRuns:
                 django_connections.renew_for_async()
             if settlement is not None:
                 settling = Settling(claim, settlement)
-                while not await self.call(settling.try_once):
+                is_settled = False
+                if settlement.result is not None:
+                    succession = Succession(settling, pool, self._request_for(pool))
+                    is_settled = await self._call.write(
+                        succession.request, partial(self._note_successor, succession), settling.try_once
+                    )
+                    if not is_settled:
+                        await asyncio.sleep(RETRY_SECONDS)
+                while not is_settled and not await self._call(settling.try_once):
                     await asyncio.sleep(RETRY_SECONDS)
             if claim.run is not None:
-                await self.call(report_end, claim)
+                await self._call(report_end, claim)
         except asyncio.CancelledError:
             # The pool stops, or the claim has ended.
             if not claim.ended:
-                await self.call(give_back_runs, self._engine, [task], GIVE_BACK_SECONDS)
+                await self._call(give_back_runs, self._engine, [task], GIVE_BACK_SECONDS)
         except Exception:
             logger.exception(
                 "%s: the outcome of task %s is unknown; its lease will expire", task.name, task.task_id
@@ -183,11 +180,43 @@ class AsyncRuns:
         finally:
             claim.run = None
             del self._running[id(task)]
-            self.slots.release()
-            if handler.is_limited(task.queue):
-                # No worker claims along with this settlement, and the pool would notice the free room up to 25 ms later.
-                for signal in self._engine.database.work_signals:
-                    signal.notify()
+            if succession is not None and succession.successor is not None:
+                variables.run(
+                    asyncio.get_running_loop().create_task, self._succeed(succession.successor, pool)
+                )
+            else:
+                self.slots.release()
+                # Otherwise the pool would notice the free room in a limited queue up to 25 ms later.
+                if handler.is_limited(task.queue) or (succession is not None and succession.may_find_more):
+                    for signal in self._engine.database.work_signals:
+                        signal.notify()
+
+    def _request_for(self, worker: Worker) -> ClaimRequest | None:
+        """What the slot of a finished run claims, on behalf of the worker that has filled it. None: the slot goes back to the workers."""
+        backoff, request = self._options.backoff, worker.request
+        if worker.is_stopping() or (backoff is not None and backoff.is_busy):
+            return None
+        if request.worker_id not in self._requests:
+            self._requests[request.worker_id] = replace(request, names=self._options.async_names)
+        return self._requests[request.worker_id]
+
+    def _note_successor(self, succession: Succession, request: WriteRequest[Any]) -> bool | None:
+        is_settled = succession.note_attempt(request)
+        if (task := succession.successor) is not None:
+            self._running[id(task)] = task  # From now on, its lease is renewed here.
+        return is_settled
+
+    async def _succeed(self, task: ClaimedTask, worker: Worker) -> None:
+        if not worker.is_stopping():
+            await self._execute(cast("AsyncHandler", self._options.handlers[task.name]), task, worker)
+            return
+        try:
+            await self._call(
+                partial(give_back_runs, have_begun=False), self._engine, [task], GIVE_BACK_SECONDS
+            )
+        finally:
+            del self._running[id(task)]
+            self.slots.release(wakes=False)
 
     # --- called by other threads --------------------------------------------------------------------------------------
 
@@ -222,63 +251,4 @@ class AsyncRuns:
             loop.call_soon_threadsafe(loop.stop)
             thread.join(_CANCEL_SECONDS)
             self._loop = None
-        self._store_threads.shutdown()
-
-
-class _StoreCall:
-    """A call on another thread. `run_in_executor` would need two more futures, and a third one to outlast a cancellation."""
-
-    __slots__ = ("_function", "_loop", "_waiter", "error", "is_done", "result")
-
-    def __init__(self, function: Callable[[], object]) -> None:
-        self.is_done = False
-        self.result: object = None
-        self.error: BaseException | None = None
-        self._function, self._loop = function, asyncio.get_running_loop()
-
-    def wait(self) -> asyncio.Future[None]:
-        self._waiter: asyncio.Future[None] = self._loop.create_future()
-        return self._waiter
-
-    def execute(self) -> None:
-        try:
-            self.result = self._function()
-        except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
-            self.error = error
-        with suppress(RuntimeError):  # The loop is closed.
-            self._loop.call_soon_threadsafe(self._finish)
-
-    def _finish(self) -> None:
-        self.is_done = True
-        if not self._waiter.done():
-            self._waiter.set_result(None)
-
-
-class _StoreThreads:
-    """Daemon threads that wait for the store. Those of a `ThreadPoolExecutor` would keep the process from ending while it is locked."""
-
-    def __init__(self) -> None:
-        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._idle = threading.Semaphore(0)
-        self._threads: list[threading.Thread] = []
-
-    def submit(self, call: Callable[[], None]) -> None:
-        """Call a function on one of the threads. Only the event loop calls this."""
-        if not self._idle.acquire(blocking=False) and len(self._threads) < _STORE_THREADS:
-            self._threads.append(threading.Thread(target=self._work, name="dura-store", daemon=True))
-            self._threads[-1].start()
-        self._calls.put(call)
-
-    def _work(self) -> None:
-        while (call := self._calls.get()) is not None:
-            call()
-            del call  # What it holds must not wait for the next call.
-            self._idle.release()
-
-    def shutdown(self) -> None:
-        """End the threads. Those that still wait for the store after a moment are left behind."""
-        deadline = time.monotonic() + _LEFT_SECONDS
-        for _ in self._threads:
-            self._calls.put(None)
-        for thread in self._threads:
-            thread.join(max(deadline - time.monotonic(), 0))
+        self._call.shutdown(_LEFT_SECONDS)

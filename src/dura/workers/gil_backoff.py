@@ -41,6 +41,11 @@ class GilBackoff:
         self._busy = False
         self._until = 0.0
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a handler was computing at the last claim."""
+        return self._busy
+
     def may_claim(self) -> bool:
         """Whether a worker may claim now. If not, it can ask again after `remaining` seconds."""
         with self._lock:

@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from inspect import iscoroutine, iscoroutinefunction
+from inspect import CO_COROUTINE, iscoroutine, iscoroutinefunction
+from types import FunctionType
 from typing import Any, TypeVar
 
 from dura.app.replay.state import Stop
@@ -104,7 +105,10 @@ class AsyncAttempt(Attempt):
     async def _await(self, result: Awaitable[Any], began: float) -> Stored | None:
         current_attempt.set(self)
         seconds = self.step.timeout
-        outcome, limit = None, asyncio.timeout(seconds and seconds - (time.monotonic() - began))
+        outcome, limit = (
+            None,
+            None if seconds is None else asyncio.timeout(seconds - (time.monotonic() - began)),
+        )
         try:
             if self._interrupted and iscoroutine(result):
                 result.close()
@@ -113,12 +117,14 @@ class AsyncAttempt(Attempt):
             with exposed():
                 self._awaiting = self.async_task = asyncio.current_task()
                 try:
+                    if limit is None:
+                        return (outcome := self.outcome_of(await result))
                     async with limit:
                         return (outcome := self.outcome_of(await result))
                 finally:
                     self._awaiting = self.async_task = None
         except TimeoutError:
-            if seconds is not None and limit.expired():
+            if seconds is not None and limit is not None and limit.expired():
                 raise self.too_slow(seconds) from None
             raise
         finally:
@@ -142,6 +148,8 @@ async def without_exit(function: Callable[[], Awaitable[R]]) -> R:
 
 
 def _is_async(fn: Callable[..., Any]) -> bool:
+    if type(fn) is FunctionType and fn.__code__.co_flags & CO_COROUTINE:
+        return True
     fn = getattr(fn, "func", fn)  # of a functools.partial
     return iscoroutinefunction(fn) or iscoroutinefunction(type(fn).__call__)
 

@@ -18,7 +18,8 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from dura.app.replay.order import Order
 from dura.app.replay.spawns import Spawn
-from dura.app.replay.state import RUN, SKIPPED, Stop
+from dura.app.replay.state import RUN, SKIPPED, WORKING, Stop
+from dura.app.running.async_keeping import keep_with_others
 from dura.app.running.async_timers import Activity
 from dura.app.running.async_work import OpenCall, Work
 from dura.app.running.attempt import attempt_in
@@ -57,7 +58,9 @@ class Calls:
         self.expire = expire
         self.open: dict[str, OpenCall] = {}
         self.activity = Activity(changed, self._cancel_timer)
-        self.work = Work(run, call, self.activity, self._stored, changed, self._cancel_from_outside)
+        self.work = Work(
+            run, call, self.activity, self._stored, self._work_changed, self._cancel_from_outside
+        )
         self.restart: Callable[[], None] | None = None
         self.step_timeouts: set[str] = set()
         """The timers that have interrupted a step, or code between steps, since the function's last call."""
@@ -66,9 +69,15 @@ class Calls:
         """When the function last got an outcome."""
         self.is_stuck = False
         """Whether a branch has made a call that never returns."""
+        self.caught_up_at = 0.0
+        """When the function first had all stored outcomes, on the monotonic clock."""
+        self.is_storing = False
+        """Whether the function's own asyncio task is storing the result of a lone step. The run does nothing meanwhile."""
+        self._lone: OpenCall | None = None
         self._run, self._call, self._changed = run, call, changed
         self._order = Order(run.replay)
-        self._spawning: list[tuple[Callable[[], Any] | None, asyncio.Future[Any]]] = []
+        self.spawning: list[tuple[Callable[[], Any] | None, asyncio.Future[Any]]] = []
+        """What `first` was asked for."""
         self._cancelled_before: dict[str, OpenCall] = {}
         self._closed = asyncio.Event()
         self._fired: str | None = None
@@ -145,7 +154,7 @@ class Calls:
         if self.activity.closed:
             await self.never()
         done: asyncio.Future[R] = self.activity.loop.create_future()
-        self._spawning.append((function, done))
+        self.spawning.append((function, done))
         self._changed()
         try:
             return await done
@@ -177,27 +186,30 @@ class Calls:
         activity.called(anchor)
         self.step_timeouts.clear()
         outcome = order.outcome(name)
-        if outcome is None or outcome.kind == OutcomeKind.CANCELLED or self._spawning or name in self.open:
+        if outcome is None or outcome.kind == OutcomeKind.CANCELLED or self.spawning or name in self.open:
             return None
         if not activity.is_alone() or not order.is_next(name) or order.is_after_wanted(name):
             return None
         return self._take(name)
 
     async def _outcome(self, call: OpenCall) -> Stored:
-        if call.name not in self.open:
-            self._open(call)
-        waiter: asyncio.Future[Any] = self.activity.loop.create_future()
+        waiter: asyncio.Future[Any] = asyncio.Future(loop=self.activity.loop)
         call.waiters.append(waiter)
         # The outcome of a transaction may have its turn before the call has ended. A host would get it late, out of order.
         may_host = call.step is not None and not call.step.is_transaction
         if may_host and isinstance(task := asyncio.current_task(), Host):
             call.host = task
+        if call.name not in self.open:
+            self._open(call)
         try:
             while isinstance(found := await waiter, Guest):
                 waiter = call.waiters[0]  # `Work` has put it in place of the first one.
                 try:
                     await found
+                    if call is self._lone:
+                        await self._finish_lone(call)
                 finally:
+                    self._lone = None if call is self._lone else self._lone
                     found.leave()
                 if call.cancelled:
                     await asyncio.sleep(0)  # The cancellation that was put off arrives here.
@@ -230,11 +242,56 @@ class Calls:
         if outcome is None:
             if self._run.replay.call(name) is RUN and (call.step or call.wait):
                 self.work.add(call)
+                if not self.work.unstored and self._is_lone(call):
+                    self.work.begin_steps()
+                    if name in self.work.executing:
+                        self._lone, self.caught_up_at = call, self.caught_up_at or monotonic()
+                        return
         elif outcome.kind == OutcomeKind.CANCELLED:
             self._cancelled_before[name] = call
         else:
             self._order.want(name)
         self._changed()
+
+    def _is_lone(self, call: OpenCall) -> bool:
+        """Whether a step is all that the run has to deal with, so that no order is at stake."""
+        run, host = self._run, call.host
+        if (
+            self.activity.has_branches
+            or host is None
+            or host is not run.claim.async_task
+            or host.cancelling()
+        ):
+            return False
+        if call.cancelled or len(self.open) > 1 or self.spawning or run.spawns.undecided or run.committing:
+            return False
+        return run.replay.phase is WORKING and not self.work.is_catching_up and self._order.is_next(None)
+
+    async def _finish_lone(self, call: OpenCall) -> None:
+        """Store and deliver the result of a lone step as the run would, but in one turn of the loop. Anything else is left to the run."""
+        name, unstored, outcome, self._lone = call.name, self.work.unstored, None, None
+        entry = unstored.get(name) if len(unstored) == 1 and self._is_lone(call) else None
+        if (
+            entry is not None
+            and (writing := keep_with_others(self._run.store, self._call, entry)) is not None
+        ):
+            self.is_storing = True
+            try:
+                outcome = await writing
+            finally:
+                self.is_storing = False
+        if outcome is not None:
+            del unstored[name]
+            if self._is_lone(call):
+                self._order.append(name, outcome)
+                self._return(name, self._take(name))
+                return
+            self._stored(name, outcome)
+        self._changed()
+
+    def _work_changed(self) -> None:
+        if self._lone is None or self.activity.has_branches or self._run.stopped:
+            self._changed()
 
     def _cancel(self, call: OpenCall) -> None:
         name, call.cancelled = call.name, True
@@ -260,23 +317,20 @@ class Calls:
 
     # --- called by the run, while the function waits ------------------------------------------------------------------
 
-    async def serve_spawns(self) -> bool:
-        """Do what `first` was asked for. Returns whether there was anything."""
-        if not self._spawning:
-            return False
-        run, count = self._run, len(self._spawning)
+    async def serve_spawns(self) -> None:
+        """Do what `first` was asked for."""
+        run, count = self._run, len(self.spawning)
         decide = partial(run.decide, run.spawns, everything=False) if run.spawns.is_due() else None
-        functions = [function or decide for function, _ in self._spawning]
+        functions = [function or decide for function, _ in self.spawning]
         results: dict[object, Any] = {}
         for function in filter(None, dict.fromkeys(functions)):
             try:
                 results[function] = await self._call(function)
             except (Stop, Exception) as error:  # noqa: BLE001 - it belongs to the caller
                 results[function] = error
-        for function, (_, done) in zip(functions, self._spawning, strict=False):
+        for function, (_, done) in zip(functions, self.spawning, strict=False):
             _resolve(done, results.get(function))
-        del self._spawning[:count]
-        return True
+        del self.spawning[:count]
 
     def deliver(self, *, is_patient: bool) -> float | None:
         """Give the function its next outcome. Returns how long to wait before the next call; None if it can reach no stored outcome."""
@@ -333,7 +387,7 @@ class Calls:
         self._closed.set()
         for waiter in [
             *(each for call in self.open.values() for each in call.waiters),
-            *(done for _, done in self._spawning),
+            *(done for _, done in self.spawning),
         ]:
             waiter.cancel()
         self.open.clear()

@@ -6,7 +6,8 @@ A call of the context only notes what the function wants. Whenever all of the fu
 2. It delivers one stored outcome: the earliest that the function waits for (`replay/order`). That may be a timer of asyncio (`async_timers`).
 3. It begins new steps, stores outcomes, or parks the task (`async_work`).
 
-So an outcome is committed before the function sees it, and the first run and a replay are the same code.
+So an outcome is committed before the function sees it, and the first run and a replay are the same code. A step that is alone in a
+function without branches has only one such order, so its call begins it and stores its result without waiting for the run.
 
 When the run has ended, nothing is raised in the function. Its calls simply do not return, and the function is cancelled.
 """
@@ -58,10 +59,11 @@ class AsyncRun:
         """Calls a function that waits for the store, on another thread."""
         self.calls = run.loop = Calls(run, call, self._wake, self.expire)
         self._work, self._activity = self.calls.work, self.calls.activity
-        self._woken: asyncio.Future[None] = self._activity.loop.create_future()
+        self._is_woken = False
+        self._paused: asyncio.Future[None] | None = None
         self._abandons_at = math.inf
         self._may_begin, self._has_abandoned = True, False
-        self._began, self._replay_seconds = monotonic(), 0.0
+        self._began = monotonic()
 
     async def execute(self, function: Callable[[], Awaitable[R]]) -> R:
         """Await the task's function, and the steps that it has begun and not awaited.
@@ -109,25 +111,28 @@ class AsyncRun:
     async def _drive(self, main: asyncio.Future[Any]) -> None:
         while True:
             await self._activity.idle()
-            if self._woken.done():
-                self._woken = self._activity.loop.create_future()
+            self._is_woken = False
+            if self.calls.is_storing:
+                await self._pause(math.inf)
+                continue
             try:
                 pause = await (self._wind_down() if self.run.stopped else self._advance(main))
             except Stop:
                 pause = 0.0 if self.run.stopped else None
             if pause is None:
                 return
-            if pause > 0:
+            if pause > 0 and not self._is_woken:
                 await self._pause(pause)
 
     async def _advance(self, main: asyncio.Future[Any]) -> float | None:
         """Do the next thing. Returns how long there is nothing to do unless something happens; None at the end."""
         run, calls, work = self.run, self.calls, self._work
-        if await calls.serve_spawns():
+        if calls.spawning:
+            await calls.serve_spawns()
             return 0.0
         if (pause := calls.deliver(is_patient=not main.done())) is not None:
             return pause
-        self._replay_seconds = self._replay_seconds or monotonic() - self._began
+        calls.caught_up_at = calls.caught_up_at or monotonic()
         if run.spawns.undecided and calls.open:
             await self.call(run.decide, run.spawns)
             return 0.0
@@ -145,7 +150,8 @@ class AsyncRun:
             await work.look()
             return 0.0
         if self._may_begin:
-            work.begin_steps()
+            if work.new or work.retrying:
+                work.begin_steps()
             self._may_begin = not main.done() or bool(work.new)
         has_stored = await work.store()
         if not has_stored and not work.executing:
@@ -156,7 +162,9 @@ class AsyncRun:
             if work.has_calls() and (run.is_draining() or not calls.awaits_request()):
                 grown = _SECONDS_PER_OUTCOME * len(run.replay.finished)
                 grown += _SECONDS_PER_WAIT * len(work.waiting)
-                return await work.rest(grown + (0.0 if run.claim.notes.fresh else self._replay_seconds))
+                return await work.rest(
+                    grown + (0.0 if run.claim.notes.fresh else calls.caught_up_at - self._began)
+                )
         # The function gets an outcome before a message is taken for it, since it may then cancel the receive.
         if work.seconds_to_look() <= 0 and not (has_stored and work.is_receiving()):
             await work.look()
@@ -195,14 +203,17 @@ class AsyncRun:
         return self._abandons_at - monotonic() if self._work.executing else None
 
     def _wake(self) -> None:
-        if not self._woken.done():
-            self._woken.set_result(None)
+        self._is_woken = True
+        if self._paused is not None and not self._paused.done():
+            self._paused.set_result(None)
 
     async def _pause(self, seconds: float) -> None:
         alarm = None if seconds == math.inf else self._activity.loop.call_later(seconds, self._wake)
+        self._paused = self._activity.loop.create_future()
         try:
-            await self._woken
+            await self._paused
         finally:
+            self._paused = None
             if alarm is not None:
                 alarm.cancel()
 

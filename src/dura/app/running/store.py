@@ -36,6 +36,7 @@ from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import (
     attempts,
+    checkpoints,
     children,
     doubts,
     events,
@@ -47,10 +48,10 @@ from dura.store.operations import (
     rates,
     streams,
 )
-from dura.store.operations.checkpoints import Holder
+from dura.store.operations.checkpoints import Holder, Result
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
-from dura.store.operations.claim_steps import ClaimSteps, note_stored
+from dura.store.operations.claim_steps import note_stored, result_of
 from dura.store.operations.definitions import Rules, fill_in
 from dura.store.operations.insisting import LastingError, Tries, is_outage
 from dura.store.operations.restart import restart
@@ -113,7 +114,6 @@ class RunStore:
         "_outboxes",
         "_owner",
         "_restarts",
-        "_steps",
         "_version",
         "claim",
         "engine",
@@ -133,7 +133,6 @@ class RunStore:
         self._owner = owner
         self.task_id = task.task_id
         self.holder = Holder(task.run_id, task.claim_token, bool(claim.notes.ending))
-        self._steps = ClaimSteps(engine.database, task.task_id, self.holder, claim.notes)
         self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
         self._known = 0
         """How many outcomes earlier runs have stored."""
@@ -202,33 +201,62 @@ class RunStore:
             # The step must not build on one that a failover has lost.
             self.engine.database.read(self._require_steps)
             self._checked_break = latest
-        found = self._steps.read(step)
+        found = self.engine.database.read(
+            partial(checkpoints.look, task_id=self.task_id, step=step, holder=self.holder)
+        )
         if found is None:
             self._version, self._live_until = version, monotonic() + CACHE_SECONDS
         return found
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:
         """Store one outcome. Returns what is stored. A plain value shares its statement with those of other runs."""
-        if (
-            outcome.kind is was is None
-            and (value := outcome.value) is not None
-            and step not in self._doubts_to_end
-        ):
+        if (result := self.plain_result(step, outcome, was)) is not None:
+            version = claims_version.value
             try:
                 if self._outboxes:
                     self._flush()
-                call = self.claim.steps.get(step)
-                kept = self._steps.keep(step, value, None if call is None or call.is_poll else call.began)
+                kept = self.engine.database.write_together(checkpoints.keep_all, result)
             except _LOST:
                 pass  # `keep_all` meets it again, and deals with it.
             else:
-                self.claim.steps.pop(step, None)
-                if kept.value is value:
-                    self.replay.record(step, outcome)
+                if self.note_kept(result, outcome, kept, version):
                     return outcome
-        if (stored := self.keep_all([Entry(step, outcome, was)]).get(step)) is None:
+        return self.keep_alone(Entry(step, outcome, was))
+
+    def keep_alone(self, entry: Entry) -> Stored:
+        """`keep`, in a transaction that deals with every case."""
+        if (stored := self.keep_all([entry]).get(entry.step)) is None:
             raise Stop
         return stored
+
+    def plain_result(self, step: str, outcome: Stored | None, was: str | None) -> Result | None:
+        """The argument of `checkpoints.keep_all` for an outcome, if that is a plain value. This does not use the store."""
+        if outcome is None or not (outcome.kind is was is None) or outcome.value is None:
+            return None
+        if step in self._doubts_to_end or self.holder.undoing:
+            return None
+        call = self.claim.steps.get(step)
+        began = None if call is None or call.is_poll else call.began
+        return result_of(
+            self.engine.database, self.claim.notes, self.task_id, self.holder, step, outcome.value, began
+        )
+
+    def note_kept(self, result: Result, outcome: Stored, kept: object, version: int) -> bool:
+        """Note the answer of `checkpoints.keep_all`. Returns whether it has stored this outcome. `version`: the claims version before."""
+        if not isinstance(kept, Stored) or kept.value is not result.value:
+            return False
+        database, notes = self.engine.database, self.claim.notes
+        notes.renew_at = kept.renew_at or notes.renew_at
+        self.claim.steps.pop(result.step, None)
+        self.replay.record(result.step, outcome)
+        if database.may_lose_commits:
+            note_stored(database, notes, (result.step,))
+            if database.last_break() != self._checked_break:
+                return True
+        # The commit has shown that the run may go on. But the holder of an earlier claim may still store the next step.
+        if not (self.claim.task.reclaims or self._has_abandoned or self.replay.history.attempts):
+            self._version, self._live_until = version, monotonic() + CACHE_SECONDS
+        return True
 
     @_ends_run
     def keep_all(self, entries: Sequence[Entry]) -> dict[str, Stored]:

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from time import monotonic
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -24,7 +25,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import DueCheckTimer, Transaction, claims_version
 from dura.store.core.work_signal import WorkSignal
-from dura.store.core.write_queue import WriteQueue, WriteRequest
+from dura.store.core.write_queue import WriteQueue, WriteRequest, by_operation
 
 Q = TypeVar("Q")
 R = TypeVar("R")
@@ -147,6 +148,17 @@ class Backend(ABC):
         """
         return self._serve(WriteRequest(operation, argument, undo))
 
+    def try_writes(self, requests: Sequence[WriteRequest[Any]]) -> None:
+        """Make one attempt at the requests of `write_together` for callers that have no threads. It raises nothing.
+
+        Afterwards each request has its result or an error. An error may be that of another request, so repeat that one alone.
+        """
+        try:
+            self.write_together(_run_groups, by_operation(requests))
+        except Exception as error:  # noqa: BLE001 - it is given to the callers
+            for request in requests:
+                request.error = error
+
     @abstractmethod
     def _serve(self, request: WriteRequest[R]) -> R:
         """Run the request in the thread's open transaction, or in a new one."""
@@ -246,6 +258,14 @@ class Backend(ABC):
     @abstractmethod
     def close(self) -> None:
         """Close connections that are not in use. The next call opens one again."""
+
+
+def _run_groups(tx: Transaction, callers: Sequence[Sequence[Sequence[WriteRequest[Any]]]]) -> list[None]:
+    for group in chain.from_iterable(callers):
+        results = group[0].operation(tx, [request.argument for request in group])
+        for request, result in zip(group, results, strict=True):
+            request.result = result
+    return [None] * len(callers)
 
 
 def forked_inside_update(path: str) -> StoreError:

@@ -98,10 +98,12 @@ _RESULTS: Final = Insert(
     FROM (VALUES %s) done CROSS JOIN runs
     WHERE run_id = done.column4 AND task_id = done.column5 AND +state = 'running' AND claim_token = done.column6
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = runs.task_id AND step_name = done.column1)
+    AND (SELECT ending FROM tasks WHERE task_id = runs.task_id) IS NULL
     ON CONFLICT (task_id, checkpoint_name) DO NOTHING
     """,
     "(?, ?, ?, ?, ?, ?, ?)",
 )
+"""It takes only results after which the run may go on, so that its next step need not read the store first."""
 
 _run_id: Final = attrgetter("run_id")
 _rowcount: Final = attrgetter("rowcount")

@@ -84,6 +84,8 @@ class ClaimRequest:
     """The names of tasks whose definitions only add undo steps to a spawn by name (see `definitions`)."""
     only: tuple[str, ...] | None = None
     """The ids of the runs to choose from, the best first (see `passing`). None: any run."""
+    names: frozenset[str] | None = None
+    """It only wants the best run if its task has one of these names. None: whatever its name."""
 
 
 class Turn(NamedTuple):
@@ -157,12 +159,13 @@ def claim_in_steps(
     tx: Transaction, requests: Sequence[ClaimRequest | None], claims: list[Claim | None]
 ) -> None:
     """Add the missing claims, as far as there are pending runs. Requests that allow the same runs are served together."""
-    alike: dict[tuple[tuple[str, ...] | None, int | None, tuple[str, ...] | None], list[int]] = {}
+    alike: dict[tuple[Any, ...], list[int]] = {}
     for number, request in enumerate(requests):
         if request is not None and claims[number] is None:
-            alike.setdefault((request.queues, request.max_priority, request.only), []).append(number)
+            kind = request.queues, request.max_priority, request.only, request.names
+            alike.setdefault(kind, []).append(number)
     least_token, step = min(microseconds(tx.now), _LATEST_TOKEN), token_step()
-    for (queues, max_priority, only), numbers in alike.items():
+    for (queues, max_priority, only, names), numbers in alike.items():
         if only is None:
             best = _best_pending(tx.connection, queues, max_priority, len(numbers), least_token, step)
         else:
@@ -176,6 +179,8 @@ def claim_in_steps(
             if seconds != request.lease_seconds:
                 seconds, expires_at = request.lease_seconds, add_seconds(tx.now, request.lease_seconds)
             claim = Claim._make((*found, request.worker_id, seconds, expires_at))
+            if names is not None and claim.name not in names:
+                break
             if claim.by_name and claim.name in request.undoing:
                 claim = claim._replace(undoes=1, by_name=0)
                 filled.append((MOST_CRASHES, claim.task_row))

@@ -1,4 +1,4 @@
-"""Finding and keeping the steps of a claim, for the engine's handlers and for functions with a context."""
+"""Finding and keeping the steps of a claim, for the engine's handlers. Functions with a context share the last two functions."""
 
 from __future__ import annotations
 
@@ -57,20 +57,11 @@ class ClaimSteps:
             notes.cache_steps(steps, version=version, last_kept=last_kept)
         return found
 
-    def keep(self, step: str, value: str, began: float | None = None) -> Stored:
-        """Store a step's result (JSON). Returns what is stored, which another caller may have computed first.
-
-        `began`: when the step's function was called, by the engine's stopwatch.
-        """
+    def keep(self, step: str, value: str) -> Stored:
+        """Store a step's result (JSON). Returns what is stored, which another caller may have computed first."""
         notes, version = self._notes, claims_version.value
-        began = self._began if began is None else began
-        notes.moved_at = now = self._database.stopwatch()
-        took = None if began is None else round((now - began) * 1e6)
-        run_id, token, _ = self._holder
-        if notes.lease_seconds is not None and not notes.renew_at:
-            notes.renew_at = next_renewal(notes.expires_at, notes.lease_seconds)
-        result = Result(
-            step, value, run_id, self._task_id, token, self._cached, notes.lease_seconds, notes.renew_at, took
+        result = result_of(
+            self._database, notes, self._task_id, self._holder, step, value, self._began, cached=self._cached
         )
         try:
             kept = self._database.write_together(keep_all, result)
@@ -85,6 +76,27 @@ class ClaimSteps:
             notes.add_step(step, version=version)
         note_stored(self._database, notes, (step,))
         return kept
+
+
+def result_of(
+    database: Backend,
+    notes: ClaimNotes,
+    task_id: str,
+    holder: Holder,
+    step: str,
+    value: str,
+    began: float | None,
+    *,
+    cached: bool = True,
+) -> Result:
+    """What `keep_all` needs to store a step's result (JSON). `began`: when its function was called, by the engine's stopwatch."""
+    notes.moved_at = now = database.stopwatch()
+    took = None if began is None else round((now - began) * 1e6)
+    if notes.lease_seconds is not None and not notes.renew_at:
+        notes.renew_at = next_renewal(notes.expires_at, notes.lease_seconds)
+    return Result(
+        step, value, holder.run_id, task_id, holder.token, cached, notes.lease_seconds, notes.renew_at, took
+    )
 
 
 def note_stored(database: Backend, notes: ClaimNotes, steps: Iterable[str]) -> None:

@@ -156,6 +156,12 @@ class ServerDatabase(Backend):
             raise request.error
         return request.result  # No call here, after which an interrupt could lose it.
 
+    def try_writes(self, requests: Sequence[WriteRequest[Any]]) -> None:
+        groups, deadline = by_operation(requests), monotonic() + LOCK_SECONDS
+        _set_error(groups, _NOT_SERVED)
+        with suppress(Exception), self._pool.connection(self._pool.shares.calls, deadline) as connection:
+            self._commit(groups, connection, min(self.busy_seconds, LOCK_SECONDS))
+
     def _share_commit(self, request: WriteRequest[Any], deadline: float, shield: Shield) -> None:
         """Wait in the queue for one attempt, as a follower or as the leader."""
         if self._queue.join(request) or self._queue.wait(request, deadline - monotonic()):

@@ -27,7 +27,7 @@ Reply = Callable[[], Sequence[Any] | None]
 """Returns the result for each caller after the commit; None if the server has declined."""
 
 
-_TAKE_TURNS: Final = "SELECT take_turns(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_TAKE_TURNS: Final = "SELECT take_turns(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _TAKE_TURNS_UNLESS_LOST: Final = f"{_TAKE_TURNS} WHERE NOT EXISTS ({failover.LOST_STEPS})"
 
 
@@ -92,7 +92,7 @@ def _claim_pending(
 
 
 def _kind(request: ClaimRequest) -> object:
-    return request.queues, request.max_priority, request.lease_seconds, request.only
+    return request.queues, request.max_priority, request.lease_seconds, request.only, request.names
 
 
 def _call_take_turns(
@@ -113,6 +113,7 @@ def _call_take_turns(
             float(first.lease_seconds),
             claim.token_step(),
             [each.worker_id for each in requests],
+            None if first.names is None else list(first.names),
             *(stored if stored[0] else ()),
         ),
     )

@@ -60,9 +60,10 @@ END $$;
 
 -- Complete runs, and claim one for each worker. Returns the end of the leases, the claims (see `Claim` in transitions.py), and whether something
 -- else is due. Returns NULL and changes nothing if a completion is not a plain one, or if `check_due` finds something to make pending.
+-- `names`: the claims end before the first run of a task with another name, which counts as something else that is due. NULL for all.
 CREATE OR REPLACE FUNCTION take_turns(
     given_now text, check_due boolean, done_runs text[], done_tasks text[], tokens bigint[], results text[],
-    queues text[], max_priority bigint, lease float8, token_step bigint, workers text[]
+    queues text[], max_priority bigint, lease float8, token_step bigint, workers text[], names text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     -- This locks the tasks.
@@ -71,6 +72,7 @@ DECLARE
     now text := COALESCE(given_now, time_text(clock_timestamp()));
     least_token bigint := least(extract(epoch FROM now::timestamptz) * 1000000, 4503599627370496);
     best text[];
+    first_other integer;
     expires_at text;
     claims json[];
 BEGIN
@@ -92,6 +94,11 @@ BEGIN
     END IF;
 
     best := lock_best_runs(queues, max_priority, cardinality(workers), done_runs);
+    IF names IS NOT NULL THEN
+        SELECT min(array_position(best, run_id)) INTO first_other FROM runs r
+        WHERE run_id = ANY (best) AND (SELECT task_name FROM tasks WHERE task_id = r.task_id) != ALL (names);
+        best := COALESCE(best[:first_other - 1], best);
+    END IF;
     expires_at := time_text(COALESCE(given_now::timestamptz, clock_timestamp()) + make_interval(secs => least(lease, 4e11)));
     -- One UPDATE for each table, since starting one costs as much as several rows: pending runs are claimed, running ones completed.
     WITH changed_runs AS (
@@ -126,10 +133,11 @@ BEGIN
         ON CONFLICT (queue, task_name, state, shard) DO UPDATE SET tasks = c.tasks + excluded.tasks
     )
     SELECT ARRAY(SELECT claim FROM changed_tasks WHERE worker IS NOT NULL ORDER BY worker) INTO claims;
-    RETURN json_build_array(expires_at, claims, NOT check_due AND cardinality(best) < cardinality(workers) AND is_anything_due(now));
+    RETURN json_build_array(expires_at, claims,
+        first_other IS NOT NULL OR (NOT check_due AND cardinality(best) < cardinality(workers) AND is_anything_due(now)));
 END $$;
 
--- Store the results of steps. Returns false and changes nothing if a claim is not live, or a step was used before.
+-- Store the results of steps. Returns false and changes nothing if a claim is not live, a task is being ended, or a step was used before.
 CREATE OR REPLACE FUNCTION keep_steps(
     given_now text, steps text[], results text[], run_ids text[], task_ids text[], tokens bigint[], took bigint[]
 ) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -139,6 +147,7 @@ BEGIN
     SELECT *, COALESCE(given_now, now) FROM unnest(task_ids, steps, results, run_ids, took) WHERE NOT EXISTS (
         SELECT FROM unnest(task_ids, steps, run_ids, tokens) done (task_id, step, run_id, token)
         WHERE (SELECT state = 'running' AND task_id = done.task_id AND claim_token = done.token FROM runs WHERE run_id = done.run_id) IS NOT TRUE
+           OR (SELECT ending IS NOT NULL FROM tasks WHERE task_id = done.task_id)
            OR (SELECT true FROM checkpoints WHERE task_id = done.task_id AND checkpoint_name = done.step)
            OR (SELECT true FROM waits WHERE task_id = done.task_id AND step_name = done.step));
     RETURN FOUND;

@@ -1,0 +1,3 @@
+-- Version 15. The migration of the same number in sqlite/migrations has the comments.
+
+DROP FUNCTION IF EXISTS take_turns(text, boolean, text[], text[], bigint[], text[], text[], bigint, float8, bigint, text[]);

@@ -1,0 +1,1 @@
+-- Version 15. On a server, a claim can be restricted to some names of tasks.

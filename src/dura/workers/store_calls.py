@@ -1,0 +1,167 @@
+"""How code on the event loop reaches the store, without ever waiting for it there.
+
+Most calls get a thread each. The two frequent writes, a step's result and the end of a run, are gathered instead: one thread commits all
+that came up since the last commit, and one callback resumes their callers. A write that this does not serve is made as a call of its own,
+which deals with the error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, Final, TypeVar, cast
+
+from dura.store.core.backend import Backend
+from dura.store.core.write_queue import WriteRequest
+
+R = TypeVar("R")
+
+_THREADS: Final = 16
+"""Threads that wait for the store. Their operations share commits."""
+
+_MOST_WRITES: Final = 128
+"""Gathered writes in one transaction. Other processes wait for it."""
+
+
+class StoreCalls:
+    """Calls functions that wait for the store, on daemon threads. Only the event loop uses it, except for `shutdown`.
+
+    The threads of a `ThreadPoolExecutor` would keep the process from ending while the store is locked.
+    """
+
+    def __init__(self, database: Backend) -> None:
+        self._database = database
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._idle = threading.Semaphore(0)
+        self._threads: list[threading.Thread] = []
+        self._gathered: list[_Write] = []
+        self._is_writing = False
+        self._variables = Context()
+        """Those of its own callbacks, which belong to no run."""
+
+    async def __call__(self, function: Callable[..., R], *args: Any) -> R:
+        """Call a function on another thread. If the caller is cancelled, that is raised afterwards."""
+        called = _Call(partial(function, *args))
+        self._submit(called.execute)
+        return cast("R", await called.outcome())
+
+    def write(
+        self,
+        request: WriteRequest[Any],
+        then: Callable[[WriteRequest[Any]], R | None],
+        otherwise: Callable[[], R] | None,
+    ) -> Awaitable[Any]:
+        """Make a write together with those of other runs. If the caller is cancelled, that is raised afterwards.
+
+        Args:
+            request: For an operation that serves many callers at once.
+            then: Is given the request after the attempt, on another thread, and must not wait. Returns the result; None if there is none.
+            otherwise: Is called in that case, on a thread of its own, for the result.
+        """
+        write = _Write(otherwise or _nothing)
+        write.request, write.then = request, then
+        self._gathered.append(write)
+        if not self._is_writing:
+            self._is_writing = True
+            write.loop.call_soon(self._begin_batch, context=self._variables)
+        return write.outcome()
+
+    def shutdown(self, seconds: float) -> None:
+        """End the threads. Those that still wait for the store after so many seconds are left behind."""
+        deadline = time.monotonic() + seconds
+        for _ in self._threads:
+            self._calls.put(None)
+        for thread in self._threads:
+            thread.join(max(deadline - time.monotonic(), 0))
+
+    def _begin_batch(self) -> None:
+        batch, self._gathered = self._gathered[:_MOST_WRITES], self._gathered[_MOST_WRITES:]
+        self._is_writing = bool(batch)
+        if batch:
+            self._submit(partial(self._commit, batch))
+
+    def _commit(self, batch: Sequence[_Write]) -> None:
+        self._database.try_writes([write.request for write in batch])
+        for write in batch:
+            try:
+                write.result = write.then(write.request)
+            except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
+                write.error = error
+        with suppress(RuntimeError):  # The loop is closed.
+            batch[0].loop.call_soon_threadsafe(self._end_batch, batch, context=self._variables)
+
+    def _end_batch(self, batch: Sequence[_Write]) -> None:
+        for write in batch:
+            if write.result is None and write.error is None:
+                self._submit(write.execute)
+            else:
+                write.finish()
+        self._begin_batch()
+
+    def _submit(self, call: Callable[[], None]) -> None:
+        if not self._idle.acquire(blocking=False) and len(self._threads) < _THREADS:
+            self._threads.append(threading.Thread(target=self._work, name="dura-store", daemon=True))
+            self._threads[-1].start()
+        self._calls.put(call)
+
+    def _work(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            del call  # What it holds must not wait for the next call.
+            self._idle.release()
+
+
+class _Call:
+    """A call on another thread. `run_in_executor` would need two more futures, and a third one to outlast a cancellation."""
+
+    __slots__ = ("_function", "_is_done", "_waiter", "error", "loop", "result")
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.result: object = None
+        self.error: BaseException | None = None
+        self.loop = asyncio.get_running_loop()
+        self._function, self._is_done = function, False
+
+    async def outcome(self) -> object:
+        cancelled = None
+        while not self._is_done:
+            self._waiter: asyncio.Future[None] = asyncio.Future(loop=self.loop)
+            try:
+                await self._waiter
+            except asyncio.CancelledError as error:
+                cancelled = error
+        if (raised := cancelled or self.error) is not None:
+            raise raised
+        return self.result
+
+    def execute(self) -> None:
+        try:
+            self.result = self._function()
+        except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
+            self.error = error
+        with suppress(RuntimeError):  # The loop is closed.
+            self.loop.call_soon_threadsafe(self.finish)
+
+    def finish(self) -> None:
+        self._is_done = True
+        if not self._waiter.done():
+            self._waiter.set_result(None)
+
+
+class _Write(_Call):
+    """A gathered write. Its function is only called if the attempt for all has not served it."""
+
+    __slots__ = ("request", "then")
+
+    request: WriteRequest[Any]
+    then: Callable[[WriteRequest[Any]], object]
+
+
+def _nothing() -> None:
+    return None
