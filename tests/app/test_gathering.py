@@ -258,6 +258,23 @@ def test_a_child_that_another_branch_asks_for_too_wakes_the_parent(
     assert done == [1]
 
 
+def test_a_branch_that_spins_until_a_gathered_child_has_ended_goes_on(
+    app: Dura, sandbox: Sandbox, child: Any, done: list[object]
+) -> None:
+    @app.task
+    async def parent(ctx: AsyncContext) -> None:
+        handles = [await child(each) for each in (1, 2)]
+        async with asyncio.TaskGroup() as group:
+            first, _ = [group.create_task(each.aresult()) for each in handles]
+            while not first.done():
+                await asyncio.sleep(0)
+            await ctx.step("first", done.append, first.result())
+
+    parent.spawn()
+    sandbox.advance(minutes=1)
+    assert done == [1]
+
+
 def test_a_timeout_comes_before_a_later_child_although_no_worker_was_there(
     app: Dura, sandbox: Sandbox, child: Any
 ) -> None:

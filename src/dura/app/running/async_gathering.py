@@ -8,7 +8,7 @@ asyncio has no public way to list the callbacks of a future. Whatever is not rec
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -34,17 +34,20 @@ def only_waits(function: F) -> F:
     return function
 
 
-def mark_gathered(waits: Sequence[Wait], waiters: dict[str, Sequence[object]]) -> list[Wait]:
+def mark_gathered(
+    waits: Sequence[Wait], waiters: Mapping[str, Sequence[object]], *, is_busy: bool
+) -> list[Wait]:
     """Tell the store which of a run's waits need not wake it, by `Wait.together` or `Wait.is_gathered`.
 
     Args:
         waits: All waits of the run, also its timers.
         waiters: By step, the futures that get its outcome.
+        is_busy: Whether the function spins, perhaps until one of its asyncio tasks is done.
     """
     groups: dict[_Collector, set[str]] = {}
     of_tasks = {each.step: each for each in waits if each.kind is WaitKind.TASK}
     for step, wait in of_tasks.items():
-        if (collector := _collector(wait, waiters[step])) is not None:
+        if (wait.together or not is_busy) and (collector := _collector(wait, waiters[step])) is not None:
             groups.setdefault(collector, set()).add(step)
     # The store knows one group for each run.
     largest = max(groups, key=lambda each: len(groups[each]), default=None)

@@ -128,6 +128,10 @@ class Activity:
             return False  # An eager task runs in the middle of the one that creates it.
         return self._executed == self._scheduled and not self.unnamed
 
+    def is_busy(self) -> bool:
+        """Whether code of the function is ready to execute. After `idle`, that means that it spins."""
+        return self._executed != self._scheduled
+
     async def idle(self) -> None:
         """Wait until all of the function's code waits for something."""
         for turn in range(_MOST_TURNS):

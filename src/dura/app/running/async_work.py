@@ -282,7 +282,8 @@ class Work:
             return False
         self._noted.update(each.step for each in waits)
         if len(calls) > 1:
-            waits = mark_gathered(waits, {name: call.waiters for name, call in calls.items()})
+            waiters = {name: call.waiters for name, call in calls.items()}
+            waits = mark_gathered(waits, waiters, is_busy=activity.is_busy())
         few = len(waits) <= _FEW_WAITS
         try:
             found: Look = await self._call(
