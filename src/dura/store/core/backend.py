@@ -168,7 +168,7 @@ class Backend(ABC):
             claims_version.value += 1
         if transaction.checked_due:
             self.due_timer.restart(transaction.now)
-        if transaction.workers_to_wake:
+        if transaction.workers_to_wake or transaction.ends_waits:
             for signal in self.work_signals:
                 signal.notify(transaction.workers_to_wake)
 
