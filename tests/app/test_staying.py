@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -147,6 +148,21 @@ def test_a_stay_writes_twice_however_often_it_is_woken(
         handle.send(1)
         assert handle.result(60) == 1
     assert len(looks) == 2
+
+
+def test_the_commit_that_ends_a_wait_notifies_those_that_stay(
+    shop: Dura, path: Address, done: list[object]
+) -> None:
+    listen, signal = listener(shop, done), WorkSignal()
+    with pool(shop, 1):
+        handle = listen.spawn()
+        waits(handle, path)
+        shop.engine.database.work_signals.append(signal)
+        watching = threading.Thread(target=signal.watch, args=(signal.version, 600), daemon=True)
+        watching.start()
+        handle.send(1)
+        wait_until(lambda: not watching.is_alive())
+        shop.engine.database.work_signals.remove(signal)
 
 
 def test_a_short_history_is_parked_without_asking_the_pool(
