@@ -61,6 +61,7 @@ ADDED = {
         ("checkpoints", "given_by"),
         ("tasks", "has_refusals"),
     ),
+    15: (("waits", "gathered"),),
 }
 """Columns by the version that has added them."""
 

@@ -3,7 +3,7 @@
 A run that waits for one thing sleeps on its event. One that waits for several sleeps on `ANY_EVENT` if each of them wakes it, or on
 `ALL_EVENTS` if only the last one does. Then every outcome is stored when it comes, so nobody has to look again for those that came before.
 
-Under `ANY_EVENT`, some waits for tasks may be gathered: their `asked_at` says since when. If such a task completes, its outcome is stored
+Under `ANY_EVENT`, some waits for tasks may be gathered (`waits.gathered`). If such a task completes, its outcome is stored
 likewise, and only the last one wakes the run. If it fails or is cancelled, it wakes the run at once.
 """
 
@@ -27,7 +27,7 @@ SEVERAL_EVENTS: Final = f"('{ANY_EVENT}', '{ALL_EVENTS}')"
 IS_STEP_WAIT: Final = f"(step_name != '{AWAITED}' AND step_name != '{LIMIT_STEP}')"
 """Whether a row of `waits` is a step's own wait, as SQL."""
 
-_IS_GATHERED: Final = f"(w.asked_at IS NOT NULL AND +w.event_name LIKE '{ENDED}%')"
+_IS_GATHERED: Final = "w.gathered IS NOT NULL"
 
 ALL_ROWS: Final = 2**63 - 1
 

@@ -28,7 +28,6 @@ from dura.reserved import (
     ALL_EVENTS,
     ANY_EVENT,
     AWAITED,
-    ENDED,
     MESSAGE_EVENT,
     POLL_EVENT,
     StateNamespace,
@@ -253,11 +252,8 @@ def lock_awaited(tx: Transaction, wanted: Sequence[Wait]) -> None:
 def _note_gathered(tx: Transaction, task_id: str, steps: Sequence[str]) -> None:
     """Store that exactly these waits of a task are gathered (see `waking`)."""
     tx.execute(
-        f"""
-        UPDATE waits SET asked_at = CASE WHEN step_name IN (SELECT value FROM json_each(?)) THEN ? END
-        WHERE task_id = ? AND +event_name LIKE '{ENDED}%'
-        """,  # noqa: S608 - a constant
-        (json.dumps(steps), tx.now, task_id),
+        "UPDATE waits SET gathered = CASE WHEN step_name IN (SELECT value FROM json_each(?)) THEN 1 END WHERE task_id = ?",
+        (json.dumps(steps), task_id),
     )
 
 
@@ -274,7 +270,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             return _Ending("", 0, known, is_new=False), wanted.event, None
         forget(tx, wanted.task_id, wanted.step)
     registered = tx.execute(
-        "SELECT event_name, timeout_at, question, asked_at FROM waits WHERE task_id = ? AND step_name = ?",
+        "SELECT event_name, timeout_at, question, gathered FROM waits WHERE task_id = ? AND step_name = ?",
         (wanted.task_id, wanted.step),
     ).fetchone()
     event_name = wanted.event
@@ -320,9 +316,9 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             wanted.question and tx.now,
         ),
     )
-    if registered is not None and registered[3] and wanted.kind is WaitKind.TASK and not wanted.is_gathered:
+    if registered is not None and registered[3] and not wanted.is_gathered:
         tx.execute(
-            "UPDATE waits SET asked_at = NULL WHERE task_id = ? AND step_name = ?",
+            "UPDATE waits SET gathered = NULL WHERE task_id = ? AND step_name = ?",
             (wanted.task_id, wanted.step),
         )
     if registered is None and wanted.question is not None:

@@ -38,7 +38,11 @@ _ADDED_TABLES: Final = {
 }
 """The tables that later versions have added, and these versions."""
 
-_ADDED_COLUMNS: Final = {("checkpoints", "unused_at"): 13, ("checkpoints", "given_by"): 14}
+_ADDED_COLUMNS: Final = {
+    ("checkpoints", "unused_at"): 13,
+    ("checkpoints", "given_by"): 14,
+    ("waits", "gathered"): 15,
+}
 """A column of each version that has added no table."""
 
 _FIRST_TABLES: Final = {*TABLES, "task_count_shards"} - _ADDED_TABLES.keys()

@@ -89,6 +89,7 @@ _ADDED: Final = {
     11: ("dura_series", "task_name"),
     12: ("checkpoints", "unused_at"),
     13: ("checkpoints", "given_by"),
+    14: ("waits", "gathered"),
 }
 """By version: a table and a column of it that the next version has added."""
 

@@ -1,3 +1,5 @@
 -- Version 15. The migration of the same number in sqlite/migrations has the comments.
 
 DROP FUNCTION IF EXISTS take_turns(text, boolean, text[], text[], bigint[], text[], text[], bigint, float8, bigint, text[]);
+
+ALTER TABLE waits ADD COLUMN gathered bigint;
