@@ -38,7 +38,7 @@ OTHER_SCREENS := $(filter-out $(SERVER_SCREENS),$(wildcard tests/tui/test_*.py))
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-long test-postgres test-hosted test-versions lowest postgres check suites suites-as-nobody static test-root fmt format lint type imports compat test-released images pictures keys soak counts bench bench-quick clean
+.PHONY: help demo test test-long test-postgres test-hosted test-versions lowest postgres check suites suites-as-nobody static test-root fmt format lint type imports compat test-released images pictures ceilings keys soak counts bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -167,6 +167,10 @@ images: $(STAMP) ## Update the images in docs/images
 
 pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 	DURA_TEST_PICTURES=take $(BIN)/pytest -n 2 tests/tui/test_pictures.py
+
+ceilings: postgres ## Record how many calls, statements and commits a task or a spawn may cost
+	DURA_TEST_CEILINGS=record $(BIN)/pytest tests/project/test_costs.py
+	DURA_TEST_CEILINGS=record $(BIN)/pytest tests/project/test_costs.py --postgres
 
 bench: postgres ## Compare dura with other queues (about 35 minutes), and update docs/benchmarks.md
 	@$(BIN)/python -m benchmarks --publish
