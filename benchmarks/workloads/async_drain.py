@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from benchmarks.adapters import AsyncStep, no_steps
 from benchmarks.store import Store
 from benchmarks.tally import Tally
 from benchmarks.workloads.drain import measure
+
+_LONGER_FOR_PEERS: Final = 4
+"""A hundred tasks with steps end in a wave. DBOS needs seconds for one, and a shorter period would understate its rate."""
 
 
 def run(store: Store, *, workers: int, seconds: float, tasks: int, steps: int = 0) -> dict[str, float]:
@@ -18,6 +21,8 @@ def run(store: Store, *, workers: int, seconds: float, tasks: int, steps: int = 
         other = store.beside("ordinary")
         other.fill(tasks, steps=True)
         metrics["ordinary tasks"] = measure(other, workers, seconds, tasks, steps)["rate"]
+    elif steps:
+        seconds *= _LONGER_FOR_PEERS
     tally = Tally(store.watch, tasks)
     names = [f"step {number}" for number in range(steps)]
 
