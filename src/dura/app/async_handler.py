@@ -85,6 +85,7 @@ class AsyncHandler(Handler):
                     if run.claim.notes.fresh and not run.store.has_outbox()
                     else await loop.call(self._complete, run, result)
                 )
+            loop.calls.detach()
             return Settlement.of(task, result=encode(result, f"the result of run {task.run_id}"))
         except (Exception, SystemExit, KeyboardInterrupt, BaseExceptionGroup) as error:  # noqa: BLE001 - it fails the attempt
             await loop.call(function_failed, run, error, self.definition.attempts)

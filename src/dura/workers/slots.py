@@ -5,8 +5,8 @@ Without a slot, it claims only ordinary runs (`operations/passing`), and the asy
 
 from __future__ import annotations
 
-import threading
 from dataclasses import replace
+from queue import Empty, SimpleQueue
 from time import monotonic
 from typing import Final
 
@@ -29,22 +29,24 @@ class Slots:
     """
 
     def __init__(self, count: int, search: Search, signal: WorkSignal) -> None:
-        self._free = threading.Semaphore(count)
+        self._free: SimpleQueue[None] = SimpleQueue()
+        """An item for each slot that was given back. A semaphore would cost each claim ten calls."""
+        self._unused = iter(range(count))
         self._search, self._signal = search, signal
         self._search_at = 0.0
         self._was_refused = False
 
     def reserve(self, *, waits: bool) -> bool:
         """Take a slot, if one is free. `waits`: for a moment, if there was no ordinary run just now."""
-        if self._free.acquire(timeout=max(self._search_at - monotonic(), 0) if waits else 0):
+        if self._take(max(self._search_at - monotonic(), 0) if waits else 0):
             return True
         self._was_refused = True
         # A slot that was released before that line has woken nobody.
-        return self._free.acquire(blocking=False)
+        return self._take(0)
 
     def release(self, *, wakes: bool = True) -> None:
         """Give back a slot. `wakes`: a worker that had to do without one."""
-        self._free.release()
+        self._free.put(None)
         if wakes and self._was_refused:
             self._was_refused = False
             self._signal.notify()
@@ -60,3 +62,11 @@ class Slots:
             ended = monotonic()
             self._search_at = ended + min(max(10 * (ended - began), _SHORTEST_PAUSE), _LONGEST_PAUSE)
         return replace(request, only=found)
+
+    def _take(self, seconds: float) -> bool:
+        if next(self._unused, None) is None:
+            try:
+                self._free.get(seconds > 0, seconds)
+            except Empty:
+                return False
+        return True

@@ -15,6 +15,7 @@ from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar
+from weakref import proxy
 
 from dura.app.replay.order import Order
 from dura.app.replay.spawns import Spawn
@@ -392,6 +393,13 @@ class Calls:
             waiter.cancel()
         self.open.clear()
 
+    def detach(self) -> None:
+        """Undo the circles of references after the function has returned, so that its run need not wait for the garbage collector."""
+        self._changed = self.expire = _ignore
+        self.work.detach(_ignore)
+        # Code that outlives the function has its context, which keeps this alive.
+        self._run.loop = proxy(self)
+
     def _bridge_gap(self, *, is_patient: bool) -> float | None:
         """Help the function to the next outcome, which it does not wait for. Returns as `deliver`."""
         activity = self.activity
@@ -486,6 +494,10 @@ class Calls:
         self._order.append(name, outcome)
         if call is not None or name in self.activity.named:
             self._order.want(name)
+
+
+def _ignore(*_: object) -> Any:
+    return None
 
 
 def _resolve(future: asyncio.Future[Any], result: object) -> None:

@@ -152,6 +152,10 @@ class Work:
         if name in self._noted:
             self.unstored[name] = Entry(name, None)
 
+    def detach(self, ignore: Callable[..., Any]) -> None:
+        """Report nothing more, since the function has returned."""
+        self._stored = self._changed = self._cancelled = ignore
+
     # --- steps --------------------------------------------------------------------------------------------------------
 
     def begin_steps(self) -> None:

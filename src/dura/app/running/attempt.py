@@ -110,9 +110,11 @@ class Attempt:
         store, step = self.run.store, self.step
         if step.poll is not None or step.demand is not None or step.name in store.replay.history.waits:
             return False
-        if (step.is_exit and store.may_have_abandoned()) or store.may_be_in_doubt(step):
+        if step.is_exit and store.may_have_abandoned():
             return False
-        return store.is_live() and not store.may_have_items(step.first_name)
+        if not store.is_plain and (store.may_be_in_doubt(step) or store.may_have_items(step.first_name)):
+            return False
+        return store.is_live()
 
     def prepare(self) -> Stored | Wait | None:
         """Ask the store whether to call the function. If not, returns the step's outcome, or what it waits for."""

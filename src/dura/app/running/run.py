@@ -563,7 +563,8 @@ class TaskRun:
                     target=self.go_on_without, args=(self._expire,), name="dura-deadline", daemon=True
                 ).start()
             else:
-                self.loop.expire()
+                with suppress(ReferenceError):  # The function has just returned.
+                    self.loop.expire()
 
     def fail_late(self, *, in_step: bool) -> None:
         """Let the task fail because of its deadline, whatever else was to become of the run."""

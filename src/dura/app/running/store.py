@@ -118,6 +118,7 @@ class RunStore:
         "claim",
         "engine",
         "holder",
+        "is_plain",
         "last_calls",
         "ordinals",
         "replay",
@@ -154,6 +155,8 @@ class RunStore:
             History() if notes.fresh else self._history(),
             Ending.read(notes.ending) if notes.ending else None,
         )
+        self.is_plain = bool(notes.fresh)
+        """True as long as no step can be in doubt or have published items, so that nobody has to ask."""
 
     def lose(self, error: BaseException) -> Stop:
         """End the run because of an error of the store. Returns the exception that ends the function."""
@@ -398,6 +401,7 @@ class RunStore:
 
         self.claim.notes.moved_at = database.stopwatch()
         stored = self._insisting(name, partial(database.write, operation))
+        self.is_plain = False
         self.replay.record_attempts(name, stored)
         return stored.due_at or database.now()
 
@@ -463,6 +467,7 @@ class RunStore:
         may_call = self.engine.database.write(
             partial(doubts.begin, holder=self.holder, step=step.name, names=step.names, result_form=form)
         )
+        self.is_plain = False
         self._doubted.add(step.name)
         if may_call:
             self.end_doubt_with_outcome(step, None)
@@ -479,6 +484,7 @@ class RunStore:
     def find_doubt(self, step: StepCall) -> doubts.Doubt | None:
         """The doubt about a step without an outcome. A question under its former name gets the present one."""
         database = self.engine.database
+        self.is_plain = False
         self._doubted.add(step.name)
         doubt = database.read(partial(doubts.find, task_id=self.task_id, names=step.names))
         if doubt is not None and (asked := doubt.asked) is not None and asked.step != step.name:
@@ -851,6 +857,7 @@ class RunStore:
 
     def _outbox(self) -> Outbox:
         if not self._outboxes:
+            self.is_plain = False
             self._outboxes.append(
                 Outbox(self.engine.database, self.task_id, self.holder, had_items=self._had_items)
             )

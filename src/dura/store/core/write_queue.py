@@ -27,6 +27,10 @@ _LOOK_SECONDS: Final = 1.0
 """How often a follower checks whether it was served or has to lead, in case nobody wakes it."""
 
 
+_WAKING_SECONDS: Final = 0.001
+"""How long a leader waits for the threads of the last batch to wake up."""
+
+
 class Batch:
     """Write requests that are served by one transaction."""
 
@@ -138,6 +142,8 @@ class WriteQueue:
     def __init__(self) -> None:
         self._mutex = Lock()
         self.requests: list[WriteRequest[Any]] = []
+        self.waking: set[WriteRequest[Any]] = set()
+        """The followers of the last batch whose threads have not continued yet. Its leader sets this before it wakes them."""
 
     def __len__(self) -> int:
         return sum(not request.gone() for request in self.requests)
@@ -170,6 +176,22 @@ class WriteQueue:
                     return False
             if late:
                 deadline = monotonic() + _LOOK_SECONDS
+
+    def wait_for_followers(self, leader: WriteRequest[Any]) -> None:
+        """Let the threads of the last batch run until they block: in this queue again, or in a handler, for which nobody waits.
+
+        Otherwise the last leader is back first. On a server, every other batch then has only its request, and on a file it competes with
+        them for the interpreter lock after each statement.
+        """
+        if self.waking:
+            leader.woken.acquire(timeout=_WAKING_SECONDS)
+
+    def note_awake(self, request: WriteRequest[Any]) -> None:
+        """Note that the thread of a request continues. The last one of a batch wakes the leader that waits for them."""
+        if request in (waking := self.waking):
+            waking.discard(request)
+            if not waking:
+                self.leave(request)
 
     def take_followers(self, batch: Batch) -> list[WriteRequest[Any]]:
         """Add the requests behind the leader to its batch, up to the first that needs a transaction of its own.

@@ -70,9 +70,6 @@ R = TypeVar("R")
 Group = Sequence[WriteRequest[Any]]
 """Requests that one call of their operation serves."""
 
-_FOLLOWERS_SECONDS: Final = 0.001
-"""How long a leader waits for the threads of the last batch to wake up."""
-
 _DOUBT_SECONDS: Final = 5.0
 """How long no pool counts as dead after a connection of this process has broken, since theirs have probably broken too."""
 
@@ -108,8 +105,6 @@ class ServerDatabase(Backend):
     def _reset(self) -> None:
         self._process = os.getpid()
         self._queue = WriteQueue()
-        self._waking: set[WriteRequest[Any]] = set()
-        """Requests of the last batch whose threads have not continued yet."""
         self._calling_thread = _CallingThread()
         self._pool = pool_of(self.address, self.server)
 
@@ -168,15 +163,12 @@ class ServerDatabase(Backend):
             lead = partial(self._lead, request, min(deadline - monotonic(), LOCK_SECONDS))
             if self._calling_thread.stopped is not bool:
                 lead()  # A worker of a pool. Starting a thread for each of its commits would slow every task down.
-            elif request.undo is not None or self._waking or len(self._queue) > 1:
+            elif request.undo is not None or self._queue.waking or len(self._queue) > 1:
                 shield.run(lead)
             else:
                 lead(followers=False)
         request.finished, request.batch = True, None
-        if request in (waking := self._waking):
-            waking.remove(request)
-            if not waking:
-                self._queue.leave(request)  # Wakes the leader that waits for them.
+        self._queue.note_awake(request)
 
     def _abandon(self, request: WriteRequest[Any], shield: Shield) -> None:
         """Take the request of an interrupted caller out of the queue, and undo it if it was committed."""
@@ -207,7 +199,7 @@ class ServerDatabase(Backend):
         try:
             with self._pool.connection(self._pool.shares.leader) as connection:
                 if followers:
-                    self._wait_for_followers(request)
+                    self._queue.wait_for_followers(request)
                     self._queue.take_followers(batch)
                 self._commit(by_operation(batch.requests), connection, patience)
         except (AllInUse, Conflict, Unreachable, CommitUnknown, StatementCancelledError):
@@ -216,19 +208,10 @@ class ServerDatabase(Backend):
             if len(batch.requests) == 1:
                 request.error = error
         finally:
-            self._waking = set(batch.requests[1:])
+            self._queue.waking = set(batch.requests[1:])
             batch.committed = True
             batch.end()
             self._queue.leave(request)
-
-    def _wait_for_followers(self, leader: WriteRequest[Any]) -> None:
-        """Let the threads of the last batch run until they block: in this queue again, or in a handler, for which nobody waits.
-
-        Otherwise the last leader is back first, and every other batch has only its request. With 8 workers, this takes the
-        processor time of a no-op task from 290 to 210 µs on the server, and from 140 to 105 µs here.
-        """
-        if self._waking:
-            leader.woken.acquire(timeout=_FOLLOWERS_SECONDS)
 
     def _commit(self, groups: Sequence[Group], connection: ServerConnection, patience: float) -> None:
         """Run and commit requests. Each loses its error once it is committed."""

@@ -84,6 +84,8 @@ class Database(Backend):
             if self._queue.join(request) or self._queue.wait(request, timeout, self._waits_for_itself):
                 self._lead(request)
                 self._queue.leave(request)
+            else:
+                self._queue.note_awake(request)
         except BaseException:
             # Ctrl-C, which may come again. It never interrupts other threads, and cannot come before this one is started.
             # Until it is done, the operation may have been committed.
@@ -130,6 +132,8 @@ class Database(Backend):
         """Run the request and its followers in one transaction, or each in its own if that fails."""
         slot = self._connections.calling_thread.slot if request.alone else None
         batch = Batch(request, slot or self._connections.writer)
+        if not request.own_transaction:
+            self._queue.wait_for_followers(request)
         try:
             with batch.slot.busy:
                 self._commit_batch(batch)
@@ -153,6 +157,7 @@ class Database(Backend):
                 return
             else:
                 request.error = translate_error(error, self.path)
+        self._queue.waking = set(batch.requests[1:])
         batch.end()
 
     def _commit_batch(self, batch: Batch) -> None:
