@@ -28,7 +28,7 @@ from dura.reserved import SLEEP_EVENT
 from dura.store.operations.events import Wait
 from dura.stored_json.bounds import as_list
 from dura.text.durations import Duration
-from dura.values import codec_of
+from dura.values import codec_of, returns
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -76,7 +76,33 @@ class Context(BaseContext):
         Raises:
             StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
         """
+        if type(step) is str and step:
+            run, name, codec = self._run, self._prefix + step, returns(fn)
+            if run.begin_if_plain(name):
+                call = StepCall(name, None, name, None, None, codec, fn, args, kwargs, self._prefix)
+                return self._plain_step(Attempt(run, call))  # type: ignore[no-any-return]
         return self._step(self._read_step(step, fn, args, kwargs))  # type: ignore[no-any-return]
+
+    def _plain_step(self, attempt: Attempt) -> Any:
+        """`_step`, for one that `begin_if_plain` has checked."""
+        run, step = attempt.run, attempt.step
+        run.threads.enter(attempt)
+        try:
+            if run.replay.phase is ENDED:
+                raise Stop
+            try:
+                outcome = attempt.call()
+            except BaseException as error:  # noqa: BLE001 - it is raised again, or stored
+                outcome = _failed(attempt, error)
+            if not attempt.is_stored:
+                outcome = run.store.keep(step.name, outcome, None)
+        finally:
+            run.threads.busy.pop(get_ident(), None)
+            if not attempt.has_returned:
+                attempt.note_return(None)
+        if attempt.as_is is not None and outcome is attempt.as_is[0]:
+            return attempt.as_is[1]
+        return self._result(step, outcome, attempt.error)
 
     def _step(self, step: StepCall, default: Any = NO_DEFAULT) -> Any:
         run, cause = self._run, None
@@ -110,12 +136,8 @@ class Context(BaseContext):
                 return found
             try:
                 outcome = attempt.call() if step.timeout is None else attempt.call_within(step.timeout)
-            except BaseException as error:
-                if not run.is_failure(error):
-                    raise
-                outcome = attempt.failed(error)
-                if isinstance(outcome, Retry):
-                    raise run.pause(*outcome) from error
+            except BaseException as error:  # noqa: BLE001 - it is raised again, or stored
+                outcome = _failed(attempt, error)
             if outcome is None:
                 return attempt.next_poll()
             if not attempt.is_stored:
@@ -446,6 +468,16 @@ class Context(BaseContext):
         """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope, and from any thread."""
         with self._spawning():
             return as_task(task, "spawn").spawn(*args, **kwargs)
+
+
+def _failed(attempt: Attempt, error: BaseException) -> Stored:
+    """Count the exception that is being handled. Returns the step's outcome after its last attempt, and ends the run before."""
+    if not attempt.run.is_failure(error):
+        raise
+    outcome = attempt.failed(error)
+    if isinstance(outcome, Retry):
+        raise attempt.run.pause(*outcome) from error
+    return outcome
 
 
 class _Block:

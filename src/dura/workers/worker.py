@@ -199,6 +199,8 @@ class Worker:
         """Whether it found a run when it was last idle and looked."""
         self._refusal = ""
         """What a store that is marked by a copy has said last. It is logged once."""
+        self.is_stopping = options.stop_event.is_set
+        """Whether its pool is draining."""
         self._options = options
         self.engine = options.engine
 
@@ -206,10 +208,6 @@ class Worker:
         """Work on the calling thread until the stop event is set and the claimed run is settled."""
         with self.engine.database.reconnecting_until(self._is_done):
             self._work()
-
-    def is_stopping(self) -> bool:
-        """Whether its pool is draining."""
-        return self._options.stop_event.is_set()
 
     def is_full(self) -> bool:
         """Whether an async run waits for a slot in its pool."""

@@ -63,6 +63,9 @@ _STORE_PAUSE: Final = 1.0
 
 _POLL_SECONDS: Final = 0.005
 
+_SURELY_STORABLE: Final = 200
+"""Characters of a name that every store takes."""
+
 
 class Loop(Protocol):
     """What others need of the run of an async function."""
@@ -240,6 +243,22 @@ class TaskRun:
         except InvalidValue:
             self.misused = True
             raise
+
+    def begin_if_plain(self, name: str) -> bool:
+        """`begin`, for a step without options that none of the checks before a call can hold up. Returns False for any other.
+
+        Most steps are such, and a pool gets through a tenth more of them than by those checks one by one.
+        """
+        store, claim = self.store, self.claim
+        if not store.is_plain or self._spawns or self.threads.busy or self.exits is not None:
+            return False
+        if self.policy is not None or claim.notes.deadline_at or sys.exception() is not None:
+            return False
+        if len(name) > _SURELY_STORABLE or not (name.isascii() and name.isprintable()):
+            return False
+        if (claim.pool is not None and claim.pool.is_stopping()) or self.engine.database.in_transaction():
+            return False
+        return store.is_live() and self.replay.begin_if_new(name)
 
     def patched(self, name: str) -> bool:
         """See `Context.patched`."""

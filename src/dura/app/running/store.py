@@ -156,7 +156,7 @@ class RunStore:
             Ending.read(notes.ending) if notes.ending else None,
         )
         self.is_plain = bool(notes.fresh)
-        """True as long as no step can be in doubt or have published items, so that nobody has to ask."""
+        """True as long as the task has no history, and no step has failed, is in doubt or has published items."""
 
     def lose(self, error: BaseException) -> Stop:
         """End the run because of an error of the store. Returns the exception that ends the function."""
