@@ -115,7 +115,7 @@ def test_crash_and_resume_runs_the_finished_step_once_and_the_interrupted_one_ag
 
 
 def test_two_machines_share_the_work_and_one_takes_over(path: Address) -> None:
-    assert story("two_machines", path, warning=f"({TOOK_OVER})?") == [
+    assert story("two_machines", path, warning=rf"({TOOK_OVER}|.*no worker has taken task .*\n)*") == [
         "north begins to ship ord_1",
         "ord_2: charged on south, shipped from south, attempt 1",
         "north has failed",
