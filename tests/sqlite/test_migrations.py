@@ -61,7 +61,11 @@ ADDED = {
         ("checkpoints", "given_by"),
         ("tasks", "has_refusals"),
     ),
-    15: (("waits", "gathered"),),
+    15: (
+        ("waits", "gathered"),
+        ("runs", "deaths"),
+        ("runs", "shared_claim"),
+    ),
 }
 """Columns by the version that has added them."""
 

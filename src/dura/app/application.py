@@ -229,6 +229,7 @@ class Dura(Scheduling, Serving):
         queue: str = "default",
         priority: int = 0,
         attempts: int = ATTEMPTS,
+        crashes: int | None = None,
         deadline: Duration | None = None,
         was: str | None = None,
         limit: Limit | None = None,
@@ -246,6 +247,7 @@ class Dura(Scheduling, Serving):
         queue: str = "default",
         priority: int = 0,
         attempts: int = ATTEMPTS,
+        crashes: int | None = None,
         deadline: Duration | None = None,
         was: str | None = None,
         limit: Limit | None = None,
@@ -265,6 +267,8 @@ class Dura(Scheduling, Serving):
             queue: Only workers that serve this queue take it.
             priority: Tasks with a higher one start first.
             attempts: How often the function may fail outside of its steps, before the task fails. Steps have attempts of their own.
+            crashes: How many deaths of its process it may cause, as by running out of memory; it fails at the last one. By default,
+                it fails when an attempt has lost its process more than 100 times, whatever the cause.
             deadline: How long after its creation a task fails if it has not ended.
             was: The task's former name, so that tasks which were spawned under it go on.
             limit: How many tasks with the same key may have begun and not ended.
@@ -294,6 +298,7 @@ class Dura(Scheduling, Serving):
                 function,
                 name=name,
                 attempts=attempts,
+                crashes=crashes,
                 was=check_optional_name(was, "was"),
                 limit=limit,
                 rate=rate,

@@ -55,7 +55,9 @@ class AsyncHandler(Handler):
         try:
             republishes = not self.definition.takes_context and run.replay.history.published is not None
             writes = self._lacks_rules(claim) or self.definition.rate is not None or republishes
-            arguments = await call(self._prepare, run) if writes else self._prepare(run)
+            arguments = (
+                await call(self._prepare, run) if writes or claim.task.reclaims else self._prepare(run)
+            )
             function = self._bind(context, run, *arguments)
             if not run.collects_undos:
                 run.may_expire = True

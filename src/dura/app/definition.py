@@ -18,7 +18,7 @@ from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.app.steps import ATTEMPTS
 from dura.checks import check_integer, check_name
 from dura.errors import InvalidValue, shown
-from dura.retry import RetryStrategy
+from dura.retry import MOST_CRASHES, RetryStrategy
 from dura.text.durations import Duration
 from dura.values import Codec, Parameters, parameters
 from dura.values.annotations import signature_of
@@ -73,6 +73,7 @@ class Definition:
         *,
         name: str | None = None,
         attempts: int = ATTEMPTS,
+        crashes: int | None = None,
         was: str | None = None,
         limit: Limit | None = None,
         rate: Rate | None = None,
@@ -90,6 +91,10 @@ class Definition:
         self.name = check_name(name or fn.__name__, "a task's name")
         self.attempts = check_integer(attempts, "attempts", least=1)
         """How often the code between its steps may fail."""
+        self.crashes = None if crashes is None else check_integer(crashes, "crashes", least=1)
+        """How many deaths of its process may be blamed on it; None: only the store's limit applies."""
+        if self.crashes is not None and self.crashes > MOST_CRASHES:
+            raise InvalidValue(f"crashes must be at most {MOST_CRASHES}, not {shown(crashes)}")
         self.was = was
         """The task's former name."""
         self.takes_context, self.is_async = kind_of(fn)

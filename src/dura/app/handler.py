@@ -20,6 +20,7 @@ from dura.app.running.attempt import exhaust
 from dura.app.running.rate_limiting import admit_task
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun, context_of_run, in_function
+from dura.app.running.suspects import admit_suspect, dismiss
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
@@ -97,6 +98,8 @@ class Handler:
     def _release(self, run: TaskRun) -> None:
         """Note that the function has ended. The claim only keeps the run for the final hooks."""
         run.may_expire = False
+        if run.claim.task.reclaims:
+            dismiss(run)
         run.claim.run = run if self.definition.app.hooks.ended else None
 
     def _outcome(self, run: TaskRun) -> Settlement | None:
@@ -145,6 +148,8 @@ class Handler:
             Stop: The function must not be called.
         """
         task, notes = self.definition, run.claim.notes
+        if run.claim.task.reclaims:
+            admit_suspect(run)  # Reading the arguments may be what kills the process.
         try:
             args, kwargs = task.parameters.load(run.claim.task.params)
             limit_key = task.limit_key(tuple(args), kwargs) if notes.by_name else None

@@ -31,6 +31,7 @@ from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, mailbox, outcomes, transitions
+from dura.store.lifecycle.deaths import Deaths, deaths_of, note_trial
 from dura.store.lifecycle.holders import pool_number
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
@@ -174,6 +175,16 @@ class RunStore:
         self.claim.notes.deadline_at = self.engine.database.write(
             partial(fill_in, holder=self.holder, rules=rules)
         )
+
+    @_ends_run
+    def deaths(self) -> Deaths:
+        """How often the run has lost its process."""
+        return self.engine.database.read(partial(deaths_of, run_id=self.holder.run_id))
+
+    @_ends_run
+    def note_trial(self) -> None:
+        """Record that the run begins as a suspect."""
+        self.engine.database.write(partial(note_trial, run_id=self.holder.run_id, token=self.holder.token))
 
     def scheduled_for(self) -> datetime | None:
         """The due time for which a schedule has spawned the task. Errors are raised as they are."""

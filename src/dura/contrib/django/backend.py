@@ -36,6 +36,7 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
     """What Django's `@task` returns. It also takes these options of `Dura.task`; `attempts` is 1 by default."""
 
     attempts: int | None = None
+    crashes: int | None = None
     retry: RetryStrategy | None = None
     give_up_on: tuple[type[BaseException], ...] | None = None
     rate: Rate | None = None

@@ -10,7 +10,17 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-OPTIONS: Final = ("attempts", "retry", "give_up_on", "rate", "debounce", "limit", "deadline", "was")
+OPTIONS: Final = (
+    "attempts",
+    "crashes",
+    "retry",
+    "give_up_on",
+    "rate",
+    "debounce",
+    "limit",
+    "deadline",
+    "was",
+)
 """The arguments of `Dura.task` that Django's `@task` and the settings pass on."""
 
 

@@ -17,6 +17,7 @@ from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.deaths import note_deaths
 from dura.store.lifecycle.transitions import fail
 from dura.store.lifecycle.waking import LIMITED, RUN_COLUMNS, Run, make_pending
 from dura.store.operations.cancelling import continue_cancelling
@@ -94,6 +95,8 @@ def reclaim_expired(tx: Transaction) -> int:
         skip=True,
     )
     tx.invalidates_claims |= bool(expired)
+    if expired:
+        note_deaths(tx, [run_id for run_id, *_ in expired])
     left = 0
     for *facts, reclaims, worker, max_reclaims in expired:
         run = Run(*facts)

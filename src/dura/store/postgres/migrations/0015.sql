@@ -3,3 +3,6 @@
 DROP FUNCTION IF EXISTS take_turns(text, boolean, text[], text[], bigint[], text[], text[], bigint, float8, bigint, text[]);
 
 ALTER TABLE waits ADD COLUMN gathered bigint;
+
+ALTER TABLE runs ADD COLUMN deaths text COLLATE "C";
+ALTER TABLE runs ADD COLUMN shared_claim bigint;

@@ -1,3 +1,6 @@
 -- Version 15: waits that are gathered. On a server, a claim can also be restricted to some names of tasks.
 
 ALTER TABLE waits ADD COLUMN gathered INTEGER;  -- 1: its task's completion wakes the run only if it is the last such wait
+
+ALTER TABLE runs ADD COLUMN deaths TEXT;           -- JSON: how often it has lost its process in a row, and is blamed for that
+ALTER TABLE runs ADD COLUMN shared_claim INTEGER;  -- the token of a claim whose dead process held other runs too

@@ -1,0 +1,98 @@
+"""Lets the runs that keep losing their process execute one at a time in each process, and fails a task that has caused too many deaths.
+
+A suspect keeps the others waiting until it stores an outcome or its run ends. Runs also become suspects when their workers are killed from
+outside, so there is a time limit too, which grows with each further death. A task with `crashes` shares its process with no other suspect,
+since it is failed for what happens there. `store/lifecycle/deaths.py` has what counts as a suspect.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from time import monotonic
+from typing import Final, NamedTuple
+
+from dura.app.running.run import TaskRun
+from dura.clock import add_seconds
+from dura.errors import GiveUp
+from dura.locks import Lock
+from dura.log import logger_of
+from dura.store.lifecycle.deaths import SUSPICIOUS
+
+logger = logger_of("dura.app")
+
+_FIRST_SECONDS: Final = 10.0
+_GROWTH: Final = 4
+_MOST_SECONDS: Final = 86_400.0
+"""For how long a suspect keeps others waiting."""
+
+_SHORTEST_PAUSE: Final = 0.2
+_LONGEST_PAUSE: Final = 5.0
+"""Seconds until one that has to wait asks again: about as long as the other has been executing."""
+
+
+class PoisonRun(GiveUp):
+    """A task has caused as many deaths as its `crashes` allow."""
+
+
+class _Trial(NamedTuple):
+    """A suspect that is executing."""
+
+    place: tuple[int, str]
+    """Its process and its store."""
+    began: float
+    seconds: float
+
+
+_trials: Final[dict[TaskRun, _Trial]] = {}
+_lock: Final = Lock()
+
+
+def admit_suspect(run: TaskRun) -> None:
+    """Let a run begin that has lost a process before. Call `dismiss` when it has ended.
+
+    Raises:
+        Stop: It has to wait for another suspect, or its task has failed.
+    """
+    task, allowed = run.claim.task, run.definition.crashes
+    if run.policy is not None or (allowed is None and task.reclaims < SUSPICIOUS):
+        return
+    deaths = run.store.deaths()
+    if allowed is not None and deaths.blamed >= allowed and not run.collects_undos:
+        message = (
+            f"its process has died {task.reclaims} time(s) while it ran, and {deaths.blamed} of those count against "
+            f"crashes={allowed}. Look for out-of-memory kills and crashes in the log of the workers, then requeue the task."
+        )
+        raise run.fail_for_good(PoisonRun(message), undone=False)
+    if deaths.in_a_row < SUSPICIOUS or run.claim.pool is None:
+        return
+    seconds = _FIRST_SECONDS * _GROWTH ** min(deaths.in_a_row - SUSPICIOUS, 10)
+    place = os.getpid(), run.engine.db_path
+    trial = _Trial(place, monotonic(), min(seconds, _MOST_SECONDS) if allowed is None else _MOST_SECONDS)
+    with _lock:
+        since = _enter(run, trial)
+    if since is None:
+        if allowed is not None:
+            run.store.note_trial()
+        logger.warning(
+            "%s: task %s has lost its process %d times in a row, so it runs apart from other such tasks",
+            *(task.name, task.task_id, deaths.in_a_row),
+        )
+        return
+    pause = min(max(trial.began - since, _SHORTEST_PAUSE), _LONGEST_PAUSE) * random.uniform(0.5, 1.5)
+    raise run.pause(add_seconds(run.engine.database.now(), pause))
+
+
+def dismiss(run: TaskRun) -> None:
+    """Note that a run has ended, which may have been a suspect."""
+    _trials.pop(run, None)
+
+
+def _enter(run: TaskRun, trial: _Trial) -> float | None:
+    """Begin a trial. If another one is in the way, returns when that has begun."""
+    for other, (place, began, seconds) in _trials.copy().items():
+        is_over = trial.began >= began + (seconds if run.definition.crashes is None else _MOST_SECONDS)
+        if place == trial.place and not (is_over or other.replay.finished or other.stopped):
+            return began
+    _trials[run] = trial
+    return None

@@ -1,0 +1,64 @@
+"""A worker for `test_poison.py`: a task that kills its process, beside two that finish only if they are left alive for a while."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+from dura import AsyncContext, Context, Dura
+from dura.app.running import suspects
+from dura.store.lifecycle import holders
+from dura.workers import threads
+
+folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
+threads._TAKEOVER_SECONDS, suspects._LONGEST_PAUSE = 0.02, 0.2
+holders.LeaseHolder.end_if_dead = lambda holder, now: now
+began = set()
+
+
+def note(what):
+    with (folder / "ledger").open("a") as ledger:
+        ledger.write(f"{what}\n")
+
+
+def deaths():
+    return (folder / "ledger").read_text().count("death")
+
+
+def work(name):
+    """In the first two processes, it lasts until the death. Afterwards it lasts long enough to meet the poison, if that may run."""
+    began.add(name)
+    time.sleep(0.3 if deaths() >= 2 else 60)
+    began.remove(name)
+
+
+@app.task(crashes=2)
+def poison(ctx: Context) -> None:
+    ctx.on_failure("tidy", note, "tidied")
+    while deaths() < 2 and len(began) < 2:
+        time.sleep(0.01)
+    note(f"death beside {len(began)}")
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@app.task(crashes=1)
+def export(ctx: Context) -> None:
+    ctx.step("export", work, "export")
+
+
+@app.task(crashes=1)
+async def fetch(ctx: AsyncContext) -> None:
+    await ctx.step("fetch", asyncio.to_thread, work, "fetch")
+
+
+if __name__ == "__main__":
+    (folder / "ledger").touch()
+    handles = [task.options(key=task.name).spawn() for task in (poison, export, fetch)]
+    with app.workers(3):
+        while not all(each.status() in ("completed", "failed") for each in handles):
+            time.sleep(0.02)
+    print(*(each.status() for each in handles), handles[0].info().failure_reason["type"])
