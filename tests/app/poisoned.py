@@ -39,6 +39,13 @@ def work(name):
 @app.task(crashes=2)
 def poison(ctx: Context) -> None:
     ctx.on_failure("tidy", note, "tidied")
+    if sys.argv[3] == "in a step":
+        ctx.step("load", kill)
+    else:
+        kill()
+
+
+def kill():
     while deaths() < 2 and len(began) < 2:
         time.sleep(0.01)
     note(f"death beside {len(began)}")
@@ -61,4 +68,4 @@ if __name__ == "__main__":
     with app.workers(3):
         while not all(each.status() in ("completed", "failed") for each in handles):
             time.sleep(0.02)
-    print(*(each.status() for each in handles), handles[0].info().failure_reason["type"])
+    print(*(each.status() for each in handles), handles[0].info().failure_reason["type"])  # noqa: T201

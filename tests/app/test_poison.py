@@ -18,15 +18,18 @@ from support.waiting import wait_until
 
 @pytest.mark.crash
 @pytest.mark.session
-def test_the_neighbours_of_a_task_that_kills_its_process_finish_and_only_it_fails(tmp_path, path):
-    command = [sys.executable, str(Path(__file__).with_name("poisoned.py")), str(tmp_path), str(path)]
+@pytest.mark.parametrize(("where", "last"), [("in a step", "tidied"), ("between steps", "death beside 0")])
+def test_the_neighbours_of_a_task_that_kills_its_process_finish_and_only_it_fails(
+    tmp_path, path, where, last
+):
+    command = [sys.executable, str(Path(__file__).with_name("poisoned.py")), str(tmp_path), str(path), where]
     for _ in range(8):
         ended = subprocess.run(command, check=False, timeout=120, capture_output=True, text=True)
         if ended.returncode != -9:
             break
     assert ended.stdout == "failed completed completed PoisonRun\n", ended.stderr
     ledger = (tmp_path / "ledger").read_text().splitlines()
-    assert ledger == [*["death beside 2"] * 2, *["death beside 0"] * 2, "tidied"]
+    assert ledger == [*["death beside 2"] * 2, *["death beside 0"] * 2, last]
 
 
 @pytest.fixture
@@ -40,13 +43,13 @@ def app(engine, path, monkeypatch):
 def die_with(engine, clock, count, process):
     """Let a process claim so many runs, and then lose their leases one after the other."""
     claims = [
-        engine.claim_task(worker_id=f"host:{process}:worker_{number}", claim_timeout_secs=10 + number)
+        engine.claim_task(worker_id=f"host:{process}:worker_{number}", timeout_secs=10 + number)
         for number in range(count)
     ]
     clock.advance(9)
     for _ in claims:
         clock.advance(1)
-        assert engine.claim_task(worker_id="other", queues=["none"]) is None
+        assert engine.claim_task(worker_id="other", queue="none") is None
     return claims
 
 

@@ -12,11 +12,14 @@ import random
 from time import monotonic
 from typing import Final, NamedTuple
 
+from dura.app.replay.state import Stop
+from dura.app.running.reasons import failure
 from dura.app.running.run import TaskRun
 from dura.clock import add_seconds
 from dura.errors import GiveUp
 from dura.locks import Lock
 from dura.log import logger_of
+from dura.store.lifecycle import failure_reasons
 from dura.store.lifecycle.deaths import SUSPICIOUS
 
 logger = logger_of("dura.app")
@@ -58,12 +61,9 @@ def admit_suspect(run: TaskRun) -> None:
     if run.policy is not None or (allowed is None and task.reclaims < SUSPICIOUS):
         return
     deaths = run.store.deaths()
-    if allowed is not None and deaths.blamed >= allowed and not run.collects_undos:
-        message = (
-            f"its process has died {task.reclaims} time(s) while it ran, and {deaths.blamed} of those count against "
-            f"crashes={allowed}. Look for out-of-memory kills and crashes in the log of the workers, then requeue the task."
-        )
-        raise run.fail_for_good(PoisonRun(message), undone=False)
+    # The run that undoes its steps replays the code between them, which may be what kills. It has one try.
+    if allowed is not None and deaths.blamed >= allowed + run.collects_undos:
+        raise _give_up(run, deaths.blamed)
     if deaths.in_a_row < SUSPICIOUS or run.claim.pool is None:
         return
     seconds = _FIRST_SECONDS * _GROWTH ** min(deaths.in_a_row - SUSPICIOUS, 10)
@@ -86,6 +86,20 @@ def admit_suspect(run: TaskRun) -> None:
 def dismiss(run: TaskRun) -> None:
     """Note that a run has ended, which may have been a suspect."""
     _trials.pop(run, None)
+
+
+def _give_up(run: TaskRun, blamed: int) -> Stop:
+    task, ending = run.claim.task, run.replay.ending
+    died = f"its process has died {task.reclaims} time(s) while it ran, and {blamed} of those count against crashes={run.definition.crashes}."
+    advice = "Look for out-of-memory kills and crashes in the log of the workers, then requeue the task."
+    if ending is None:
+        return run.fail_for_good(PoisonRun(f"{died} {advice}"), undone=False)
+    run.error = PoisonRun(
+        f"{died} The last time, it was replayed for its undo steps, so they may not have run. {advice}"
+    )
+    logger.error("%s: task %s failed for good: %s", task.name, task.task_id, run.error)
+    facts = failure_reasons.of_failed_undoing(ending.reason or None)
+    return run.stop(failure(task, run.error, facts, retryable=False, undone=True))
 
 
 def _enter(run: TaskRun, trial: _Trial) -> float | None:
