@@ -65,6 +65,7 @@ ADDED = {
         ("waits", "gathered"),
         ("runs", "deaths"),
         ("runs", "shared_claim"),
+        ("tasks", "limit_only_running"),
     ),
 }
 """Columns by the version that has added them."""
@@ -120,6 +121,8 @@ def make(path: Path, version: int) -> None:
 def take_back(path: Path, version: int) -> None:
     """Take away what later versions have added."""
     with plain(path) as store:
+        if version < 15:
+            store.execute("DROP INDEX tasks_deadline")
         if version < 14:
             for index in ("refused", "offered", "wake"):
                 store.execute(f"DROP INDEX dura_messages_{index}")

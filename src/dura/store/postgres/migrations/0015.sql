@@ -6,3 +6,7 @@ ALTER TABLE waits ADD COLUMN gathered bigint;
 
 ALTER TABLE runs ADD COLUMN deaths text COLLATE "C";
 ALTER TABLE runs ADD COLUMN shared_claim bigint;
+
+ALTER TABLE tasks ADD COLUMN limit_only_running bigint;
+
+CREATE INDEX tasks_deadline ON tasks (deadline_at) WHERE deadline_at IS NOT NULL AND terminal_at IS NULL AND ending IS NULL;

@@ -4,3 +4,8 @@ ALTER TABLE waits ADD COLUMN gathered INTEGER;  -- 1: its task's completion wake
 
 ALTER TABLE runs ADD COLUMN deaths TEXT;           -- JSON: how often it has lost its process in a row, and is blamed for that
 ALTER TABLE runs ADD COLUMN shared_claim INTEGER;  -- the token of a claim whose dead process held other runs too
+
+ALTER TABLE tasks ADD COLUMN limit_only_running INTEGER;  -- 1: it gives up its place under its limit whenever it is parked
+
+-- Which tasks have missed their deadlines?
+CREATE INDEX tasks_deadline ON tasks (deadline_at) WHERE deadline_at IS NOT NULL AND terminal_at IS NULL AND ending IS NULL;
