@@ -1,0 +1,140 @@
+"""Ends the programs that a supervised process has started, when that process ends. It needs Linux; elsewhere it does nothing.
+
+A process group of their own would take the terminal from the programs, and hide them from a signal to the pool's group. So they stay
+where they are, and carry a mark: the process writes its id into its limit on file locks, which Linux does not enforce. Every descendant
+inherits the limit, whatever environment it gets and whichever of its ancestors have ended. One in another session was detached on purpose.
+
+The pool's parent ends the programs. In case it is killed first, a shell waits beside each process, and then runs this file as a script.
+That is why the file imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import select
+import signal
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+_RLIMIT_LOCKS: Final = 10
+
+_MARK: Final = 0x4455_5241 << 32
+"""The limit of a marked process, without the id that is added to it."""
+
+_END_SECONDS: Final = 2.0
+"""How long to wait for killed programs. One that hangs in the kernel executes none of its own code any more."""
+
+_GUARD: Final = 'trap "" HUP INT TERM; read -r _; exec "$@"'
+"""A shell script that runs its arguments when its input ends."""
+
+
+class Programs:
+    """The programs of a process that this one has just started, and that calls `mark_programs`."""
+
+    def __init__(self, process: int) -> None:
+        from subprocess import DEVNULL, PIPE, Popen  # Only here, since every pool imports this module.
+
+        self._process = process
+        self._guard: Popen[bytes] | None = None
+        if sys.platform == "linux":
+            # Without a guard, for example in an image that has no shell, only the parent ends the programs.
+            with suppress(OSError, AttributeError), open(os.pidfd_open(process), "rb", buffering=0) as ended:
+                script = [sys.executable, "-I", "-S", __file__, process, os.getsid(0), ended.fileno()]
+                self._guard = Popen(
+                    ["/bin/sh", "-c", _GUARD, "dura-guard", *map(str, script)],
+                    stdin=PIPE,
+                    stdout=DEVNULL,
+                    stderr=DEVNULL,
+                    pass_fds=[ended.fileno()],
+                    start_new_session=True,
+                )
+
+    def end(self) -> int:
+        """Kill them and wait for their end, after the process has ended or was killed. Returns how many there were."""
+        killed = _kill_marked(self._process, os.getsid(0))
+        for program in killed:
+            with suppress(ChildProcessError):
+                os.waitpid(program, os.WNOHANG)  # The first process of a container inherits orphans.
+        if (guard := self._guard) is not None:
+            self._guard = None
+            with guard:
+                guard.kill()
+        return len(killed)
+
+
+class _Own:
+    """What this process knows of its own programs."""
+
+    were_killed = False
+
+
+def mark_programs() -> None:
+    """Mark all programs that this process starts from now on."""
+    if sys.platform == "linux":
+        with suppress(OSError, ValueError):  # An administrator has set a hard limit.
+            resource.setrlimit(_RLIMIT_LOCKS, (_MARK + os.getpid(), resource.getrlimit(_RLIMIT_LOCKS)[1]))
+
+
+def end_own_programs() -> None:
+    """Kill the programs of this process, which is about to give back unfinished runs and exit. Steps that fail of it keep their attempts."""
+    _Own.were_killed = True
+    _kill_marked(os.getpid(), os.getsid(0))
+
+
+def own_programs_were_killed() -> bool:
+    """Whether `end_own_programs` was called."""
+    return _Own.were_killed
+
+
+def _kill_marked(process: int, session: int) -> set[int]:
+    """Kill the programs of a process until none runs, since they may be starting others. Returns their ids."""
+    killed: set[int] = set()
+    deadline = time.monotonic() + _END_SECONDS
+    while True:
+        found = _marked(process, session)
+        is_over = killed.issuperset(found) and not any(map(_is_running, found))
+        if is_over or time.monotonic() > deadline:
+            return killed
+        for program in found:
+            with suppress(OSError):
+                os.kill(program, signal.SIGKILL)
+        killed.update(found)
+        time.sleep(0.002)
+
+
+def _marked(process: int, session: int) -> list[int]:
+    """The programs of a process, in the order of their ids: a script has to die before it sees that its command has."""
+    found = []
+    if sys.platform == "linux":
+        with suppress(OSError):
+            for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):  # noqa: PTH208
+                with suppress(OSError):  # It has ended, or belongs to another user.
+                    if (
+                        os.getsid(pid) == session
+                        and resource.prlimit(pid, _RLIMIT_LOCKS)[0] == _MARK + process
+                    ):
+                        found.append(pid)
+    return [pid for pid in found if pid != process]
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2][:1] not in b"ZX"
+    except OSError:
+        return False
+
+
+def _guard(process: int, session: int, ended: int) -> None:
+    """Wait for the end of a process whose parent is gone, and kill its programs."""
+    poll = select.poll()
+    poll.register(ended, select.POLLIN)
+    poll.poll()
+    _kill_marked(process, session)
+
+
+if __name__ == "__main__":
+    _guard(*map(int, sys.argv[1:]))
