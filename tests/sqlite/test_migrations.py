@@ -65,6 +65,7 @@ ADDED = {
         ("waits", "gathered"),
         ("runs", "deaths"),
         ("runs", "shared_claim"),
+        ("tasks", "spared"),
         ("tasks", "limit_only_running"),
     ),
 }
@@ -123,6 +124,7 @@ def take_back(path: Path, version: int) -> None:
     with plain(path) as store:
         if version < 15:
             store.execute("DROP INDEX tasks_deadline")
+            store.execute("DROP INDEX tasks_spared")
         if version < 14:
             for index in ("refused", "offered", "wake"):
                 store.execute(f"DROP INDEX dura_messages_{index}")

@@ -10,3 +10,6 @@ ALTER TABLE runs ADD COLUMN shared_claim bigint;
 ALTER TABLE tasks ADD COLUMN limit_only_running bigint;
 
 CREATE INDEX tasks_deadline ON tasks (deadline_at) WHERE deadline_at IS NOT NULL AND terminal_at IS NULL AND ending IS NULL;
+
+ALTER TABLE tasks ADD COLUMN spared bigint;
+CREATE INDEX tasks_spared ON tasks (task_name, (state || ''), terminal_at, rowid) WHERE spared = 1;

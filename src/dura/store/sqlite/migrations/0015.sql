@@ -9,3 +9,8 @@ ALTER TABLE tasks ADD COLUMN limit_only_running INTEGER;  -- 1: it gives up its 
 
 -- Which tasks have missed their deadlines?
 CREATE INDEX tasks_deadline ON tasks (deadline_at) WHERE deadline_at IS NOT NULL AND terminal_at IS NULL AND ending IS NULL;
+
+ALTER TABLE tasks ADD COLUMN spared INTEGER;  -- 1: a cleanup has passed it, and finds it by its name from then on
+
+-- Which tasks of this name have outlived their retention? The expression keeps a server from choosing `tasks_terminal`.
+CREATE INDEX tasks_spared ON tasks (task_name, (state || ''), terminal_at) WHERE spared = 1;
