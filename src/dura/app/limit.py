@@ -30,15 +30,20 @@ class Limit:
     Args:
         key: A format string that may name parameters of the task's function. All tasks with the same key share the limit, whatever their
             functions are.
-        count: How many of them. Tasks count while they sleep or wait too.
+        count: How many of them. By default, tasks count while they sleep or wait too.
+        only_running: Count only tasks that run or wait for a worker. A task gives up its slot whenever it is parked, and gets in line
+            for another one when it is due.
     """
 
     key: str
     count: int = 1
+    only_running: bool = field(default=False, kw_only=True)
 
     def __post_init__(self) -> None:
         check_format(self.key, "limit")
         check_integer(self.count, "a limit's count", least=1)
+        if not isinstance(self.only_running, bool):
+            raise InvalidValue(f"only_running must be True or False, not {shown(self.only_running)}")
 
 
 @dataclass(frozen=True, slots=True)
