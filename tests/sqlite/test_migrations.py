@@ -63,6 +63,7 @@ ADDED = {
     ),
     15: (
         ("waits", "gathered"),
+        ("waits", "priority"),
         ("runs", "deaths"),
         ("runs", "shared_claim"),
         ("tasks", "spared"),
@@ -125,6 +126,9 @@ def take_back(path: Path, version: int) -> None:
         if version < 15:
             store.execute("DROP INDEX tasks_deadline")
             store.execute("DROP INDEX tasks_spared")
+            for index in ("waits_line", "waits_turns", "dura_schedules_stuck"):
+                store.execute(f"DROP INDEX {index}")
+            store.execute("ALTER TABLE dura_schedules DROP COLUMN stuck_on")
         if version < 14:
             for index in ("refused", "offered", "wake"):
                 store.execute(f"DROP INDEX dura_messages_{index}")

@@ -14,3 +14,15 @@ ALTER TABLE tasks ADD COLUMN spared INTEGER;  -- 1: a cleanup has passed it, and
 
 -- Which tasks of this name have outlived their retention? The expression keeps a server from choosing `tasks_terminal`.
 CREATE INDEX tasks_spared ON tasks (task_name, (state || ''), terminal_at) WHERE spared = 1;
+
+ALTER TABLE waits ADD COLUMN priority INTEGER;  -- of a turn under a rate: that of its run; NULL once the turn is known to have come
+UPDATE waits SET priority = (SELECT r.priority FROM runs r WHERE r.run_id = waits.run_id) WHERE rate IS NOT NULL;
+
+-- Whose turn is next under this rate, and which turns fall into this time?
+CREATE INDEX waits_line ON waits (event_name, priority DESC) WHERE priority IS NOT NULL;
+CREATE INDEX waits_turns ON waits (event_name, timeout_at) WHERE rate IS NOT NULL;
+
+ALTER TABLE dura_schedules ADD COLUMN stuck_on TEXT;  -- the task because of which it has skipped due times for unusually long
+
+-- Which schedules of this task are stuck?
+CREATE INDEX dura_schedules_stuck ON dura_schedules (task_name) WHERE stuck_on IS NOT NULL;
