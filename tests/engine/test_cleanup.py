@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, InvalidValue, TaskNotFound
+from dura.store.core.transaction import Transaction
 from dura.store.upkeep import retention
+from dura.store.upkeep.retention_rules import Cutoffs
 from support import conversations
 from support.claims import at_once, claim, started
 from support.clocks import ManualClock
@@ -32,6 +34,12 @@ def count(path: Address, table: str) -> int:
 
 def events(path: Address) -> set[str]:
     return {name for (name,) in rows(path, "SELECT event_name FROM events")}
+
+
+def remove_ended(tx: Transaction) -> tuple[int, retention.Place | None]:
+    """The first transaction of a cleanup."""
+    cutoffs = Cutoffs.on_request({}, tx.now, tx.now)
+    return retention.remove_tasks(tx, 100, retention.plan(tx.connection, cutoffs, tx.now))
 
 
 def test_old_terminal_tasks_go_with_all_that_belongs_to_them(
@@ -178,7 +186,7 @@ def test_what_a_stopped_cleanup_leaves_of_a_task_is_sound_and_out_of_sight(
 ) -> None:
     task_id = large(engine, path, checkpoints=2500, runs=2500)
     clock.advance(86_401)
-    removed = engine.database.write(lambda tx: retention.remove_tasks(tx, 100, cutoff=tx.now))
+    removed = engine.database.write(remove_ended)
     assert removed == (1, None)
     assert (count(path, "tasks"), count(path, "checkpoints"), count(path, "runs")) == (0, 1500, 1500)
     assert engine.list_state("dura.removals") == {task_id: True}
@@ -210,7 +218,7 @@ def test_a_long_conversation_is_removed_in_parts_and_the_store_is_sound_between_
             f"FROM {table}, each WHERE task_id = '{old.task_id}' AND number = 1",
         )
     clock.advance(86_401)
-    engine.database.write(lambda tx: retention.remove_tasks(tx, 100, cutoff=tx.now))
+    engine.database.write(remove_ended)
     assert min(count(path, "dura_items"), count(path, "dura_messages")) > 1_000
     assert engine.check() == ()
     for call in (lambda: old.send("late"), lambda: list(old.stream())):
@@ -227,7 +235,7 @@ def test_a_task_that_leaves_exactly_a_batch_leaves_no_note(
 ) -> None:
     large(engine, path, checkpoints=1000, runs=1000)
     clock.advance(86_401)
-    removed = engine.database.write(lambda tx: retention.remove_tasks(tx, 100, cutoff=tx.now))
+    removed = engine.database.write(remove_ended)
     assert removed == (1, None)
     assert engine.list_state("dura.removals") == {}
     assert (count(path, "checkpoints"), count(path, "runs")) == (0, 0)

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
+from datetime import timedelta
 from functools import partial
 from importlib import import_module
 from os import fspath
@@ -24,6 +25,7 @@ from dura.app.handler import Handler
 from dura.app.hooks import HookLists
 from dura.app.notices import Notice, rule_for
 from dura.app.origin import Origin, origin_of
+from dura.app.retention import checked_retention
 from dura.app.retry_policy import GiveUpOn
 from dura.app.scheduling import Scheduling
 from dura.app.serving import Serving
@@ -41,11 +43,13 @@ from dura.retry import RetryStrategy
 from dura.store.core.backend import lent_connection
 from dura.store.lifecycle import notices
 from dura.store.operations.task_info import full_info
+from dura.store.upkeep import retention_rules
 from dura.text.durations import Duration
 from dura.values import as_payload
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
+    from dura.app.cleaner import Cleaner
     from dura.app.limit import Debounce, Limit, Rate
     from dura.workers.worker import WorkerOptions
 
@@ -112,6 +116,7 @@ class Dura(Scheduling, Serving):
         adopt: Whether the file may be the application's own database, to which dura then adds its tables.
         name: Tells its schedules from those of other applications on the same store; by default the name of its module.
         retention: How long tasks are kept after their end; its workers remove older ones. By default they stay.
+        failure_retention: The same for tasks that have failed; by default `retention`.
         upgrade: Whether opening a store of an older version upgrades it. If not, `StoreNeedsUpgrade` is raised until `dura upgrade` has run.
     """
 
@@ -122,6 +127,7 @@ class Dura(Scheduling, Serving):
         adopt: bool = False,
         name: str | None = None,
         retention: Duration | None = None,
+        failure_retention: Duration | None = None,
         upgrade: bool = True,
     ) -> None:
         self.path = fspath(path)
@@ -137,6 +143,7 @@ class Dura(Scheduling, Serving):
         """How many tasks may run at once, by queue."""
         self.name = check_optional_name(name, "name") or _import_name(self.module)
         self._init_upkeep(retention)
+        self.failure_retention = failure_retention
         self.hooks = HookLists()
         self._notices: dict[str, dict[str, Any]] = {}
         """What to spawn, by the kinds of notices."""
@@ -149,6 +156,16 @@ class Dura(Scheduling, Serving):
 
     def __repr__(self) -> str:
         return f"Dura({without_password(self.path)!r})"
+
+    @property
+    def failure_retention(self) -> timedelta | None:
+        """How long workers keep a task after it has failed; None: as long as other tasks. Workers read it when they start."""
+        return self._failure_retention
+
+    @failure_retention.setter
+    def failure_retention(self, retention: Duration | None) -> None:
+        without = "keeps failed tasks as long as the others"
+        self._failure_retention = checked_retention(retention, "failure_retention", without)
 
     # --- the store ----------------------------------------------------------------------------------------------------
 
@@ -237,6 +254,8 @@ class Dura(Scheduling, Serving):
         debounce: Debounce | None = None,
         retry: RetryStrategy | None = None,
         give_up_on: GiveUpOn = (),
+        retention: Duration | None = None,
+        failure_retention: Duration | None = None,
     ) -> _Decorator: ...
     def task(  # type: ignore[misc]  # mypy misreads the last overload
         self,
@@ -255,6 +274,8 @@ class Dura(Scheduling, Serving):
         debounce: Debounce | None = None,
         retry: RetryStrategy | None = None,
         give_up_on: GiveUpOn = (),
+        retention: Duration | None = None,
+        failure_retention: Duration | None = None,
     ) -> Any:
         """Make a function a task: `@app.task`, `@app.task(queue="mail")`, or `send = app.task(send_mail)`.
 
@@ -276,6 +297,9 @@ class Dura(Scheduling, Serving):
             debounce: Lets one task stand for a burst of spawns, with the latest arguments.
             retry: The pauses between its `attempts`. By default they grow from a second to five minutes.
             give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
+            retention: How long its tasks are kept after their end, in place of the application's retention. `cleanup` keeps them as long.
+            failure_retention: The same for those that have failed. By default it is the longer one of its `retention` and the
+                application's `failure_retention`.
         """
         options = TaskOptions(queue=queue, priority=priority, deadline=deadline)
         module = main_module_of(1)
@@ -308,6 +332,8 @@ class Dura(Scheduling, Serving):
                 deadline=deadline,
                 queue=queue,
                 priority=priority,
+                retention=retention,
+                failure_retention=failure_retention,
                 others=others,
             )
             made: Task[..., ..., Any] = Task(definition, options)
@@ -410,11 +436,33 @@ class Dura(Scheduling, Serving):
         return task
 
     def register_rules(self) -> None:
-        """Write to the store which notices its tasks cause, if that has changed. `workers` and `run` do this by themselves."""
+        """Write to the store which notices its tasks cause and how long they are kept, if that has changed.
+
+        `workers` and `run` do this by themselves.
+        """
         rule = json.dumps(self._notices, sort_keys=True) if self._notices else None
         rules, database = dict.fromkeys(self.tasks, rule), self.engine.database
         if changed := database.read(partial(notices.changed_rules, rules=rules)):
             database.write(partial(notices.store_rules, rules=changed))
+        if retentions := database.read(partial(retention_rules.changed_rules, rules=self._retention_rules())):
+            database.write(partial(retention_rules.store_rules, rules=retentions))
+
+    def _retention_rules(self) -> dict[str, retention_rules.Rule]:
+        rules = {}
+        for name, task in self.tasks.items():
+            usual, failure = task.definition.retention, task.definition.failure_retention
+            failure = failure or max(filter(None, (usual, self.failure_retention)), default=None)
+            rules[name] = retention_rules.Rule(self.name, usual, failure)
+        return rules
+
+    def _cleaner(self) -> Cleaner | None:
+        """The cleaner for a pool; None if neither the application nor one of its tasks has a retention."""
+        engine, rules = self.engine, self._retention_rules().values()
+        if not (self.retention or self.failure_retention or any(rule.failure_retention for rule in rules)):
+            return None
+        from dura.app.cleaner import Cleaner
+
+        return Cleaner(engine, self.retention, self.failure_retention)
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers of all tasks, for `run_workers`, which can also have others."""
@@ -425,7 +473,7 @@ class Dura(Scheduling, Serving):
         return import_handler, (self.module, self.path, tuple(self.task_modules), name)
 
     def _options(self, **options: Any) -> WorkerOptions:
-        """Options of workers for all tasks. The limits of queues and the rules for notices are stored before the first worker claims."""
+        """Options of workers for all tasks. The limits of queues and the rules for tasks are stored before the first worker claims."""
         from dura.workers.worker import WorkerOptions
 
         if not self.tasks:

@@ -1,4 +1,4 @@
-"""The cleaner: applies the retention of an application. Every pool of such an application has one.
+"""The cleaner: applies the retentions of an application and of tasks. Every pool of an application with any of them has one.
 
 It looks for work without writing. If there is some, it takes a lease on the cleanup, so that the other pools leave it alone. The lease
 only saves work: two cleanups at once do no harm.
@@ -13,25 +13,30 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.engine import DurableEngine
+from dura.engine.cleaning import clean_up
 from dura.log import logger_of
+from dura.store.core.audit import Actor
 from dura.store.upkeep import retention
+from dura.store.upkeep.retention_rules import Cutoffs, cutoff_of, stored_rules
 from dura.workers.takeover import PATIENCE
 
 logger = logger_of("dura.app")
 
 _SHORTEST_WAIT: Final = 1.0
 _LONGEST_WAIT: Final = 600.0
-"""Seconds between two looks. Within these bounds, it is a tenth of the retention."""
+"""Seconds between two looks. Within these bounds, it is a tenth of the shortest retention."""
 
 _LEASE_SECONDS: Final = 60.0
 
 
 class Cleaner:
-    """Removes the tasks of a store that ended longer ago than `ttl`."""
+    """Removes the tasks of a store that have outlived their own retention, or else `ttl`, or `failure_ttl` if they have failed."""
 
-    def __init__(self, engine: DurableEngine, ttl: timedelta) -> None:
+    def __init__(
+        self, engine: DurableEngine, ttl: timedelta | None, failure_ttl: timedelta | None = None
+    ) -> None:
         self._engine = engine
-        self._ttl = ttl
+        self._ttl, self._failure_ttl = ttl, failure_ttl or ttl
 
     def turn(self, stopped: Callable[[], bool]) -> float:
         """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn."""
@@ -42,19 +47,30 @@ class Cleaner:
         is_leased = now < until <= add_seconds(now, 2 * _LEASE_SECONDS)
         if not is_leased and self.has_work(stopped):
             self._clean(until, stopped)
-        return min(max(self._ttl.total_seconds() / 10, _SHORTEST_WAIT), _LONGEST_WAIT)
+        ttls = [self._ttl, self._failure_ttl]
+        for rule in database.read(stored_rules).values():
+            ttls += rule.retention, rule.failure_retention
+        return max(min([_LONGEST_WAIT, *(ttl.total_seconds() / 10 for ttl in ttls if ttl)]), _SHORTEST_WAIT)
 
     def has_work(self, stopped: Callable[[], bool] = bool) -> bool:
-        """Whether a cleanup would remove something. It only reads, in short queries."""
+        """Whether a cleanup has something to do. It only reads, in short queries."""
         database = self._engine.database
-        now = database.now()
-        cutoff = add_seconds(now, -self._ttl.total_seconds())
+        cutoffs, now = self._cutoffs(), database.now()
+        plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=now))
         place: retention.Place | None = retention.START
         while place is not None:
-            found, place = database.read(partial(retention.finds_tasks, cutoff=cutoff, after=place))
+            found, place = database.read(partial(retention.finds_tasks, plan=plan, after=place))
             if found or stopped():
                 return found
-        return database.read(partial(retention.finds_others, cutoff=cutoff, now=now))
+        return database.read(partial(retention.finds_others, cutoff=cutoffs.usual, now=now))
+
+    def clean(self, stopped: Callable[[], bool] | None = None) -> int:
+        """Clean up without a lease. Returns how many tasks were removed."""
+        return clean_up(self._engine.database, self._cutoffs(), Actor(), stopped=stopped)
+
+    def _cutoffs(self) -> Cutoffs:
+        rules, now = self._engine.database.read(stored_rules), self._engine.database.now()
+        return Cutoffs.of_pool(rules, now, cutoff_of(self._ttl, now), cutoff_of(self._failure_ttl, now))
 
     def _clean(self, seen: str, stopped: Callable[[], bool]) -> None:
         database, held, renew_at = self._engine.database, seen, 0.0
@@ -68,8 +84,8 @@ class Cleaner:
                 is_lost, renew_at = not held, database.stopwatch() + _LEASE_SECONDS / 3
             return is_lost or stopped()
 
-        removed = self._engine.cleanup(self._ttl, stopped=must_stop)
+        removed = self.clean(must_stop)
         if held and not stopped():
             database.write(partial(retention.lease, seen=held, seconds=0), patience=PATIENCE)
         if removed:
-            logger.info("removed %d tasks that ended more than %s ago", removed, self._ttl)
+            logger.info("removed %d tasks that have outlived their retention", removed)

@@ -14,6 +14,7 @@ from dura.app.function_kinds import kind_of, result_of
 from dura.app.hooks import HookLists
 from dura.app.key_format import check_parameters, formatted, shape_of
 from dura.app.limit import Debounce, Limit, Rate
+from dura.app.retention import checked_retention
 from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.app.steps import ATTEMPTS
 from dura.checks import check_integer, check_name
@@ -83,6 +84,8 @@ class Definition:
         deadline: Duration | None = None,
         queue: str = "default",
         priority: int = 0,
+        retention: Duration | None = None,
+        failure_retention: Duration | None = None,
         others: Iterable[Definition] = (),
     ) -> None:
         _check_function(fn, name)
@@ -99,6 +102,9 @@ class Definition:
         """The task's former name."""
         self.takes_context, self.is_async = kind_of(fn)
         self.deadline = deadline
+        without = "leaves it to the application"
+        self.retention = checked_retention(retention, "retention", without)
+        self.failure_retention = checked_retention(failure_retention, "failure_retention", without)
         self.queue, self.priority = queue, priority
         check_policy(retry, give_up_on)
         self.retry, self.give_up_on = retry, give_up_on

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime, timedelta
-from functools import partial
-from time import sleep
 from typing import Final
 
 from dura.checks import check_optional_function, check_optional_time
 from dura.clock import add_seconds, to_text
 from dura.engine.base import OpenedStore, actor_of
-from dura.errors import DamagedValue, InvalidValue, shown
-from dura.ids import new_id
+from dura.engine.cleaning import clean_up
+from dura.errors import InvalidValue, shown
 from dura.records import Finding
-from dura.store.core import audit
-from dura.store.core.counts import rebuild, remove_zeros
-from dura.store.core.transaction import Transaction
-from dura.store.upkeep import invariants, retention
+from dura.store.core.counts import rebuild
+from dura.store.upkeep import invariants
+from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
 
 _DEFAULT_RETENTION: Final = timedelta(days=30)
 
@@ -37,6 +33,8 @@ class MaintenanceCalls(OpenedStore):
         stopped: Callable[[], bool] | None = None,
     ) -> int:
         """Remove tasks that ended longer ago than `ttl`, with their runs, checkpoints and waits.
+
+        A task with a longer `retention` or `failure_retention` of its own stays until that is over.
 
         Events older than `ttl` are removed too, if no wait names them and no live task is as old, and so are the calls that no longer
         count for a rate limit. State is never removed. The work is done in short transactions with pauses,
@@ -59,52 +57,9 @@ class MaintenanceCalls(OpenedStore):
         cutoff = self._cutoff(ttl, check_optional_time(before, "before"))
         check_optional_function(progress, "progress")
         check_optional_function(stopped, "stopped")
-        by, entry_id = actor_of(actor, reason), new_id()
-        removed = 0
-        halted = False
-
-        def note(tx: Transaction, after: str) -> None:
-            target = f"tasks that ended before {cutoff}"
-            audit.record(tx, by, "cleanup", target, after=after, entry_id=entry_id)
-
-        def remove_tasks(tx: Transaction, after: retention.Place) -> tuple[int, retention.Place | None]:
-            count, place = retention.remove_tasks(tx, retention.BATCH, cutoff=cutoff, after=after)
-            if count:
-                note(tx, f"removed {removed + count}, not finished")
-            return count, place
-
-        def is_halted() -> bool:
-            nonlocal halted
-            halted = halted or (stopped is not None and stopped())
-            return halted
-
-        if by.actor is not None:
-            self.database.write(lambda tx: note(tx, "removed 0, not finished"))
-        from dura.store.recording import record
-
-        with suppress(DamagedValue):  # Removing old tasks may be the repair.
-            record(self.database, before_removal=cutoff)
-        place: retention.Place | None = retention.START
-        while place is not None and not is_halted():
-            count, place = self.database.write(partial(remove_tasks, after=place))
-            removed += count
-            if count and progress is not None:
-                progress(removed)
-            sleep(retention.PAUSE)
-        unneeded = self.database.read(partial(retention.events_unneeded_before, cutoff=cutoff))
-        remove_events = partial(retention.remove_events, before=unneeded)
-        for work in (
-            retention.remove_rest,
-            remove_events,
-            retention.remove_rate_slots,
-            remove_zeros,
-            retention.free_pages,
-        ):
-            while not is_halted() and self.database.write(partial(work, most=retention.BATCH)):
-                sleep(retention.PAUSE)
-        if by.actor is not None:
-            self.database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
-        return removed
+        by, rules = actor_of(actor, reason), self.database.read(stored_rules)
+        cutoffs = Cutoffs.on_request(rules, self.database.now(), cutoff)
+        return clean_up(self.database, cutoffs, by, progress=progress, stopped=stopped)
 
     def _cutoff(self, ttl: timedelta, before: datetime | None) -> str:
         if not isinstance(ttl, timedelta) or ttl < timedelta(0):

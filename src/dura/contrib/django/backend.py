@@ -44,6 +44,8 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
     limit: Limit | None = None
     deadline: Any = None
     was: str | None = None
+    retention: Any = None
+    failure_retention: Any = None
 
     @property
     def dura(self) -> Any:

@@ -20,6 +20,8 @@ OPTIONS: Final = (
     "limit",
     "deadline",
     "was",
+    "retention",
+    "failure_retention",
 )
 """The arguments of `Dura.task` that Django's `@task` and the settings pass on."""
 

@@ -27,6 +27,8 @@ logger = logging.getLogger("dura")
 _OF_PSYCOPG: Final = ("context", "cursor_factory", "prepare_threshold")
 """Parameters of a connection that libpq does not know."""
 
+_RETENTIONS: Final = ("retention", "failure_retention")
+
 _USE_PATH: Final = 'Give the backend a store of its own: "OPTIONS": {"path": BASE_DIR / "tasks.db"}.'
 
 _DIVERTED: Final = (
@@ -56,8 +58,8 @@ class AppWithProjectStore(Dura):
             if testing and not {"django.test.runner", "pytest"} & sys.modules.keys():
                 logger.warning(_DIVERTED, self.alias, self.path)
             self.adopt = database_of(options) is not None
-            if "retention" in options:
-                self.retention = retention_of(options)
+            for name, retention in retentions_of(options).items():
+                setattr(self, name, retention)
             self._chosen_for = options, testing
         while self._paths.setdefault(engine := super().engine, self.path) != self.path:
             self.use(None)
@@ -84,11 +86,11 @@ class AppWithProjectStore(Dura):
 
 def database_of(options: dict[str, Any]) -> str | None:
     """The alias of the project's database that holds the store; None if the store has a path of its own."""
-    store = {key: value for key, value in options.items() if key not in ("retention", "defaults", "tasks")}
+    store = {key: value for key, value in options.items() if key not in (*_RETENTIONS, "defaults", "tasks")}
     if store.keys() - {"database", "path"} or len(store) > 1 or not all(store.values()):
         raise ImproperlyConfigured(
-            'the OPTIONS of DuraBackend take "retention", "defaults", "tasks", and either "database", an alias in DATABASES, or '
-            '"path", a file or a postgresql:// address. '
+            'the OPTIONS of DuraBackend take "retention", "failure_retention", "defaults", "tasks", and either "database", an alias in '
+            'DATABASES, or "path", a file or a postgresql:// address. '
             f"The value must not be empty. They have: {', '.join(options)}."
         )
     alias: str | None = None if "path" in options else options.get("database", DEFAULT_DB_ALIAS)
@@ -97,12 +99,14 @@ def database_of(options: dict[str, Any]) -> str | None:
     return alias
 
 
-def retention_of(options: dict[str, Any]) -> timedelta | None:
-    """The option `retention`, by the rules of `Dura`."""
+def retentions_of(options: dict[str, Any]) -> dict[str, timedelta | None]:
+    """The retentions among the options, by the rules of `Dura`."""
+    given = {name: options[name] for name in _RETENTIONS if name in options}
     try:
-        return Dura("never opened", retention=options.get("retention")).retention
+        checked = Dura("never opened", **given)
     except InvalidValue as error:
         raise ImproperlyConfigured(f"in the OPTIONS of DuraBackend, {error}") from None
+    return {name: getattr(checked, name) for name in given}
 
 
 def address_of(options: dict[str, Any]) -> str:

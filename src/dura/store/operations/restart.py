@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from dura.clock import add_seconds, seconds_between
+from dura.ids import ID_LENGTH
 from dura.states import State
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
@@ -16,6 +18,8 @@ from dura.store.operations import attempts, failed_calls
 
 _KEPT_RUNS: Final = 20
 """Runs of a task that stay as history."""
+
+_ID: Final = re.compile(f"[0-9a-f]{{{ID_LENGTH}}}")
 
 
 def restart(
@@ -34,6 +38,8 @@ def restart(
     ).fetchone()
     if deadline is not None:
         deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
+    if params is not None and _ID.search(params):
+        _keep_found_tasks(tx, run.task_id, params)
     tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
     attempts.forget(tx, run.task_id)
     failed_calls.forget(tx, run.task_id)
@@ -59,3 +65,17 @@ def restart(
     if limit_key is not None:
         change_key(tx, run.task_id, limit_key)
     add_attempt(tx, run, State.RUNNING, tx.now)
+
+
+def _keep_found_tasks(tx: Transaction, task_id: str, params: str) -> None:
+    """Let cleanup keep the tasks that spawns have found by their keys, and whose ids are passed on. Only the steps link them so far."""
+    found = tx.locked_rows(
+        """
+        SELECT t.task_id FROM checkpoints c CROSS JOIN tasks t ON t.task_id = c.child_id
+        WHERE c.task_id = ? AND COALESCE(t.parent_id, '') != c.task_id
+        """,
+        (task_id,),
+        task=0,
+    )
+    passed_on = [(task_id, each) for (each,) in found if each in params]
+    tx.executemany("UPDATE tasks SET kept_for = ? WHERE task_id = ?", passed_on)

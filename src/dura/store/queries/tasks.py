@@ -40,6 +40,7 @@ from dura.store.queries.runs import awaited_event
 from dura.store.queries.steps import RESUMES_AT, next_retries
 from dura.store.queries.text_search import containing
 from dura.store.upkeep.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
+from dura.store.upkeep.retention_rules import STORED_RULES, Cutoffs, rules_in
 from dura.stored_json.jsontext import failure
 from dura.text.letters import contains
 
@@ -281,7 +282,13 @@ def removable(tx: ReadTransaction, before: datetime) -> Removable:
 
     kept = IS_KEPT if tx.records_steps else IS_KEPT_IN_VERSION_7
     ended = f"{_ENDED} AND NOT ({kept})" if "tasks_children" in tx.indexes else _ENDED
-    tasks = {state.value: count(ended, state, cutoff) for state in TERMINAL}
+    tasks = {}
+    for state, own in Cutoffs.on_request(rules_in(tx.rows(STORED_RULES)), tx.now, cutoff).own.items():
+        cases = " WHEN ? THEN t.terminal_at < ?" * len(own)
+        outlived = f" AND CASE t.task_name{cases} ELSE TRUE END" if own else ""
+        tasks[state] = count(
+            ended + outlived, state, cutoff, *(part for each in own.items() for part in each)
+        )
     events = count(_UNUSED_EVENTS, events_before)
     capped = tx.truncated or max(*tasks.values(), events) >= _MOST_COUNTED
     return Removable(before=before, **tasks, events=events, capped=capped)

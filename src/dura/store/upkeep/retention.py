@@ -9,6 +9,10 @@ requeued any more.
 A task is removed together with its runs, checkpoints, waits, messages and items. If there are very many, the task itself is removed first, so that
 nobody can requeue half of it. A row in the state namespace `dura.removals` names it until the rest is gone too.
 
+Where the tasks in a state have several retentions, cleanup follows the shortest one along the times at which they ended. It flags the
+tasks that stay as `spared`, and stores how far it has come. From then on it finds those by their names, in the index `tasks_spared`. So
+a task that stays for years is read once, and no task pays for that index when it ends.
+
 An event is removed if no wait names it, and it is older than the retention and than every live task, which might still ask for it.
 """
 
@@ -23,12 +27,13 @@ from dura.clock import add_seconds
 from dura.reserved import ENDED, StateNamespace
 from dura.states import TERMINAL
 from dura.store.core.connection import Connection
-from dura.store.core.counts import uncount_failures_of
+from dura.store.core.counts import counts, uncount_failures_of
 from dura.store.core.damage import any_text, fetch
 from dura.store.core.state import get, has, lock_key, put
 from dura.store.core.statement import Statement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import OLDEST_LIVE
+from dura.store.upkeep.retention_rules import NEVER, Cutoffs
 
 HISTORY_SECONDS: Final = 8 * 86_400.0
 """How long these numbers are kept."""
@@ -68,18 +73,43 @@ _LOOK: Final = 1_000
 """Tasks that one query looks at, to find one that can be removed."""
 
 
-class Place(NamedTuple):
-    """How far a cleanup has looked at the tasks that have ended, which it does by state and then by time."""
+_SETTLED_SECONDS: Final = 60.0
+"""A task may become visible this long after the time of its end, since its transaction read the clock before the commit."""
 
-    state: int = 0
-    """Index in `_STATES`."""
+
+class Scan(NamedTuple):
+    """The tasks in one state that ended from `since` until `before`."""
+
+    state: str
+    before: str
+    since: str = ""
+    name: str | None = None
+    """Only the spared tasks of this name."""
+    spares: bool = False
+    """Whether the tasks that stay are flagged, so that the next cleanup can begin behind them."""
+
+
+class Plan(NamedTuple):
+    """Where a cleanup looks for tasks."""
+
+    cutoffs: Cutoffs
+    scans: tuple[Scan, ...]
+    settled: str
+    """No task that ended before this time is still to be committed."""
+    begins_anew: bool
+    """Whether the clock was set back, so that tasks may have ended where earlier cleanups have looked already."""
+
+
+class Place(NamedTuple):
+    """How far a cleanup has looked at the tasks that have ended, which it does by scan and then by time."""
+
+    scan: int = 0
+    """Index in `Plan.scans`."""
     ended_at: str = ""
     row: int = 0
 
 
 START: Final = Place()
-
-_STATES: Final = tuple(TERMINAL)
 
 _IS_CHILD_OR_AWAITED: Final = f"""
     (SELECT 1 FROM tasks p WHERE p.task_id = {{parent}} AND p.state != 'completed' AND p.enqueue_at <= t.enqueue_at) IS NOT NULL
@@ -89,27 +119,78 @@ _IS_CHILD_OR_AWAITED: Final = f"""
 IS_KEPT_IN_VERSION_7: Final = _IS_CHILD_OR_AWAITED.format(parent="t.parent_id")
 """`IS_KEPT` for a store without `kept_for` and the index `checkpoints_child`."""
 
+_IS_PASSED_ON: Final = """
+    (SELECT 1 FROM tasks p WHERE p.task_id = {holder} AND p.state != 'completed' AND instr(p.params, t.task_id) > 0) IS NOT NULL
+"""
+
 IS_KEPT: Final = f"""(
     {_IS_CHILD_OR_AWAITED.format(parent="COALESCE(t.parent_id, t.kept_for)")}
     OR (SELECT 1 FROM checkpoints c WHERE c.child_id = t.task_id
         AND (SELECT p.state FROM tasks p WHERE p.task_id = c.task_id) != 'completed' LIMIT 1) IS NOT NULL
+    OR {_IS_PASSED_ON.format(holder="t.parent_id")} OR {_IS_PASSED_ON.format(holder="t.kept_for")}
 )"""  # noqa: S608 - a constant
-"""Whether another task needs the task `t`: it has spawned it since it began or restarted, has found it by its key, or waits for it."""
+"""Whether another task needs the task `t`: it has spawned it since it began or restarted, has passed its id to `restart`, has found it
+by its key, or waits for it."""
+
+_LOOK_AT: Final = f"""
+    SELECT t.rowid, t.terminal_at, t.task_name, t.spared, {IS_KEPT} FROM tasks t INDEXED BY {{}}
+    AND t.terminal_at < ? AND t.terminal_at >= ? AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
+"""  # noqa: S608 - a constant
+_BY_STATE: Final = _LOOK_AT.format(
+    "tasks_terminal WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled')"
+)
+_BY_NAME: Final = _LOOK_AT.format("tasks_spared WHERE t.spared = 1 AND t.task_name = ? AND t.state || '' = ?")
 
 
-def remove_tasks(
-    tx: Transaction, most: int, *, cutoff: str, after: Place = START
-) -> tuple[int, Place | None]:
-    """Look at up to `most` tasks that ended before `cutoff`, the oldest first, and remove them unless their parent may need them.
+def plan(connection: Connection, cutoffs: Cutoffs, now: str) -> Plan:
+    """Decide where to look for the tasks that have outlived their retentions."""
+    scans, begins_anew = [], False
+    names = counts(connection) if any(cutoffs.own.values()) else []
+    for state in (each.value for each in TERMINAL):
+        if not cutoffs.own[state]:
+            scans.append(Scan(state, cutoffs.default(state)))
+            continue
+        since = _looked_until(connection, state)
+        if since > now:
+            since, begins_anew = "", True
+        scans += [
+            Scan(state, cutoffs.of(state, name), name=name)
+            for name in sorted({name for _, name, counted, _ in names if counted == state})
+        ]
+        scans.append(Scan(state, cutoffs.latest(state), since, spares=True))
+    needed = tuple(scan for scan in scans if scan.before != NEVER)
+    return Plan(cutoffs, needed, add_seconds(now, -_SETTLED_SECONDS), begins_anew)
+
+
+def _looked_until(connection: Connection, state: str) -> str:
+    """The time before which all tasks that ended in this state are spared."""
+    with any_text(connection):
+        stored = get(connection, StateNamespace.RETENTION, f"looked_until.{state}")
+    return stored.strip('"') if isinstance(stored, str) else ""
+
+
+def remove_tasks(tx: Transaction, most: int, plan: Plan, after: Place = START) -> tuple[int, Place | None]:
+    """Look at up to `most` tasks of the plan, and remove those that have outlived their retention, unless another task may need them.
 
     Returns:
         How many were removed, and where to continue; None if there are no more.
     """
-    ended, place = _ended(partial(tx.locked_rows, task=0), cutoff, most, after)
-    if not ended:
-        return 0, place
-    chosen = json.dumps(ended)
-    if cutoff > add_seconds(tx.now, -HISTORY_SECONDS):
+    with any_text(tx.connection):
+        found = _look(partial(tx.locked_rows, task=0), plan, most, after)
+    if found.to_spare:
+        tx.execute(f"UPDATE tasks SET spared = 1 WHERE task_id IN ({_CHOSEN})", (json.dumps(found.to_spare),))  # noqa: S608 - constants
+    removed = remove(tx, found.ended, ended_before=max(map(plan.cutoffs.latest, TERMINAL)))
+    for state, until in sorted(found.looked_until.items()):
+        put(tx, StateNamespace.RETENTION, [(f"looked_until.{state}", json.dumps(until))])
+    return removed, found.place
+
+
+def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
+    """Remove the locked tasks that have these rowids. Returns how many."""
+    if not rows:
+        return 0
+    chosen = json.dumps(rows)
+    if ended_before > add_seconds(tx.now, -HISTORY_SECONDS):
         _keep_history(tx, chosen)
     uncount_failures_of(tx, chosen)
     tx.execute(f"DELETE FROM waits WHERE task_id IN ({_CHOSEN})", (chosen,))  # noqa: S608 - constants
@@ -126,7 +207,7 @@ def remove_tasks(
         # For a name that is not UTF-8 the counter is unknown. `dura check --repair` corrects it.
         if type(queue) is type(name) is str:
             tx.count_transition(queue, name, state, None)
-    return len(removed), place
+    return len(removed)
 
 
 def _keep_history(tx: Transaction, chosen: str) -> None:
@@ -144,33 +225,41 @@ def _keep_history(tx: Transaction, chosen: str) -> None:
         for hour, count in tx.execute(query, (chosen,)):
             hours.setdefault(hour, [0, 0])[place] += count
     lock_key(tx, StateNamespace.HISTORY)
-    for hour, counts in hours.items():
+    for hour, (good, bad) in hours.items():
         before = json.loads(get(tx.connection, StateNamespace.HISTORY, hour) or "[0, 0]")
-        put(tx, StateNamespace.HISTORY, [(hour, f"[{before[0] + counts[0]},{before[1] + counts[1]}]")])
+        put(tx, StateNamespace.HISTORY, [(hour, f"[{before[0] + good},{before[1] + bad}]")])
     oldest = add_seconds(tx.now, -HISTORY_SECONDS)
     tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (StateNamespace.HISTORY, oldest))
 
 
-def _ended(
-    rows: Callable[[str, Sequence[Any]], list[Any]], cutoff: str, most: int, place: Place
-) -> tuple[list[int], Place | None]:
-    """Rowids of tasks that ended before `cutoff` and nobody needs, the oldest first, and where to continue."""
-    ended: list[int] = []
-    for number in range(place.state, len(_STATES)):
-        start = place if number == place.state else Place(number)
-        found = rows(
-            f"""
-            SELECT t.rowid, t.terminal_at, {IS_KEPT} FROM tasks t INDEXED BY tasks_terminal
-            WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled') AND t.terminal_at < ?
-            AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
-            """,  # noqa: S608 - constants
-            (_STATES[number], cutoff, start.ended_at, start.row, most),
-        )
-        ended += [row for row, _, is_kept in found if not is_kept]
-        most -= len(found)
+class _Found(NamedTuple):
+    ended: list[int]
+    """Rowids of the tasks to remove."""
+    to_spare: list[int]
+    looked_until: dict[str, str]
+    """By state, where the next cleanup can begin once those are removed and spared."""
+    place: Place | None
+
+
+def _look(rows: Callable[[str, Sequence[Any]], list[Any]], plan: Plan, most: int, place: Place) -> _Found:
+    """Look at the next tasks, the oldest of each scan first."""
+    found = _Found([], [], {}, None)
+    for number, scan in enumerate(plan.scans[place.scan :], place.scan):
+        start = place if number == place.scan else Place(number, scan.since)
+        since = max(scan.since, start.ended_at)
+        values = scan.state, scan.before, since, start.ended_at, start.row, most
+        tasks = rows(_BY_STATE, values) if scan.name is None else rows(_BY_NAME, (scan.name, *values))
+        for row, ended_at, name, is_spared, is_kept in tasks:
+            if not is_kept and (not scan.spares or ended_at < plan.cutoffs.of(scan.state, name)):
+                found.ended.append(row)
+            elif scan.spares and not is_spared:
+                found.to_spare.append(row)
+        most -= len(tasks)
+        if scan.spares and (until := min(scan.before if most else tasks[-1][1], plan.settled)) > scan.since:
+            found.looked_until[scan.state] = until
         if not most:
-            return ended, Place(number, found[-1][1], found[-1][0])
-    return ended, None
+            return found._replace(place=Place(number, tasks[-1][1], tasks[-1][0]))
+    return found
 
 
 def _remove_of(tx: Transaction, table: str, tasks: str, chosen: str | int, most: int) -> int:
@@ -241,10 +330,15 @@ def free_pages(tx: Transaction, most: int) -> int:
 # --- for pools that clean up by themselves ----------------------------------------------------------------------------
 
 
-def finds_tasks(connection: Connection, cutoff: str, after: Place) -> tuple[bool, Place | None]:
-    """Whether `remove_tasks` would remove one of the next tasks, and where to continue; None if there are no more."""
-    ended, place = _ended(partial(fetch, connection), cutoff, _LOOK, after)
-    return bool(ended), place
+def finds_tasks(connection: Connection, plan: Plan, after: Place) -> tuple[bool, Place | None]:
+    """Whether `remove_tasks` is worth its writes for the next tasks, and where to continue; None if there are no more.
+
+    It is if it would remove one, or if so many stay that later looks should begin behind them.
+    """
+    found = _look(partial(fetch, connection), plan, _LOOK, after)
+    scan = None if found.place is None else plan.scans[found.place.scan]
+    many_stay = scan is not None and scan.spares and scan.state in found.looked_until
+    return bool(found.ended or many_stay or plan.begins_anew), found.place
 
 
 def finds_others(connection: Connection, cutoff: str, now: str) -> bool:

@@ -1,0 +1,34 @@
+"""How long an application and its tasks say that ended tasks are kept."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from typing import Final
+
+from dura.checks import seconds_of
+from dura.errors import InvalidValue, shown
+from dura.text.durations import Duration
+
+_LEAST_BARE_SECONDS: Final = 3600
+"""A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
+
+_LONGEST: Final = timedelta(days=365_000)
+
+
+def checked_retention(retention: Duration | None, what: str, without: str) -> timedelta | None:
+    """Check the option `what`. `without` says what None means for it."""
+    if retention is None:
+        return None
+    seconds = seconds_of(retention, what)
+    has_unit = isinstance(retention, timedelta) or (
+        isinstance(retention, str) and re.search(r"[^\W\d]|:", retention)
+    )
+    if seconds <= 0:
+        raise InvalidValue(f"{what} must be more than 0, not {shown(retention)}. None {without}.")
+    if seconds < _LEAST_BARE_SECONDS and not has_unit:
+        raise InvalidValue(
+            f"{what}={shown(retention)} would keep tasks for only {seconds:g} seconds. Give it a unit: "
+            f"'{seconds:g}d' for days, or '{seconds:g}s'."
+        )
+    return timedelta(seconds=min(seconds, _LONGEST.total_seconds()))

@@ -1,0 +1,78 @@
+"""The transactions of a cleanup, one after the other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from time import sleep
+
+from dura.errors import DamagedValue
+from dura.ids import new_id
+from dura.states import TERMINAL
+from dura.store.core import audit
+from dura.store.core.backend import Backend
+from dura.store.core.counts import remove_zeros
+from dura.store.core.transaction import Transaction
+from dura.store.upkeep import retention
+from dura.store.upkeep.retention_rules import Cutoffs
+
+
+def clean_up(
+    database: Backend,
+    cutoffs: Cutoffs,
+    by: audit.Actor,
+    *,
+    progress: Callable[[int], object] | None = None,
+    stopped: Callable[[], bool] | None = None,
+) -> int:
+    """Remove what is older than its cutoff, and return how many tasks. `DurableEngine.cleanup` describes the rest."""
+    entry_id, removed, halted = new_id(), 0, False
+
+    def note(tx: Transaction, after: str) -> None:
+        target = f"tasks that ended before {cutoffs.usual}"
+        audit.record(tx, by, "cleanup", target, after=after, entry_id=entry_id)
+
+    def remove_tasks(tx: Transaction, after: retention.Place) -> tuple[int, retention.Place | None]:
+        count, place = retention.remove_tasks(tx, retention.BATCH, plan, after)
+        if count:
+            note(tx, f"removed {removed + count}, not finished")
+        return count, place
+
+    def is_halted() -> bool:
+        nonlocal halted
+        halted = halted or (stopped is not None and stopped())
+        return halted
+
+    if by.actor is not None:
+        database.write(lambda tx: note(tx, "removed 0, not finished"))
+    _record_series(database, max(map(cutoffs.latest, TERMINAL)))
+    plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=database.now()))
+    place: retention.Place | None = retention.START
+    while place is not None and not is_halted():
+        count, place = database.write(partial(remove_tasks, after=place))
+        removed += count
+        if count and progress is not None:
+            progress(removed)
+        sleep(retention.PAUSE)
+    unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.usual))
+    remove_events = partial(retention.remove_events, before=unneeded)
+    _finish(database, is_halted, remove_events, retention.remove_rate_slots)
+    if by.actor is not None:
+        database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
+    return removed
+
+
+def _record_series(database: Backend, cutoff: str) -> None:
+    """Count the tasks that ended before this time in the history of their names, while they still exist."""
+    from dura.store.recording import record
+
+    with suppress(DamagedValue):  # Removing old tasks may be the repair.
+        record(database, before_removal=cutoff)
+
+
+def _finish(database: Backend, is_halted: Callable[[], bool], *others: Callable[..., int]) -> None:
+    """Remove what removed tasks have left, also in earlier cleanups, do the other work, and return the free pages."""
+    for work in (retention.remove_rest, *others, remove_zeros, retention.free_pages):
+        while not is_halted() and database.write(partial(work, most=retention.BATCH)):
+            sleep(retention.PAUSE)
