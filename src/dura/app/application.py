@@ -292,7 +292,7 @@ class Dura(Scheduling, Serving):
                 it fails when an attempt has lost its process more than 100 times, whatever the cause.
             deadline: How long after its creation a task fails if it has not ended.
             was: The task's former name, so that tasks which were spawned under it go on.
-            limit: How many tasks with the same key may have begun and not ended.
+            limit: How many tasks with the same key may have begun and not ended, or may run at once.
             rate: How many tasks with the same key may begin within a period. Each attempt counts, unless it resumes after steps.
             debounce: Lets one task stand for a burst of spawns, with the latest arguments.
             retry: The pauses between its `attempts`. By default they grow from a second to five minutes.

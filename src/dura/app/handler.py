@@ -169,6 +169,7 @@ class Handler:
                     timeout_of(task.deadline),
                     limit_key,
                     None if task.limit is None else task.limit.count,
+                    1 if task.limit is not None and task.limit.only_running else None,
                 )
             run.store.fill_in(rules)
             if limit_key is not None:

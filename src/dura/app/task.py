@@ -212,7 +212,11 @@ class Task(Generic[F, P, R]):
             new = new._replace(debounce_key=key, debounce_seconds=quiet, debounce_at_most=at_most)
         if limit is None:
             return new
-        return new._replace(limit_key=self.definition.limit_key(args, kwargs), limit_count=limit.count)
+        return new._replace(
+            limit_key=self.definition.limit_key(args, kwargs),
+            limit_count=limit.count,
+            limit_only_running=1 if limit.only_running else None,
+        )
 
 
 def as_task(given: Task[F, P, R], what: str) -> Task[F, P, R]:

@@ -26,6 +26,8 @@ class NewTask(NamedTuple):
     limit_count: int | None = None
     by_name: int = 0
     """1 if the first worker that has a definition of the task fills in its options (see `definitions`)."""
+    limit_only_running: int | None = None
+    """1 if it gives up its place under the limit whenever it is parked."""
 
     # These belong to the run, or are counted from the time of the transaction.
     priority: int = 0

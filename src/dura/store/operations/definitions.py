@@ -24,6 +24,7 @@ class Rules(NamedTuple):
     deadline_seconds: float | None = None
     limit_key: str | None = None
     limit_count: int | None = None
+    limit_only_running: int | None = None
 
 
 def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
@@ -42,6 +43,8 @@ def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
         """,
         (int(rules.undoes), deadline, rules.max_reclaims, rules.limit_key, rules.limit_count, run.task_id),
     )
+    if rules.limit_only_running:
+        tx.execute("UPDATE tasks SET limit_only_running = 1 WHERE task_id = ?", (run.task_id,))
     if rules.limit_key is not None:
         make_pending(tx, run._replace(linked=LIMITED), State.RUNNING)
     return deadline or ""
