@@ -6,7 +6,8 @@ inherit it, and pass `claim_token=` or run under `contextvars.copy_context()`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
@@ -19,8 +20,24 @@ if TYPE_CHECKING:
     import asyncio
 
 
+class Supervised(Protocol):
+    """What a run may know of its process, if that has a supervisor. See `workers/supervision.py`."""
+
+    seconds_to_end: float
+    is_too_large: bool
+    begun: Counter[str]
+
+    def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
+        """Note that code of a task is abandoned."""
+
+    def note_return(self, key: Hashable) -> None:
+        """Note that it has returned."""
+
+
 class Pool(Protocol):
     """What a handler may know of the pool that runs it."""
+
+    supervision: Supervised | None
 
     def is_stopping(self) -> bool:
         """Whether the pool is draining."""

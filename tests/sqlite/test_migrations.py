@@ -68,6 +68,7 @@ ADDED = {
         ("runs", "shared_claim"),
         ("tasks", "spared"),
         ("tasks", "limit_only_running"),
+        ("step_attempts", "abandoned_until"),
     ),
 }
 """Columns by the version that has added them."""

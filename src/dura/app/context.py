@@ -128,8 +128,11 @@ class Context(BaseContext):
         try:
             if run.replay.history.attempts and (retry := pending_retry(run, step)) is not None:
                 raise run.pause(*retry)
-            if not attempt.can_begin() and (found := attempt.prepare()) is not None:
-                return found
+            if not attempt.can_begin():
+                if not run.store.is_plain and (retry := attempt.held_back()) is not None:
+                    raise run.pause(*retry)
+                if (found := attempt.prepare()) is not None:
+                    return found
             if run.replay.phase is ENDED or run.is_draining():
                 raise run.pause()
             if step.options is not None and step.is_once and (found := attempt.begin_once()) is not None:

@@ -26,6 +26,7 @@ from dura.app.own_code import is_library
 from dura.app.running.policy import Policy
 from dura.app.running.run import current_attempt, run_in_context
 from dura.app.steps import StepCall, Undo
+from dura.current import Supervised
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
 from dura.reserved import RATE_STEP
@@ -65,6 +66,8 @@ class _Event(NamedTuple):
 
 class ReplayCheck(Policy):
     """Checks the replays of one run. To them, it is a pool that drains."""
+
+    supervision: Supervised | None = None
 
     def __init__(self) -> None:
         self._longest: list[_Event] = []

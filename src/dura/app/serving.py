@@ -93,6 +93,8 @@ class Serving(ABC):
         concurrency: int = CONCURRENCY,
         queues: Sequence[str] | None = None,
         processes: int = 1,
+        supervise: bool = False,
+        max_memory: int | str | None = None,
         lease: Duration = DEFAULT_LEASE_SECONDS,
         heartbeat: Heartbeat | None = None,
         grace: Duration = GRACE_SECONDS,
@@ -106,21 +108,49 @@ class Serving(ABC):
             concurrency: How many async tasks run at the same time, in addition.
             queues: Only take tasks of these queues; by default of any.
             processes: The number of processes to spread the workers over, for tasks that compute in Python.
+            supervise: Run the workers in a supervised process even if there is only one. The supervisor replaces a process that
+                dies, or in which a step still executes a grace period after its timeout.
+            max_memory: Also replace a process whose resident memory exceeds this size: bytes, or a text such as "500M" or "2G".
+                It implies `supervise`.
             lease: How long a task stays with a worker that can no longer be reached.
             heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop.
+            grace: How long running tasks may take to finish when the workers stop, or their process is replaced.
+
+        Raises:
+            InvalidValue: An argument is out of range, or a process exceeds `max_memory` before it has run a task.
         """
         from dura.workers.pool import prepare_pool
 
+        if not isinstance(supervise, bool):
+            raise InvalidValue(f"supervise must be True or False, not {shown(supervise)}")
+        most = None if max_memory is None else _bytes(max_memory)
         options = self._options(
             concurrency=concurrency,
             queues=queues,
             claim_timeout_secs=seconds_of(lease, "lease"),
             heartbeat=heartbeat,
         )
-        run = prepare_pool(options, workers, processes=processes, shutdown_grace_secs=_grace_seconds(grace))
+        run = prepare_pool(
+            options,
+            workers,
+            processes=processes,
+            supervised=supervise,
+            max_memory=most,
+            shutdown_grace_secs=_grace_seconds(grace),
+        )
         run = self._with_scheduler(run)
         run()
+
+
+def _bytes(max_memory: int | str) -> int:
+    from dura.text.sizes import parse_size
+
+    try:
+        return parse_size(str(max_memory))
+    except ValueError:
+        raise InvalidValue(
+            f'max_memory must be a number of bytes, or a size such as "500M" or "2G", not {shown(max_memory)}'
+        ) from None
 
 
 def _grace_seconds(grace: Duration) -> float:

@@ -16,6 +16,7 @@ from dura.records import TASK_SORTS, Condition
 from dura.text.durations import parse_duration
 from dura.text.moments import parse_moment
 from dura.text.numbers import AmbiguousError, parse_integer
+from dura.text.sizes import parse_size
 
 _LARGEST_COUNT: Final = 999_999_999
 
@@ -64,6 +65,14 @@ def age(value: str, *, bare_seconds: bool = False) -> float:
 def short_duration(value: str) -> float:
     """A duration in seconds, where a number without a unit is seconds."""
     return age(value, bare_seconds=True)
+
+
+def size(value: str) -> int:
+    """An amount of memory in bytes."""
+    try:
+        return parse_size(value)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
 
 
 def extension(value: str) -> float:

@@ -56,6 +56,8 @@ class Attempts(NamedTuple):
     abandoned_by: str | None = None
     begun_at: str | None = None
     """When the call of a step with `once` began, as long as its effect is unknown."""
+    abandoned_until: str | None = None
+    """If a supervised process executes the abandoned call: when that process has ended at the latest."""
 
 
 class Owed(NamedTuple):

@@ -189,10 +189,12 @@ def prepare_pool(
     *,
     lanes: Sequence[tuple[int, int]] = (),
     processes: int = 1,
+    supervised: bool = False,
+    max_memory: int | None = None,
     handle_signals: bool = True,
     shutdown_grace_secs: float = SHUTDOWN_GRACE_SECONDS,
 ) -> Callable[[], None]:
-    """Check the arguments of `run_workers`. Returns the function that runs the pool."""
+    """Check the arguments of `run_workers`, and take those of `Dura.run` for a supervisor. Returns the function that runs the pool."""
     if check_seconds(shutdown_grace_secs, "shutdown_grace_secs") < 0:
         raise InvalidValue(f"shutdown_grace_secs must be 0 or more, not {shutdown_grace_secs!r}")
     priorities = _priorities(check_integer(worker_count, "worker_count", least=1), lanes)
@@ -204,11 +206,11 @@ def prepare_pool(
     def run() -> None:
         signals = SignalCounter()
         with signals.catching() if handle_signals else nullcontext():
-            if processes > 1:
+            if processes > 1 or supervised or max_memory is not None:
                 # Imported only here, since most programs do not need multiprocessing.
                 from dura.workers.processes import run_processes
 
-                run_processes(options, priorities, processes, signals, shutdown_grace_secs)
+                run_processes(options, priorities, processes, signals, shutdown_grace_secs, max_memory)
             else:
                 lock = options.engine.database.pool_lock()
                 run_threads(

@@ -1,11 +1,15 @@
-"""A pool whose workers run in several processes, for handlers that compute in Python.
+"""A pool whose workers run in supervised processes: in several for handlers that compute in Python, or in one if asked to.
 
 A handler that computes holds the interpreter lock, and each call of another thread in its process waits up to 5 ms for it. So the
 workers are divided among processes, each of which runs its share on threads. The parent runs no handlers: it starts the processes,
 replaces those that end, and stops them all. A pipe connects it to each one:
 
-    parent ──▶ child    DRAIN; or a signal's number: give back the runs and exit, as after a second signal
-    child ──▶ parent    READY when its engine is open, then BEAT while its workers are alive; other text: why it cannot start
+    parent ──▶ child    DRAIN; `Replaced`: drain too; or a signal's number: give back the runs and exit, as after a second signal
+    child ──▶ parent    READY when its engine is open, then BEAT while its workers are alive, and the list of its `Abandoned`
+                        whenever that changes; other text, or an `InvalidValue`: why it cannot start
+
+The parent also replaces a process that has gone bad (`supervision.py`). It judges from outside, since such a process may not run
+Python any more. The successor starts while the old process drains.
 
 Only the parent counts signals, since Ctrl-C reaches every process of a terminal, and a service manager's SIGTERM every process
 of the service. A child whose parent is gone drains by itself.
@@ -16,6 +20,8 @@ The first process starts alone: a program that cannot be imported fails once, no
 from __future__ import annotations
 
 import atexit
+import logging
+import math
 import os
 import pickle
 import signal
@@ -28,20 +34,27 @@ from functools import partial
 from multiprocessing import get_context, resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.context import SpawnProcess
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue, PoolFailed, StoreError
+from dura.errors import EngineError, InvalidValue, PoolFailed, StoreError
 from dura.health import Heartbeat
+from dura.locks import Lock
 from dura.log import logger_of
 from dura.store.core.credentials import Credentials, register_credentials, registered_for
+from dura.store.operations.attempts import note_death
+from dura.text.sizes import memory_size
+from dura.workers import memory
 from dura.workers.executor import Handler
 from dura.workers.exiting import begin_exit
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.log_setup import LogSetup
+from dura.workers.programs import Programs, end_own_programs, mark_programs
 from dura.workers.signals import SignalCounter, catch
-from dura.workers.threads import give_back, run_threads
-from dura.workers.worker import WorkerOptions, workers_of_pool
+from dura.workers.supervision import Abandoned, Supervision
+from dura.workers.takeover import PATIENCE
+from dura.workers.threads import give_back, names_of_runs, run_threads
+from dura.workers.worker import WorkerOptions, process_prefix, workers_of_pool
 
 logger = logger_of("dura.workers")
 
@@ -63,6 +76,9 @@ run for the longest pause resets this."""
 _EXIT_SECONDS: Final = 5.0
 """How long a process may take, after the grace or a second signal, to give back its runs and exit."""
 
+_SHORTEST_LIFE: Final = 1.0
+"""Seconds for which a process works before it can be replaced for its memory, so that a tight limit does not only start processes."""
+
 _CHECK_SECONDS: Final = 0.2
 """How often the parent checks for signals, and whether its processes are running."""
 
@@ -72,10 +88,22 @@ _BEAT_SECONDS: Final = 0.5
 _PARENT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 """Signals that do nothing in a child."""
 
+_CLEAN_END: Final = "has ended with exit code 0"
+
 _HINT: Final = (
     "Each process imports the modules of the handlers and the main program, which must be a file whose work is done below "
     '`if __name__ == "__main__":`'
 )
+
+
+_sending: Final = Lock()
+"""Held by the thread of a child that writes to the pipe."""
+
+
+class Replaced(NamedTuple):
+    """Tells a process that it has gone bad."""
+
+    is_too_large: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -93,15 +121,24 @@ class Share:
     concurrency: int | None
     schedules: Sequence[str]
     log_setup: LogSetup
+    is_alone: bool
+    """Whether the pool has only one process."""
 
 
 def run_processes(
-    options: WorkerOptions, priorities: list[int | None], processes: int, signals: SignalCounter, grace: float
+    options: WorkerOptions,
+    priorities: list[int | None],
+    processes: int,
+    signals: SignalCounter,
+    grace: float,
+    max_memory: int | None,
 ) -> None:
-    """Run a pool of several processes until it is told to stop, then drain it. See `run_workers`."""
+    """Run a pool of supervised processes until it is told to stop, then drain it. See `run_workers`. `max_memory` is in bytes."""
     shares = partition(options, priorities, processes, grace)
     try:
-        _Parent(options, [ProcessSlot(*share) for share in enumerate(shares)], signals, grace).run()
+        _Parent(
+            options, [ProcessSlot(*share) for share in enumerate(shares)], signals, grace, max_memory
+        ).run()
     finally:
         options.engine.close()
 
@@ -135,6 +172,7 @@ def partition(
                 concurrency=options.concurrency and -(-options.concurrency // processes),
                 schedules=tuple(options.schedules),
                 log_setup=LogSetup.of_this_process(),
+                is_alone=processes == 1,
             )
         )
         for number in range(processes)
@@ -153,7 +191,7 @@ def _require_picklable(value: Any, what: str) -> None:
         pickle.dumps(value)
     except Exception as error:
         raise InvalidValue(
-            f"{what} cannot be sent to another process ({error}). With processes > 1 it must be a function that is "
+            f"{what} cannot be sent to another process ({error}). With processes > 1 or a supervisor it must be a function that is "
             "defined at the top level of a module, not a lambda or a function inside another; put what it needs into "
             "its module or into the task's params."
         ) from error
@@ -163,22 +201,32 @@ class _Parent:
     """Starts, watches, replaces and stops the processes of a pool."""
 
     def __init__(
-        self, options: WorkerOptions, slots: list[ProcessSlot], signals: SignalCounter, grace: float
+        self,
+        options: WorkerOptions,
+        slots: list[ProcessSlot],
+        signals: SignalCounter,
+        grace: float,
+        max_memory: int | None,
     ) -> None:
         self._options = options
         self._slots = slots
+        self._replaced: list[ProcessSlot] = []
+        """Processes that have gone bad and drain. Each has left its slot to a successor."""
+        self._max_memory = max_memory
+        self._measure_at = 0.0
         self._signals = signals
         self._grace = grace
         self._pid = os.getpid()
         self._any_was_ready = False
         self._stopping = False
-        self._failure: PoolFailed | None = None
+        self._failure: PoolFailed | InvalidValue | None = None
         self._ended = threading.Event()
 
     def run(self) -> None:
         """Keep the processes running until the pool is to stop, then drain them. None is left afterwards.
 
         Raises:
+            InvalidValue: The first process is larger than the limit from its start.
             PoolFailed: Processes could not be started.
             SystemExit: A second signal came.
         """
@@ -187,6 +235,7 @@ class _Parent:
             while not (self._options.stop_event.is_set() or self._signals.count or self._failure):
                 self._start_missing()
                 self._watch()
+                self._replace_bad()
             self._stop(DRAIN, self._grace + _EXIT_SECONDS)
         except BaseException:
             # A second signal, or Ctrl-C in an application that handles signals itself.
@@ -208,13 +257,16 @@ class _Parent:
             self._ended.wait(2 * _EXIT_SECONDS)
 
     def _running(self) -> list[ProcessSlot]:
-        return [slot for slot in self._slots if slot.process is not None]
+        return [slot for slot in self._slots + self._replaced if slot.process is not None]
 
     def _start_missing(self) -> None:
         for slot in self._slots if self._any_was_ready else self._slots[:1]:
-            if slot.process is None and time.monotonic() >= slot.due:
+            # Processes that go bad faster than they drain must not pile up.
+            has_room = sum(each.number == slot.number for each in self._replaced) < 2
+            if slot.process is None and has_room and time.monotonic() >= slot.due:
                 try:
-                    slot.start()
+                    # Only the first one refuses the limit. A pool that works must not fail because of a later one.
+                    slot.start(None if self._any_was_ready else self._max_memory)
                     logger.info("%s starts", slot)
                 except OSError as error:
                     self._clear(slot, f"cannot be started: {error}")
@@ -226,8 +278,13 @@ class _Parent:
             # Before the messages are read, so that none of a process that has ended is missed.
             end = slot.end()
             for message in slot.receive():
-                if message == READY:
+                if isinstance(message, list):
+                    slot.abandoned = message
+                elif isinstance(message, InvalidValue):
+                    self._failure = message
+                elif message == READY:
                     self._any_was_ready = slot.ready = True
+                    slot.ready_at = time.monotonic()
                     logger.info("%s is ready", slot)
                 elif message != BEAT:
                     slot.problem = message
@@ -240,16 +297,60 @@ class _Parent:
             elif slot.hangs_at_start():
                 slot.problem = f"it was killed after {START_SECONDS:.0f} s"
                 slot.kill()
+            elif time.monotonic() >= slot.kill_at:
+                logger.warning(
+                    "%s has not exited in time and is killed; other workers take over its runs", slot
+                )
+                slot.kill_at = math.inf
+                slot.kill()
+
+    def _replace_bad(self) -> None:
+        """Drain the processes that have gone bad, and free their slots."""
+        now = time.monotonic()
+        if measures := now >= self._measure_at:
+            self._measure_at = now + memory.CHECK_SECONDS
+        for slot in [each for each in self._slots if each.ready]:
+            excess = self._excess(slot) if measures and now >= slot.ready_at + _SHORTEST_LIFE else None
+            if excess is not None:
+                why = excess
+            elif slot.abandoned and now >= slot.abandoned[0].since + self._grace:
+                why = f"{slot.abandoned[0]} has overrun its time, and still executes after the grace of {self._grace:g} s"
+            else:
+                continue
+            logger.warning("%s is replaced: %s", slot, why)
+            slot.send(Replaced(is_too_large=excess is not None))
+            slot.kill_at = now + self._grace + _EXIT_SECONDS
+            self._replaced.append(slot)
+            self._slots[slot.number] = slot.successor()
+
+    def _excess(self, slot: ProcessSlot) -> str | None:
+        """By how much a process is too large, in words; None if it is not."""
+        if self._max_memory is None or (size := memory.resident_bytes(slot.pid) or 0) <= self._max_memory:
+            return None
+        return (
+            f"it uses {memory_size(size)} of memory, more than the limit of {memory_size(self._max_memory)}"
+        )
 
     def _clear(self, slot: ProcessSlot, end: str) -> None:
         """Log how a process ended, and prepare its slot for the next one."""
         name, ready = str(slot), slot.ready
+        process, abandoned = process_prefix(slot.pid), slot.abandoned
         pause = slot.reset()
+        self._note_death(process, abandoned)
+        if slot in self._replaced:
+            self._replaced.remove(slot)
+            logger.log(
+                logging.INFO if end == _CLEAN_END else logging.WARNING,
+                "%s, which was replaced, %s",
+                name,
+                end,
+            )
+            return
         if not self._stopping:
             # A server that is away must not keep this thread from its processes.
             with suppress(StoreError), self._options.engine.database.reconnecting_until(lambda: True):
                 self._options.stop_if_moved()
-        if self._stopping or self._options.moved:
+        if self._stopping or self._options.moved or isinstance(self._failure, InvalidValue):
             logger.info("%s %s", name, end)
         elif not ready and (not self._any_was_ready or slot.failed_starts >= _FAILED_STARTS):
             self._failure = PoolFailed(f"{name} {end}")
@@ -259,6 +360,16 @@ class _Parent:
                 *(name, end, f"in {pause:.0f} s" if pause else "at once"),
                 "; other workers take over its runs" if ready else "",
             )
+
+    def _note_death(self, process: str, abandoned: list[Abandoned]) -> None:
+        """Let the tasks go on that wait for calls in a process, which has ended with its programs. If this fails, they do so later."""
+        database = self._options.engine.database
+        with suppress(EngineError), database.reconnecting_until(lambda: True):
+            for _, task_id, step, _ in abandoned:
+                if step is not None:
+                    database.write(
+                        partial(note_death, task_id=task_id, step=step, process=process), patience=PATIENCE
+                    )
 
     def _stop(self, message: int, patience: float) -> None:
         """Send all processes the message, and kill those that have not exited `patience` seconds later.
@@ -293,6 +404,11 @@ class ProcessSlot:
         self.connection: Connection | None = None
         """None once the process has closed its end."""
         self.ready = False
+        self.pid = 0
+        self.ready_at = 0.0
+        self.kill_at = math.inf
+        """When a process that is replaced has to have ended. Both times are by `time.monotonic`."""
+        self.abandoned: list[Abandoned] = []
         self.problem = ""
         """Why the process cannot start."""
         self.failed_starts = 0
@@ -300,6 +416,7 @@ class ProcessSlot:
         self.due = 0.0
         """When the next process may start, by the clock."""
         self._share = share
+        self._programs: Programs | None = None
         self._clock = clock
         self._started = 0.0
         self._pause = 0.0
@@ -308,8 +425,12 @@ class ProcessSlot:
         pid = "not running" if self.process is None else f"pid {self.process.pid}"
         return f"process {self.number} of the pool ({pid})"
 
-    def start(self) -> None:
-        """Start a process.
+    def successor(self) -> ProcessSlot:
+        """An empty slot with the same workers."""
+        return ProcessSlot(self.number, self._share, self._clock)
+
+    def start(self, max_memory: int | None = None) -> None:
+        """Start a process. It refuses to work if it is larger than `max_memory` bytes from its start.
 
         Raises:
             OSError: The system has no room for one.
@@ -317,7 +438,9 @@ class ProcessSlot:
         context = get_context("spawn")
         ours, theirs = context.Pipe()
         process = context.Process(
-            target=run_child, args=(theirs, os.getpid(), self._share), name=f"dura-process-{self.number}"
+            target=run_child,
+            args=(theirs, os.getpid(), self._share, max_memory),
+            name=f"dura-process-{self.number}",
         )
         # The signals are blocked until the child handles them. Starting the resource tracker would unblock them.
         resource_tracker.ensure_running()
@@ -325,6 +448,8 @@ class ProcessSlot:
         try:
             process.start()
             self.process, self.connection = process, ours
+            self.pid = process.pid or 0
+            self._programs = Programs(self.pid)
             self.ready, self.problem, self._started = False, "see the standard error", self._clock()
         except BaseException:
             ours.close()
@@ -333,15 +458,15 @@ class ProcessSlot:
             theirs.close()
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
-    def send(self, message: int) -> None:
+    def send(self, message: int | Replaced) -> None:
         """Send the process a message, if it is still there."""
         if self.connection is not None:
             with suppress(OSError):
                 self.connection.send(message)
 
-    def receive(self) -> list[str]:
+    def receive(self) -> list[str | list[Abandoned] | InvalidValue]:
         """Return the messages that have arrived since the last call."""
-        messages: list[str] = []
+        messages = []
         try:
             while self.connection is not None and self.connection.poll():
                 messages.append(self.connection.recv())
@@ -370,12 +495,14 @@ class ProcessSlot:
         return self.process is not None and not self.ready and self._clock() > self._started + START_SECONDS
 
     def kill(self) -> None:
-        """Kill the process."""
+        """Kill the process and its programs."""
         if self.process is not None:
             self.process.kill()
+        self._end_programs()
 
     def reset(self) -> float:
         """Forget the process that has ended. Returns how long to wait before the next one starts, in seconds."""
+        self._end_programs()
         now = self._clock()
         if now - self._started >= _LONGEST_PAUSE:
             self._pause = 0.0
@@ -387,8 +514,13 @@ class ProcessSlot:
         if self.process is not None:
             with suppress(ValueError):
                 self.process.close()
-        self.process, self.ready = None, False
+        self.process, self.ready, self.abandoned = None, False, []
         return pause
+
+    def _end_programs(self) -> None:
+        programs, self._programs = self._programs, None
+        if programs is not None and (count := programs.end()):
+            logger.warning("%s has left %d programs behind, which were killed", self, count)
 
     def _disconnect(self) -> None:
         if self.connection is not None:
@@ -403,8 +535,9 @@ def _signal_name(number: int) -> str:
         return f"signal {number}"
 
 
-def run_child(connection: Connection, parent: int, share: bytes) -> None:
+def run_child(connection: Connection, parent: int, share: bytes, max_memory: int | None = None) -> None:
     """Run some of the pool's workers in this process, until the parent says to stop or is gone."""
+    mark_programs()
     # The signals are handled, not ignored: programs that handlers start would inherit that.
     catch(
         [number for number in _PARENT_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN],
@@ -420,6 +553,10 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
         with suppress(OSError):
             connection.send(f"{type(error).__name__}: {error}")
         raise SystemExit(1) from None
+    if max_memory is not None and (refusal := _refusal(max_memory)) is not None:
+        _report(connection, refusal)
+        engine.close()
+        raise SystemExit(1)
     options = WorkerOptions(
         engine=engine,
         handlers=own.handlers,
@@ -428,7 +565,8 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
         claim_timeout_secs=own.claim_timeout_secs,
         poll_interval=own.poll_interval,
         queues=own.queues,
-        backoff=GilBackoff(),
+        backoff=None if own.is_alone else GilBackoff(),
+        supervision=Supervision(2 * (own.grace + _EXIT_SECONDS), partial(_report, connection)),
         concurrency=own.concurrency,
         schedules=own.schedules,
     )
@@ -440,31 +578,66 @@ def run_child(connection: Connection, parent: int, share: bytes) -> None:
     finally:
         # Now and not at exit: before that, multiprocessing waits for the processes that handlers have started.
         atexit.unregister(give_back)
+        if options.executing:
+            end_own_programs()
         give_back(workers, os.getpid())
         begin_exit()
+
+
+def _refusal(max_memory: int) -> InvalidValue | None:
+    """Why this process cannot work under a limit of memory."""
+    if (size := memory.resident_bytes(os.getpid())) is None:
+        return InvalidValue(
+            "the memory of a process cannot be measured on this system. Start the workers without a limit of memory."
+        )
+    if size <= max_memory:
+        return None
+    return InvalidValue(
+        f"the memory limit of {memory_size(max_memory)} is too low: a worker process uses {memory_size(size)} before it has run any "
+        f"task. Give a limit that leaves room for the tasks, such as {2 * math.ceil(size / 2**20)}M."
+    )
+
+
+def _report(connection: Connection, message: object) -> None:
+    """Send the parent a message, if it is still there."""
+    with suppress(OSError), _sending:
+        connection.send(message)
 
 
 def _obey(connection: Connection, parent: int, options: WorkerOptions, signals: SignalCounter) -> None:
     """Follow the parent's messages, and report to it that the workers are alive."""
     reported = time.monotonic()
     try:
-        connection.send(READY)
+        _report(connection, READY)
         # A program that the parent has forked may keep its end of the pipe open, so this also checks the parent's id.
         while os.getppid() == parent:
             if connection.poll(_BEAT_SECONDS):
-                number = connection.recv()
-                if number != DRAIN:
-                    signals.note(number)
-                    signals.note(number)
+                message = connection.recv()
+                if isinstance(message, Replaced):
+                    _note_replacement(options, message)
+                elif message != DRAIN:
+                    signals.note(message)
+                    signals.note(message)
                 options.stop_event.set()
             if (
                 options.heartbeat is not None
                 and options.heartbeat.seconds_since_beat() < time.monotonic() - reported
             ):
                 reported = time.monotonic()
-                connection.send(BEAT)
+                _report(connection, BEAT)
     except (EOFError, OSError):
         pass
     if not options.stop_event.is_set():
         logger.warning("the pool's parent process %d is gone; this one drains by itself", parent)
         options.stop_event.set()
+
+
+def _note_replacement(options: WorkerOptions, message: Replaced) -> None:
+    """Log which tasks this process has run, since one of them is why it has gone bad."""
+    assert options.supervision is not None
+    options.supervision.is_too_large = message.is_too_large
+    begun = ", ".join(f"{name} ({count})" for name, count in options.supervision.begun.copy().most_common())
+    logger.warning(
+        "process %d hands back its tasks after their current steps, and ends. Runs since its start: %s. Running now: %s",
+        *(os.getpid(), begun or "none", names_of_runs(list(options.workers.copy()))),
+    )

@@ -111,7 +111,7 @@ def _marked(process: int, session: int) -> list[int]:
     found = []
     if sys.platform == "linux":
         with suppress(OSError):
-            for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):  # noqa: PTH208
+            for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
                 with suppress(OSError):  # It has ended, or belongs to another user.
                     if (
                         os.getsid(pid) == session

@@ -116,7 +116,9 @@ def run_threads(
         with engine.database.reconnecting_until(options.stop_event.is_set):
             write_journals(engine)
         reporter.registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
-        if not any(thread.is_alive() for thread in threads) and not (async_runs and async_runs.tasks()):
+        is_busy = any(thread.is_alive() for thread in threads) or (async_runs and async_runs.tasks())
+        # Tasks that wait for an abandoned call take the end of the lock for the end of the process.
+        if not is_busy and options.supervision is None:
             lock.release()
         engine.close()
 
@@ -190,6 +192,13 @@ def _drain(
         now = time.monotonic()
         tasks = _held_by(workers)
         if signals.count > 1 or now >= deadline:
+            if (
+                tasks
+                and signals.count < 2
+                and (own := workers[0].supervision) is not None
+                and own.is_too_large
+            ):
+                _die(workers)
             why = "a second signal came" if signals.count > 1 else f"the grace of {grace:g} s is over"
             logger.warning("%s; %d unfinished runs are given back when the process ends", why, len(tasks))
             if signals.count > 1:
@@ -199,8 +208,7 @@ def _drain(
             with suppress(StoreError):
                 look()
         if now >= next_report:
-            names = ", ".join(f"{task.name} {task.task_id}" for task in tasks) or "none"
-            logger.info("draining, %.0f s left; unfinished runs: %s", deadline - now, names)
+            logger.info("draining, %.0f s left; unfinished runs: %s", deadline - now, names_of_runs(workers))
             next_report = now + _REPORT_SECONDS
         if tasks and now >= next_write:
             report()
@@ -210,6 +218,20 @@ def _drain(
         else:
             time.sleep(_DRAIN_CHECK_SECONDS)
     return True
+
+
+def _die(workers: list[Worker]) -> None:
+    """Exit without giving back the runs. One of them may outgrow every process, and only a crash is counted and has a limit."""
+    logger.error(
+        "the process is too large, and exits with unfinished runs, for which that is a crash: %s",
+        names_of_runs(workers),
+    )
+    os._exit(1)
+
+
+def names_of_runs(workers: list[Worker]) -> str:
+    """The tasks that the workers hold, for the log."""
+    return ", ".join(f"{task.name} {task.task_id}" for task in _held_by(workers)) or "none"
 
 
 def _held_by(workers: list[Worker]) -> list[ClaimedTask]:

@@ -17,7 +17,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
-from dura.current import CurrentClaim, Pool
+from dura.current import CurrentClaim, Pool, Supervised
 from dura.engine import DurableEngine
 from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, StoreMoved, shown
 from dura.health import Heartbeat
@@ -47,6 +47,7 @@ from dura.workers.executor import (
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.slots import Slots
 from dura.workers.stacks import packages_of
+from dura.workers.supervision import Supervision
 
 if TYPE_CHECKING:
     import asyncio
@@ -109,6 +110,8 @@ class WorkerOptions:
     """Task names without a handler that have been logged."""
     backoff: GilBackoff | None = None
     """Only in a pool of several processes."""
+    supervision: Supervision | None = None
+    """Only in a supervised process."""
     concurrency: int | None = None
     """How many async handlers run at the same time. None: the pool has none, and handlers renew their leases themselves."""
     schedules: Collection[str] = ()
@@ -201,6 +204,7 @@ class Worker:
         """What a store that is marked by a copy has said last. It is logged once."""
         self.is_stopping = options.stop_event.is_set
         """Whether its pool is draining."""
+        self.supervision: Supervised | None = options.supervision
         self._options = options
         self.engine = options.engine
 
@@ -296,6 +300,8 @@ class Worker:
             raise
         finally:
             options.workers.discard(self)
+            if self.supervision is not None:
+                self.supervision.note_return(self)
             django_connections.close()
             self.engine.close()
             logger.info("worker %s stopped", self.worker_id)
@@ -307,6 +313,8 @@ class Worker:
         with self.claim_lock:
             if self.task is not task:
                 return
+            if self.supervision is not None:
+                self.supervision.note_abandoned(self, task, None)
             self.abandoned, self.task = True, None
         self.replace(self)
 
@@ -465,7 +473,12 @@ def workers_of_pool(options: WorkerOptions, lock: PoolLock, priorities: Sequence
 
 def default_worker_id(thread_name: str) -> str:
     """Return an id of host, process and thread, which no two workers share."""
-    return f"{socket.gethostname()}:{os.getpid()}:{thread_name}"
+    return process_prefix(os.getpid()) + thread_name
+
+
+def process_prefix(pid: int) -> str:
+    """Return what the ids of all workers in a process of this host begin with."""
+    return f"{socket.gethostname()}:{pid}:"
 
 
 def _is_async(handler: object) -> bool:

@@ -90,6 +90,10 @@ class DryStore(RunStore):
         """As they were read."""
         return self._trace.position.retrying
 
+    def may_be_held_back(self, step: StepCall | None) -> bool:  # noqa: ARG002
+        """No step waits for an abandoned call."""
+        return False
+
     def abandoned_steps(self, known: History | None = None) -> dict[str, str]:  # noqa: ARG002
         """Nothing is waited for."""
         return {}

@@ -46,7 +46,7 @@ class AsyncAttempt(Attempt):
 
     async def execute(self) -> Stored | Retry | Wait | None:
         """Returns the step's outcome, or what it waits for before the next call; None if it was interrupted."""
-        if not self.can_begin() and (found := await self._store(self.prepare)) is not None:
+        if not self.can_begin() and (found := await self._store(self._prepare)) is not None:
             return found  # type: ignore[no-any-return]
         if self._interrupted:
             return None
@@ -68,6 +68,9 @@ class AsyncAttempt(Attempt):
                 return None
             return await self._store(self.failed, error)  # type: ignore[no-any-return]
         return outcome or await self._store(self.next_poll)
+
+    def _prepare(self) -> Stored | Retry | Wait | None:
+        return (None if self.run.store.is_plain else self.held_back()) or self.prepare()
 
     async def _call_function(self) -> Stored | None:
         seconds, began, variables = self.step.timeout, time.monotonic(), None

@@ -1,7 +1,8 @@
 """One call of a step's function, in an ordinary task or an async one.
 
 Nothing can interrupt a thread. So a call that overruns its timeout or the task's deadline is abandoned: the store records that it still
-executes, and when it has returned. Undo steps wait for that.
+executes, and when it has returned. Undo steps wait for that, for some time. If its process has a supervisor, the call ends with that
+process at the latest, so they wait until it is over, and so does the step's next attempt.
 """
 
 from __future__ import annotations
@@ -112,9 +113,18 @@ class Attempt:
             return False
         if step.is_exit and store.may_have_abandoned():
             return False
-        if not store.is_plain and (store.may_be_in_doubt(step) or store.may_have_items(step.first_name)):
+        if not store.is_plain and (
+            store.may_be_in_doubt(step)
+            or store.may_have_items(step.first_name)
+            or store.may_be_held_back(step)
+        ):
             return False
         return store.is_live()
+
+    def held_back(self) -> Retry | None:
+        """The pause of a step that has to wait for an abandoned call. Ask before `prepare`."""
+        until = self.run.store.held_back_until(self.step)
+        return None if until is None else Retry(until)
 
     def prepare(self) -> Stored | Wait | None:
         """Ask the store whether to call the function. If not, returns the step's outcome, or what it waits for."""

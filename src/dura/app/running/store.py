@@ -67,6 +67,12 @@ logger = logger_of("dura.app")
 BETWEEN_STEPS: Final = ""
 """Stands for a step's name in `step_attempts`."""
 
+ASK_AGAIN_SECONDS: Final = 1.0
+"""How long a task sleeps that waits for an abandoned step."""
+
+_PROGRAMS_SECONDS: Final = 2.0
+"""How long a supervisor may take to kill the programs of a process that has died."""
+
 _PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 
 _LOST: Final = (*NO_LONGER_HELD, StoreError)
@@ -78,8 +84,8 @@ class Owner(Protocol):
     def lose(self, error: BaseException) -> Stop:
         """End the run because of an error of the store."""
 
-    def pause(self) -> Stop:
-        """End the run, and let the next one begin as soon as possible."""
+    def pause(self, until: str | None = None) -> Stop:
+        """End the run, and let the next one begin at a time or as soon as possible."""
 
 
 class _Call(Protocol):
@@ -123,6 +129,7 @@ class RunStore:
         "last_calls",
         "ordinals",
         "replay",
+        "supervision",
         "task_id",
     )
 
@@ -139,6 +146,9 @@ class RunStore:
         self._known = 0
         """How many outcomes earlier runs have stored."""
         self._had_items = self._has_abandoned = False
+        self.supervision = None if claim.pool is None else claim.pool.supervision
+        if self.supervision is not None:
+            self.supervision.begun[task.name] += 1
         self._outboxes: list[Outbox] = []
         """The first one counts. It is made on demand, by any thread."""
         self.ordinals = count(1)
@@ -441,11 +451,28 @@ class RunStore:
     def abandon(self, step: str) -> None:
         """Record that a call of a step goes on although nobody waits for it. An error is only logged."""
         self._has_abandoned = True
-        self._note_execution(step, lambda tx: attempts.abandon(tx, self.holder, step))
+        seconds = None
+        if self.supervision is not None:
+            self.is_plain = False
+            self.supervision.note_abandoned((self.holder, step), self.claim.task, step)
+            seconds = self.supervision.seconds_to_end
+        self._note_execution(step, lambda tx: attempts.abandon(tx, self.holder, step, seconds))
 
     def note_late_return(self, step: str, late: Entry) -> None:
         """Record that an abandoned call has returned. An error is only logged."""
-        self._note_execution(step, lambda tx: operators.note_late_return(tx, self.task_id, step, late))
+        supervision = self.supervision
+        note = partial(
+            operators.note_late_return,
+            task_id=self.task_id,
+            row=step,
+            late=late,
+            is_supervised=supervision is not None,
+        )
+        if supervision is not None:
+            supervision.note_return((self.holder, step))
+        if not self._note_execution(step, note) and supervision is not None:
+            # Without the record, only the end of the process lets the task go on.
+            supervision.note_abandoned((self.holder, step), self.claim.task, step)
 
     def may_have_abandoned(self) -> bool:
         """Whether `abandoned_steps` may find any, without asking the store."""
@@ -453,15 +480,61 @@ class RunStore:
             each.abandoned for each in list(self.replay.history.attempts.values())
         )
 
+    def may_be_held_back(self, step: StepCall | None) -> bool:
+        """Whether `held_back_until` may return a time, without asking the store."""
+        if self._has_abandoned and self.supervision is not None:
+            return True
+        return bool(self._supervised(self.replay.history, step))
+
+    @_ends_run
+    def held_back_until(self, step: StepCall | None, known: History | None = None) -> str | None:
+        """When to ask again, if a step must wait for an abandoned call in a supervised process: in this history, or else now.
+
+        A step waits for its own earlier call. One that cleans up waits for any call of its task, and so does `None`.
+        """
+        if not self.may_be_held_back(step):
+            return None
+        database = self.engine.database
+        known = known or database.read(
+            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
+        )
+        if any(self._may_execute(*each) for each in self._supervised(known, step).items()):
+            return add_seconds(database.now(), ASK_AGAIN_SECONDS)
+        return None
+
+    def _supervised(self, known: History, step: StepCall | None) -> dict[str, Attempts]:
+        found = {name: each for name, each in known.attempts.copy().items() if each.abandoned_until}
+        if not found or step is None or step.is_exit or self.holder.undoing:
+            return found
+        return {name: each for name, each in found.items() if name in step.names}
+
+    def _may_execute(self, step: str, counted: Attempts) -> bool:
+        """Whether a call in a supervised process, or a program that it has started, may still execute."""
+        database, worker, until = (
+            self.engine.database,
+            counted.abandoned_by or "",
+            counted.abandoned_until or "",
+        )
+        pool = pool_number(worker)
+        lives = None if pool is None else database.living([pool]).get(pool)
+        now = database.now()
+        if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):
+            # The supervisor records the death too, unless it has died as well.
+            database.write(lambda tx: attempts.note_death(tx, self.task_id, step, worker, _PROGRAMS_SECONDS))
+        return lives or now < until
+
     @_ends_run
     def abandoned_steps(self, known: History | None = None) -> dict[str, str]:
-        """The abandoned steps that may still have an effect, and when they were abandoned: in this history, or else now."""
+        """The abandoned steps that may still have an effect, and when they were abandoned: in this history, or else now.
+
+        Those of supervised processes are left to `held_back_until`.
+        """
         database, found = self.engine.database, {}
         known = known or database.read(
             partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
         )
         for step, counted in known.attempts.items():
-            if counted.abandoned and counted.abandoned_at is not None:
+            if counted.abandoned and counted.abandoned_at is not None and not counted.abandoned_until:
                 pool = pool_number(counted.abandoned_by or "")
                 lives = None if pool is None else database.living([pool]).get(pool)
                 has_succeeded = step in known.outcomes and known.outcomes[step].kind is None
@@ -773,6 +846,9 @@ class RunStore:
     def restart(self, params: str | None, limit_key: str | None) -> None:
         """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
         run_id, token, _ = self.holder
+        # The next round would call the step again, and has no record of it.
+        if (until := self.held_back_until(None)) is not None and (owner := self._owner()) is not None:
+            raise owner.pause(until)
         self._end(lambda tx: restart(tx, run_id, token, params, limit_key))
 
     def end_undone(self, reason: str | None) -> None:
@@ -857,14 +933,20 @@ class RunStore:
         self.note_stored(stored)
         return stored
 
-    def _note_execution(self, step: str, operation: Callable[[Transaction], None]) -> None:
+    def _note_execution(self, step: str, operation: Callable[[Transaction], None]) -> bool:
+        write = partial(self.engine.database.write, operation)
         try:
-            self.engine.database.write(operation)
+            if self.supervision is None:
+                write()
+            else:
+                self._insisting(step, write)
         except EngineError as error:
             logger.warning(
                 "%s: cannot record whether step %r of task %s still executes: %s",
                 *(self.claim.task.name, step, self.task_id, error),
             )
+            return False
+        return True
 
     def _outbox(self) -> Outbox:
         if not self._outboxes:

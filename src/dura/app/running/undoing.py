@@ -6,13 +6,14 @@ The store does not contain functions. So the task's function is replayed first, 
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import Any
 
 from dura.app.replay.failures import decisive
 from dura.app.running.attempt import ABANDONED_SECONDS
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
+from dura.app.running.store import ASK_AGAIN_SECONDS
 from dura.app.steps import ATTEMPTS, Undo
 from dura.clock import add_seconds
 from dura.errors import DeadlineExceeded, StepFailed, Unfit
@@ -22,8 +23,6 @@ from dura.store.lifecycle import failure_reasons
 from dura.stored_json.codec import encode
 
 logger = logger_of("dura.app")
-
-_LOOK_SECONDS: Final = 1.0
 
 
 def begin_again(run: TaskRun, error: BaseException | None) -> bool:
@@ -71,14 +70,17 @@ class Undoing:
             if undo.step not in finished and (unfit := self._unfit.passed_to(undo)):
                 self._held[undo.step] = unfit
         undos = [undo for undo in registered if undo.step not in self._held]
-        executing = run.store.abandoned_steps(run.replay.history)
         reason = self._ending.reason
         # After a deadline, the result of such a step is kept, and the function may register its undo step then.
-        if not executing or not (undos or reason.get("type") == DeadlineExceeded.__name__):
+        if not (undos or reason.get("type") == DeadlineExceeded.__name__):
+            return undos
+        if (until := run.store.held_back_until(None, run.replay.history)) is not None:
+            raise run.pause(until)
+        if not (executing := run.store.abandoned_steps(run.replay.history)):
             return undos
         now = run.engine.database.now()
         if undos and now < add_seconds(max(executing.values()), ABANDONED_SECONDS):
-            raise run.pause(add_seconds(now, _LOOK_SECONDS))
+            raise run.pause(add_seconds(now, ASK_AGAIN_SECONDS))
         message = (
             f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} still executes, so its outcome "
             "is unknown, and nothing was undone. The task undoes its steps when that one returns, or when you requeue it."

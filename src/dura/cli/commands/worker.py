@@ -33,6 +33,10 @@ def _worker_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "--queue", "QUEUE", "only tasks of this queue; can be repeated", action="append")
     help_text = "processes to spread the workers over, for tasks that compute in Python (default 1)"
     arguments.add(parser, "--processes", "N", help_text, values.count, default=1)
+    help_text = "run the workers in a process that is replaced if it dies, or if a step outlives its timeout"
+    parser.add_argument("--supervise", action="store_true", help=help_text)
+    help_text = "also replace a process that has grown beyond this, such as 500M or 2G; implies --supervise"
+    arguments.add(parser, "--max-memory", "SIZE", help_text, values.size)
     help_text = "how long running tasks may take to finish after Ctrl-C or SIGTERM (default 10s)"
     arguments.add(parser, "--grace", "DURATION", help_text, values.short_duration, default=10.0)
     help_text = "restart the workers when Python files change; for development"
@@ -68,7 +72,7 @@ def worker(args: Namespace) -> Exit:
     )
     app.run(
         args.workers, concurrency=args.concurrency, queues=args.queue or None, processes=args.processes,
-        grace=args.grace,
+        supervise=args.supervise, max_memory=args.max_memory, grace=args.grace,
     )  # fmt: skip
     return Exit.DONE
 
@@ -80,6 +84,8 @@ def _reload(args: Namespace, module_name: str) -> Exit:
     # With -P, files of the working folder do not replace the modules that dura itself imports.
     line = [sys.executable, "-P", "-m", "dura", "worker", f"--grace={args.grace:f}s"]
     line += [f"--{name}={getattr(args, name)}" for name in ("workers", "concurrency", "processes")]
+    line += ["--supervise"] if args.supervise else []
+    line += [f"--max-memory={args.max_memory}"] if args.max_memory else []
     line += [*(f"--queue={queue}" for queue in args.queue or ()), "--", args.app]
     folders = _source_folders(module_name)
     _set_up_logging()

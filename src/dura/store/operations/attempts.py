@@ -62,26 +62,51 @@ def note_last_call(
     )
 
 
-def abandon(tx: Transaction, holder: Holder, step: str) -> None:
-    """Record that a call of a step goes on although nobody waits for it any more."""
+def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | None = None) -> None:
+    """Record that a call of a step goes on although nobody waits for it any more.
+
+    `seconds_to_end`: how long its process lives at most, if that is supervised. The next call waits for such a one, so it replaces that
+    one in the count.
+    """
     require_held(tx, holder.run_id, holder.token)
     tx.execute(
         """
-        INSERT INTO step_attempts (task_id, step_name, abandoned, abandoned_at, abandoned_by)
-        SELECT task_id, ?, 1, ?, claimed_by FROM runs WHERE run_id = ?
+        INSERT INTO step_attempts (task_id, step_name, abandoned, abandoned_at, abandoned_by, abandoned_until)
+        SELECT task_id, ?, 1, ?, claimed_by, ? FROM runs WHERE run_id = ?
         ON CONFLICT (task_id, step_name) DO UPDATE SET
-            abandoned = step_attempts.abandoned + 1, abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by
+            abandoned = step_attempts.abandoned + CASE WHEN step_attempts.abandoned_until IS NULL THEN 1 ELSE 0 END,
+            abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by, abandoned_until = excluded.abandoned_until
         """,
-        (step, tx.now, holder.run_id),
+        (
+            step,
+            tx.now,
+            None if seconds_to_end is None else add_seconds(tx.now, seconds_to_end),
+            holder.run_id,
+        ),
     )
 
 
-def note_return(tx: Transaction, task_id: str, step: str) -> bool:
+def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: float = 0.0) -> None:
+    """Record that the supervised process of an abandoned call has ended, and that its programs have after `seconds`.
+
+    `process`: what the ids of its workers begin with.
+    """
+    tx.lock_tasks([task_id])
+    until = add_seconds(tx.now, seconds)
+    tx.execute(
+        "UPDATE step_attempts SET abandoned_until = ? WHERE task_id = ? AND step_name = ? AND abandoned_until > ? "
+        "AND substr(abandoned_by, 1, length(?)) = ?",
+        (until, task_id, step, until, process, process),
+    )
+
+
+def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool = False) -> bool:
     """Record that an abandoned call has returned. Returns False if a requeue or a restart has forgotten it."""
     return bool(
         tx.changes(
-            "UPDATE step_attempts SET abandoned = abandoned - 1 WHERE task_id = ? AND step_name = ? AND abandoned > 0",
-            (task_id, step),
+            "UPDATE step_attempts SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 AND ? = 0 THEN abandoned_until END "
+            "WHERE task_id = ? AND step_name = ? AND abandoned > 0",
+            (int(is_supervised), task_id, step),
         )
     )
 
@@ -92,10 +117,18 @@ def make_due(tx: Transaction, task_id: str) -> None:
 
 
 def reset(tx: Transaction, task_id: str) -> None:
-    """Give each step of a task all its attempts again. One that is in doubt stays so."""
-    tx.execute("DELETE FROM step_attempts WHERE task_id = ? AND begun_at IS NULL", (task_id,))
+    """Give each step of a task all its attempts again. One that is in doubt stays so, and a supervised call is still waited for."""
     tx.execute(
-        "UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = 0 WHERE task_id = ?", (task_id,)
+        "DELETE FROM step_attempts WHERE task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL",
+        (task_id,),
+    )
+    tx.execute(
+        """
+        UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = CASE WHEN abandoned_until IS NULL THEN 0 ELSE 1 END,
+            due_at = CASE WHEN begun_at IS NOT NULL THEN due_at END, reason = CASE WHEN begun_at IS NOT NULL THEN reason END
+        WHERE task_id = ?
+        """,
+        (task_id,),
     )
 
 

@@ -197,13 +197,15 @@ def _reason(tx: Transaction, task: Task) -> dict[str, Any]:
     return reason if isinstance(reason, dict) else {}
 
 
-def note_late_return(tx: Transaction, task_id: str, row: str, late: Entry) -> None:
+def note_late_return(
+    tx: Transaction, task_id: str, row: str, late: Entry, *, is_supervised: bool = False
+) -> None:
     """Record that an abandoned step has returned, and requeue its task if it has failed only because it could not wait for that.
 
     `row` is the step's name in `step_attempts`.
     """
     task = find_task(tx, task_id)
-    if not attempts.note_return(tx, task_id, row):
+    if not attempts.note_return(tx, task_id, row, is_supervised=is_supervised):
         return
     if late.outcome is not None:
         write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was)

@@ -23,3 +23,4 @@ CREATE INDEX waits_turns ON waits (event_name, timeout_at) WHERE rate IS NOT NUL
 ALTER TABLE dura_schedules ADD COLUMN stuck_on text COLLATE "C";
 
 CREATE INDEX dura_schedules_stuck ON dura_schedules (task_name) WHERE stuck_on IS NOT NULL;
+ALTER TABLE step_attempts ADD COLUMN abandoned_until text COLLATE "C";

@@ -26,3 +26,4 @@ ALTER TABLE dura_schedules ADD COLUMN stuck_on TEXT;  -- the task because of whi
 
 -- Which schedules of this task are stuck?
 CREATE INDEX dura_schedules_stuck ON dura_schedules (task_name) WHERE stuck_on IS NOT NULL;
+ALTER TABLE step_attempts ADD COLUMN abandoned_until TEXT;  -- if a supervised process executes the call: when that has ended at the latest

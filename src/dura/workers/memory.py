@@ -1,0 +1,26 @@
+"""The resident memory of a process, as another one sees it. That also works while a thread holds the interpreter lock."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+CHECK_SECONDS: Final = 0.1 if sys.platform == "linux" else 1.0
+"""How long to wait at least between two measurements. Elsewhere, each one starts a program."""
+
+_PS_SECONDS: Final = 5.0
+
+
+def resident_bytes(pid: int) -> int | None:
+    """Return how much memory a process occupies, without that of its children; None if that cannot be found out."""
+    with suppress(OSError, ValueError, IndexError, subprocess.SubprocessError):
+        if sys.platform == "linux":
+            return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return 1024 * int(
+            subprocess.check_output(["/bin/ps", "-o", "rss=", "-p", str(pid)], timeout=_PS_SECONDS)
+        )
+    return None
