@@ -60,9 +60,9 @@ def sentence(chain: Sequence[Reason], now: datetime) -> Cell:
                 pieces.append((", which ", ""))
             continue
         following = chain[index + 1]
-        pieces += [*_link(reason), (" ", ""), *who(following)]
+        pieces += [*_lateness(reason), *_link(reason), (" ", ""), *who(following)]
         pieces.append((": " if following.cause is Cause.DEADLOCK else ", which ", ""))
-    return (*pieces, *predicate(chain[-1], now))
+    return (*pieces, *_lateness(chain[-1]), *predicate(chain[-1], now))
 
 
 def is_plain(chain: Sequence[Reason]) -> bool:
@@ -109,6 +109,11 @@ def _sending_advice(reason: Reason) -> str:
         return "its mailbox is full, so nothing can be sent: correct the sender's topic, cancel the task, and spawn a new one"
     topic = "" if reason.subject == "default" else f" --topic {quoted(reason.subject)}"
     return f"send it one, with `dura send{topic}` or from the monitor"
+
+
+def _lateness(reason: Reason) -> Cell:
+    is_said = reason.is_late and reason.cause is not Cause.DEADLOCK
+    return cell("has missed its deadline, has yet to undo its steps, and ", "yellow") if is_said else ()
 
 
 def _link(reason: Reason) -> Cell:

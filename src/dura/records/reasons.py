@@ -77,6 +77,8 @@ class Reason:
     """How long the step took in completed tasks of the same name."""
     rate: RateWait | None = None
     debounce: Debouncing | None = None
+    is_late: bool = False
+    """Whether the task has missed its deadline, and only waits to undo its steps."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

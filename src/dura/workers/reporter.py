@@ -1,4 +1,4 @@
-"""Everything that a pool writes for the monitor while it runs, and its wakes for messages that were set aside."""
+"""Everything that a pool writes for the monitor while it runs, and what it does for tasks that no worker holds."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dura.errors import StoreError
+from dura.workers.deadline_watch import DeadlineWatch
 from dura.workers.journal import write_journals
 from dura.workers.offering import Offering
 from dura.workers.recorder import Recorder
@@ -34,6 +35,7 @@ class Reporter:
         self._async_runs = async_runs
         self._recorder = Recorder(options.engine)
         self._offering = Offering(options.engine, frozenset(options.runnable_names))
+        self._deadlines = DeadlineWatch(options.engine)
 
     def report(self) -> None:
         """Write what has changed; call it about once a second. What cannot be written now is left to the next call."""
@@ -43,3 +45,5 @@ class Reporter:
             self.registration.renew(None if self._async_runs is None else self._async_runs.blockage())
             self._offering.turn()
             self._recorder.turn()
+        with suppress(StoreError):
+            self._deadlines.turn()

@@ -22,7 +22,7 @@ from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
-from dura.app.running.staying import stay_or_park
+from dura.app.running.staying import keeps_others_waiting, stay_or_park
 from dura.app.running.store import RunStore
 from dura.app.steps import Undo
 from dura.checks import check_wait_name
@@ -49,6 +49,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.children import BATCH
+from dura.store.operations.deadlines import message_for
 from dura.store.operations.events import Look, Wait
 from dura.store.operations.insisting import may_last
 from dura.workers import django_connections
@@ -451,6 +452,9 @@ class TaskRun:
         """Find out which waits have ended. If the run is parked instead, it stops. `how`: see `RunStore.look`."""
         if self.stopped:
             raise Stop  # A step on another thread has failed, and must be tried again first.
+        limit, would_stay = self.definition.limit, how.get("parks", True) is None
+        if would_stay and limit is not None and limit.only_running and keeps_others_waiting(self):
+            how["parks"] = True
         found = self.store.look(
             waits, notes_owed=self.definition.takes_context and self.replay.ending is None, **how
         )
@@ -497,8 +501,15 @@ class TaskRun:
     def note_owed(self) -> None:
         """Store the undo steps of a run that ends without being parked."""
         replay = self.replay
-        if (replay.has_undos() or self._hung or self.exits is not None) and replay.ending is None:
+        may_owe = replay.has_undos() or self._hung or self.exits is not None
+        if (may_owe or self._resumes_before_deadline()) and replay.ending is None:
             self.store.note_owed(replay.owed(hung=self._hung))
+
+    def _resumes_before_deadline(self) -> bool:
+        """Whether the task may miss its deadline while it waits for its next run. Any pool can then end it, if it is known to owe nothing."""
+        if not (self.claim.notes.deadline_at and self.definition.takes_context) or self._settlement is None:
+            return False
+        return self._settlement.interrupted or self._settlement.retryable
 
     def collect_again(self) -> None:
         """Prepare a second call of a function that is replayed for its undo steps."""
@@ -617,7 +628,7 @@ class TaskRun:
                 self.threads.leave(thread)
 
     def _late(self) -> DeadlineExceeded:
-        return DeadlineExceeded(f"the task did not end by its deadline, {self.claim.notes.deadline_at}")
+        return DeadlineExceeded(message_for(self.claim.notes.deadline_at))
 
     def fail_attempt(self, error: BaseException, attempts: int, least_delay: float = 0.0) -> Stop:
         """Stop, and use up an attempt of the code between the steps."""

@@ -18,6 +18,7 @@ from dura.engine import DurableEngine
 from dura.errors import StoreError
 from dura.reserved import WaitKind
 from dura.store.core.connection import Connection
+from dura.store.lifecycle.limits import is_place_wanted
 from dura.store.operations.events import Look, Wait
 from dura.store.operations.stays import has_happened, may_stay
 
@@ -71,6 +72,13 @@ def stay_or_park(run: Waiting, waits: Sequence[Wait]) -> Look:
         pool.stay(seconds, partial(_is_over, run, left.copy(), first.due_at))
     last = run.threads.alone(run.look, left)
     return last._replace(outcomes=first.outcomes | last.outcomes)
+
+
+def keeps_others_waiting(run: Waiting) -> bool:
+    """Whether another task waits for the place under a limit that the run would give up if it were parked."""
+    with suppress(StoreError):  # The look meets it again, and deals with it.
+        return run.engine.database.read(partial(is_place_wanted, task_id=run.claim.task.task_id))
+    return False
 
 
 def _may_end_within(wait: Wait, seconds: float) -> bool:

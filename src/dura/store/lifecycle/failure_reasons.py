@@ -47,6 +47,12 @@ def of_failed_undoing(cause: Any) -> dict[str, Any]:
     return of_final() | {_CAUSE: cause}
 
 
+def of_class(kind: type[Exception]) -> dict[str, Any]:
+    """The facts from which a replay rebuilds an exception of this class that has only a message."""
+    classes = [each for each in kind.__mro__ if each not in (BaseException, object)]
+    return {_EXCEPTION: {"classes": [f"{each.__module__}:{each.__qualname__}" for each in classes]}}
+
+
 def step_in(reason: Any) -> str | None:
     """The step in which the run has failed, if it has failed in one."""
     step = _fact(reason, STEP)

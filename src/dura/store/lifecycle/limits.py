@@ -6,6 +6,10 @@ longest. So pending runs can always be claimed, and claims know nothing of keys.
 
 A task whose deadline has passed needs no place. Its next run only fails it.
 
+A task with `limit_only_running` has a place only while it is pending or running. It gives the place up when it is parked and after each
+attempt, and goes to the end of the line when it is due again. It needs a place after its deadline too, since it may have steps to undo;
+`deadlines` ends it in the line.
+
 Limits per queue are a matter of claims (see `claim`).
 """
 
@@ -16,6 +20,7 @@ from typing import Final
 from dura.clock import FOREVER
 from dura.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.states import State
+from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 
@@ -25,11 +30,19 @@ _FIRST_WAITING: Final = with_fragments("""
     WHERE @of_event ORDER BY @wait_order LIMIT 1
 """)
 
+PLACE_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THEN limit_key END"
+"""The key whose place a task frees when it stops running, as SQL about a row of `tasks`."""
+
+IS_PLACE_WANTED: Final = f"""(t.limit_only_running IS NOT NULL AND (
+    SELECT 1 FROM waits w WHERE w.event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1) IS NOT NULL)"""  # noqa: S608 - a constant
+"""`is_place_wanted` as SQL about the task `t`."""
+
 
 def take_place(tx: Transaction, task_id: str) -> None:
     """Give a place to a task that has just become pending, or let it sleep until it gets one."""
     key, count, has_place, deadline, run_id, queue, name = tx.execute(
-        "SELECT limit_key, limit_count, has_place, deadline_at, last_attempt_run, queue, task_name FROM tasks WHERE task_id = ?",
+        "SELECT limit_key, limit_count, has_place, CASE WHEN limit_only_running IS NULL THEN deadline_at END, last_attempt_run, queue, "
+        "task_name FROM tasks WHERE task_id = ?",
         (task_id,),
     ).fetchone()
     if has_place or key is None:
@@ -53,7 +66,7 @@ def take_place(tx: Transaction, task_id: str) -> None:
 
 
 def free_place(tx: Transaction, task_id: str, key: str) -> None:
-    """Take the place from a task that has ended, and pass it on."""
+    """Take the place from a task that has ended or is parked, and pass it on."""
     tx.execute("UPDATE tasks SET has_place = NULL WHERE task_id = ?", (task_id,))
     fill_places(tx, key)
 
@@ -81,6 +94,15 @@ def change_key(tx: Transaction, task_id: str, key: str) -> None:
     if before not in (None, key):
         free_place(tx, task_id, before)
         tx.execute("UPDATE tasks SET limit_key = ? WHERE task_id = ?", (key, task_id))
+
+
+def is_place_wanted(connection: Connection, task_id: str) -> bool:
+    """Whether another task waits for the place that this one would give up if it were parked."""
+    found = connection.execute(
+        f"SELECT {IS_PLACE_WANTED} FROM tasks t WHERE t.task_id = ?",  # noqa: S608 - a constant
+        (task_id,),
+    ).fetchall()
+    return bool(found and found[0][0])
 
 
 def _stop_waiting(tx: Transaction, task_id: str) -> None:

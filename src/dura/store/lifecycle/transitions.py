@@ -5,6 +5,7 @@
 | pending | `start` | running |
 | running | `complete` | completed |
 | running | `fail` | failed; a new attempt is pending or sleeping, if there is to be one |
+| pending, sleeping | `fail`, at its task's deadline | failed |
 | running | `put_to_sleep`, `defer` | sleeping |
 | running, sleeping | `make_pending`, `give_back` | pending |
 | pending, running, sleeping | `cancel` | cancelled |
@@ -41,7 +42,7 @@ from dura.store.core.counts import count_failure
 from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import RetryIndividually, Transaction
-from dura.store.lifecycle.limits import take_place
+from dura.store.lifecycle.limits import PLACE_TO_GIVE_UP, free_place, take_place
 from dura.store.lifecycle.notices import report_failure
 from dura.store.lifecycle.waking import (
     LIMITED,
@@ -267,11 +268,12 @@ def fail(
     retryable: bool,
     delay: float | None = None,
     undone: bool = False,
+    before: State = State.RUNNING,
 ) -> None:
     """A running run becomes failed, with a reason (JSON). Its task gets a new attempt if it may, or fails too.
 
     `delay` and `undone`: see `Settlement`. A task that may have something to undo does not fail yet: the run is due again, to do that.
-    The same happens if the task was cancelled while it ran.
+    The same happens if the task was cancelled while it ran. `before`: the state of a run that fails for good without a worker.
     """
     strategy, max_attempts, undoes, deadline, ends, cancelled_since = tx.execute(
         with_fragments(
@@ -294,7 +296,8 @@ def fail(
         undo_first(tx, run, State.RUNNING, State.FAILED, reason)
         return
     tx.execute(
-        "UPDATE runs SET state = 'failed', failed_at = ?, failure_reason = ?, claim_expires_at = NULL WHERE run_id = ?",
+        "UPDATE runs SET state = 'failed', failed_at = ?, failure_reason = ?, claim_expires_at = NULL, sleep_cause = NULL, "
+        "wake_event = NULL WHERE run_id = ?",
         (tx.now, reason, run.run_id),
     )
     if delay is not None:
@@ -308,7 +311,7 @@ def fail(
             (tx.now, run.run_id, run.task_id),
         )
         end_waits(tx, run)
-        tx.count_transition(run.queue, run.name, State.RUNNING, State.FAILED)
+        tx.count_transition(run.queue, run.name, before, State.FAILED)
         report_failure(tx, run.task_id, run.name, reason)
     count_failure(tx, run.run_id)
 
@@ -352,7 +355,9 @@ def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> st
         (run_id, run.task_id, run.attempt + 1, state, available_at, run.priority, run.queue,
          SleepCause.BACKOFF if sleeps else None),
     )  # fmt: skip
-    tx.execute(
+    _update_task(
+        tx,
+        run,
         "UPDATE tasks SET state = ?, attempts = ?, max_attempts = max(max_attempts, attempts + 1), last_attempt_run = ?, terminal_at = NULL WHERE task_id = ?",
         (state, run.attempt + 1, run_id, run.task_id),
     )
@@ -362,6 +367,16 @@ def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> st
     if run.linked == LIMITED and not sleeps:
         take_place(tx, run.task_id)
     return run_id
+
+
+def _update_task(tx: Transaction, run: Run, update: str, values: tuple[object, ...]) -> None:
+    """Update a task that stops running. If its limit only counts running tasks, it passes its place on."""
+    if run.linked != LIMITED:
+        tx.execute(update, values)
+        return
+    [(key,)] = tx.execute(f"{update} RETURNING {PLACE_TO_GIVE_UP}", values).fetchall()
+    if key is not None:
+        free_place(tx, run.task_id, key)
 
 
 def give_back(tx: Transaction, run_id: str, token: int | None) -> None:
@@ -401,7 +416,7 @@ def put_to_sleep(
         "claim_expires_at = NULL WHERE run_id = ?",
         (cause, wake_event, until, run.run_id),
     )
-    tx.execute("UPDATE tasks SET state = 'sleeping' WHERE task_id = ?", (run.task_id,))
+    _update_task(tx, run, "UPDATE tasks SET state = 'sleeping' WHERE task_id = ?", (run.task_id,))
     tx.count_transition(run.queue, run.name, State.RUNNING, State.SLEEPING)
     tx.workers_to_wake += until != FOREVER
 

@@ -231,7 +231,7 @@ def _blocked_key(tx: Transaction, wanted: Wait) -> str | None:
     row = tx.execute(
         f"""
         SELECT t.limit_key FROM tasks t CROSS JOIN tasks o
-        WHERE t.task_id = ? AND t.has_place = 1 AND {awaited} AND o.terminal_at IS NULL
+        WHERE t.task_id = ? AND t.has_place = 1 AND t.limit_only_running IS NULL AND {awaited} AND o.terminal_at IS NULL
           AND o.limit_key = t.limit_key AND o.limit_count = 1 AND o.has_place IS NULL LIMIT 1
         """,  # noqa: S608 - constants
         (wanted.task_id, subject),

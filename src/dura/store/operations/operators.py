@@ -156,7 +156,7 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
         raise task.refused("requeue", f"task {other} has taken its place. Requeue that one if it fails")
     columns = (
         "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
-        "parent_id, parent_step, limit_key, limit_count"
+        "parent_id, parent_step, limit_key, limit_count, by_name, limit_only_running"
     )
     *values, meta = tx.execute(f"SELECT {columns}, meta FROM tasks WHERE task_id = ?", (task_id,)).fetchone()  # noqa: S608 - constants
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
@@ -249,7 +249,7 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         waits = task.sleep_cause == SleepCause.EVENT
         what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
         if kind is WaitKind.LIMIT:
-            what = "waits until a task that shares its limit has ended"
+            what = "waits until a task that shares its limit frees a slot"
         elif waits and kind is not WaitKind.EVENT:
             what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` tells for what")
         raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")

@@ -6,6 +6,7 @@ from dura.errors import TaskNotFound
 from dura.reserved import WaitKind, wait_target
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import lookup, mailbox
+from dura.store.lifecycle.limits import IS_PLACE_WANTED
 from dura.store.operations.events import Wait
 
 
@@ -25,12 +26,12 @@ def has_happened(connection: Connection, wait: Wait) -> bool:
 
 
 def may_stay(connection: Connection, wait: Wait, queue: str) -> bool:
-    """Whether the run is still held, its task is not to be cancelled, and its queue is neither paused nor limited."""
+    """Whether the run is still held, its task is not to be cancelled, its queue is neither paused nor limited, and it keeps no task waiting."""
     held = connection.execute(
-        """
+        f"""
         SELECT 1 FROM runs r JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.run_id = ? AND r.state = 'running' AND r.claim_token = ? AND t.ending IS NULL
-        """,
+        WHERE r.run_id = ? AND r.state = 'running' AND r.claim_token = ? AND t.ending IS NULL AND NOT {IS_PLACE_WANTED}
+        """,  # noqa: S608 - a constant
         (wait.run_id, wait.token),
     ).fetchall()
     return bool(held) and not lookup.is_restricted(connection, queue)

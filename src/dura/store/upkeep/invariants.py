@@ -116,8 +116,10 @@ _EXCEPTIONS: Final = {
         SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL
         GROUP BY limit_key HAVING count(*) > max(limit_count)""",
     "a task with a limit runs only with a place": """
-        SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL AND deadline_at IS NULL
-        AND state IN ('pending', 'running')""",
+        SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL
+        AND (deadline_at IS NULL OR limit_only_running = 1) AND state IN ('pending', 'running')""",
+    "a task that counts only while it runs has no place while it sleeps": """
+        SELECT task_id FROM tasks WHERE limit_only_running = 1 AND has_place = 1 AND state = 'sleeping'""",
     "a task waits for a place only while another one has it": f"""
         SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = '{LIMIT_STEP}' AND NOT EXISTS (
             SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)""",  # noqa: S608 - constants

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dura.clock import FOREVER
 from dura.records import Cause, Condition, DeferredTasks, PoolRow, QueueRow, Reason, WorkerRow
 from dura.reserved import ALL_EVENTS, LIMIT_STEP, WaitKind, wait_target
 from dura.states import SleepCause, State
@@ -34,6 +35,7 @@ _UNREAD: Final = ""
 
 _TASKS: Final = f"""
     SELECT t.task_id, t.task_name, t.queue, t.parent_id, t.parent_step, t.limit_count, t.enqueue_at,
+           CASE WHEN t.ending IS NOT NULL THEN t.deadline_at END AS undoing_deadline,
            r.state, r.sleep_cause, r.wake_event, r.available_at, r.unfit, {RESUMES_AT}, {DEBOUNCE}
     FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value CROSS JOIN runs r ON r.run_id = t.last_attempt_run
     WHERE t.terminal_at IS NULL
@@ -130,6 +132,8 @@ class LiveTasks:
                 node = self._node(
                     row, waits[row["task_id"]], (retry.step_name, retry.reason) if retry else None
                 )
+                if row["state"] != State.RUNNING and str(row["undoing_deadline"] or FOREVER) <= tx.now:
+                    node.waits = [_as_late(wait) for wait in node.waits]
                 self.nodes[row["task_id"]] = node
                 added += node.waits
         groups = [
@@ -210,3 +214,7 @@ class LiveTasks:
             )
             self._holders[key] = sorted(row[0] for row in rows) + [_UNREAD] * (len(rows) == _MOST_WAITS)
         return self._holders[key]
+
+
+def _as_late(wait: Wait) -> Wait:
+    return replace(wait, reason=replace(wait.reason, is_late=True))

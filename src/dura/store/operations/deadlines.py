@@ -1,0 +1,140 @@
+"""Ending tasks that have missed their deadlines and that no worker takes, as in a paused, full or unserved queue.
+
+Such a task fails as it would on a worker. If it may owe undo steps, which only its code can call, it gets its last run for them instead.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from dura.errors import UNREADABLE, DeadlineExceeded, raised_by_dura
+from dura.records.outcomes import Owed
+from dura.reserved import RATE_STEP
+from dura.states import OutcomeKind, State
+from dura.store.core.connection import Connection
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle.transitions import fail, undo_first
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations.cancelling import Task, find_task
+from dura.store.operations.due import reclaim_expired
+from dura.stored_json.codec import decode
+
+BATCH: Final = 100
+"""Tasks in one transaction."""
+
+_CAN_MISS: Final = "t.deadline_at IS NOT NULL AND t.terminal_at IS NULL AND t.ending IS NULL"
+"""The condition of the index `tasks_deadline`."""
+
+_MISSED: Final = f"""
+    SELECT t.task_id, t.last_attempt_run FROM tasks t INDEXED BY tasks_deadline
+    WHERE {_CAN_MISS} AND t.deadline_at <= :until
+      AND (SELECT r.state != 'running' OR r.claim_expires_at <= :until FROM runs r WHERE r.run_id = t.last_attempt_run)
+    ORDER BY t.deadline_at LIMIT {BATCH}
+"""  # noqa: S608 - constants
+
+_PROGRESS: Final = f"""
+    SELECT t.owed, r.lost, t.first_started_at IS NOT NULL AND (
+               t.attempts > 1 OR r.reclaims > 0 OR t.owed IS NOT NULL
+               OR EXISTS (SELECT 1 FROM checkpoints WHERE task_id = :task)
+               OR EXISTS (SELECT 1 FROM step_attempts WHERE task_id = :task)
+               OR EXISTS (SELECT 1 FROM waits WHERE task_id = :task AND {IS_STEP_WAIT} AND step_name != '{RATE_STEP}')),
+           EXISTS (SELECT 1 FROM step_attempts WHERE task_id = :task AND abandoned > 0)
+    FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = :task
+"""  # noqa: S608 - constants
+
+_LAST_CALL: Final = with_fragments(f"""
+    SELECT checkpoint_name, updated_at FROM checkpoints WHERE task_id = ? AND COALESCE(kind, '') NOT IN (
+        '{OutcomeKind.TIMER}', '{OutcomeKind.CANCELLED}', '{OutcomeKind.STEP_SPAWN}', '{OutcomeKind.WRITE}')
+    ORDER BY @sorted_rowid DESC LIMIT 1
+""")  # noqa: S608 - constants
+"""The outcome that `Owed.after` names if the function has not come further since."""
+
+
+class Late(NamedTuple):
+    """A task whose deadline has passed, and its latest run."""
+
+    task_id: str
+    run_id: str
+
+
+class Ended(NamedTuple):
+    """A task that can no longer succeed."""
+
+    task_id: str
+    name: str
+    message: str
+    undoes_first: bool
+
+
+def missed(connection: Connection, until: str) -> list[Late]:
+    """Some of the tasks whose deadlines were at or before a time, and that no worker holds; the earliest first."""
+    return [Late(*row) for row in connection.execute(_MISSED, {"until": until}).fetchall()]
+
+
+def next_deadline(connection: Connection, after: str) -> str | None:
+    """The first deadline of a live task after a time."""
+    row = connection.execute(
+        f"SELECT t.deadline_at FROM tasks t INDEXED BY tasks_deadline WHERE {_CAN_MISS} AND t.deadline_at > ? "  # noqa: S608 - constants
+        "ORDER BY t.deadline_at LIMIT 1",
+        (after,),
+    ).fetchone()
+    return None if row is None else str(row[0])
+
+
+def end_missed(tx: Transaction, late: Sequence[Late]) -> list[Ended]:
+    """End these tasks, except those that have moved on since they were read, or that other transactions have locked."""
+    reclaim_expired(tx)  # Otherwise only a claim does this, and all workers may be busy.
+    locked = tx.lock_free_runs([each.run_id for each in late])
+    ended = []
+    for task_id, run_id in late:
+        is_late = f"SELECT 1 FROM tasks t WHERE task_id = ? AND {_CAN_MISS} AND deadline_at <= ? AND state != 'running'"  # noqa: S608
+        if run_id in locked or tx.execute(is_late, (task_id, tx.now)).fetchone() is None:
+            continue
+        task = find_task(tx, task_id)
+        task.run.check_types()
+        message = message_for(task.deadline_at or "")
+        undoes_first = task.undoes and _may_owe(tx, task_id)
+        if tx.unless_locked(partial(_end, tx, task, _reason(message), undoes_first=undoes_first)):
+            ended.append(Ended(task_id, task.run.name, message, undoes_first))
+    return ended
+
+
+def message_for(deadline_at: str) -> str:
+    """The text of the `DeadlineExceeded` of a task."""
+    return f"the task did not end by its deadline, {deadline_at}"
+
+
+def _may_owe(tx: Transaction, task_id: str) -> bool:
+    """Whether a task has begun, and its history does not prove that it has nothing to undo."""
+    stored, lost, has_begun, has_abandoned = tx.execute(_PROGRESS, {"task": task_id}).fetchone()
+    if not has_begun:
+        return False
+    if stored is None or has_abandoned:
+        return True
+    last, stored_at = tx.execute(_LAST_CALL, (task_id,)).fetchone() or (None, "")
+    try:
+        owed = Owed(**decode(stored))
+        # A run that was lost may have registered undo steps without noting them.
+        is_current = owed.after == last and (lost is None or decode(lost)["at"] < stored_at)
+    except raised_by_dura(*UNREADABLE, KeyError, TypeError):
+        return True
+    return bool(owed.steps or owed.hung or not is_current)
+
+
+def _reason(message: str) -> str:
+    """The reason (JSON) that a worker would store, from which a parent rebuilds the exception."""
+    name, path = DeadlineExceeded.__name__, f"{DeadlineExceeded.__module__}.{DeadlineExceeded.__name__}"
+    reason = {"type": name, "message": message, "traceback": f"{path}: {message}\n", "class": path}
+    return json.dumps(reason | failure_reasons.of_final() | failure_reasons.of_class(DeadlineExceeded))
+
+
+def _end(tx: Transaction, task: Task, reason: str, *, undoes_first: bool) -> None:
+    if undoes_first:
+        undo_first(tx, task.run, task.state, State.FAILED, reason)
+    else:
+        fail(tx, task.run, reason, retryable=False, undone=True, before=State(task.state))
