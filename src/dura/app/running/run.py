@@ -488,7 +488,10 @@ class TaskRun:
     def is_draining(self) -> bool:
         """Whether the run has to be handed back before its next step."""
         pool = self.claim.pool
-        return pool is not None and self.definition.takes_context and pool.is_stopping()
+        if pool is None or not self.definition.takes_context or not pool.is_stopping():
+            return False
+        # A function that outgrows each process before its first new step would be handed back for ever.
+        return bool(self.replay.finished) or pool.supervision is None or not pool.supervision.is_too_large
 
     def note_unreached(self) -> None:
         """Note the finished steps that the function did not call, for the monitor."""
