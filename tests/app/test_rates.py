@@ -238,7 +238,7 @@ def test_waking_a_task_lets_it_ask_again_and_never_exceeds_the_rate(sandbox, app
     deploy(None)
     app.engine.wake_task(third.task_id)
     sandbox.drain()
-    assert (third.status(), calls) == ("completed", [0, 0])
+    assert (second.status(), third.status(), calls) == ("completed", "completed", [0, 0, 0])
 
 
 @pytest.mark.sampled(every=3)

@@ -8,9 +8,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
 from dura.app.origin import Origin, origin_of
+from dura.app.pacer import Pacer
 from dura.app.task import Task, as_task
 from dura.checks import check_name, check_text, seconds_of
 from dura.engine import DurableEngine
@@ -34,6 +36,9 @@ _PAGE: Final = 500
 
 _WATCH_SECONDS: Final = 1.0
 """How often a pool looks for the first added schedule."""
+
+_PACE_SECONDS: Final = 0.5
+"""The least time between two looks at the turns of rates, however often schedules are due."""
 
 _LEAST_BARE_SECONDS: Final = 3600
 """A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
@@ -85,6 +90,7 @@ class Scheduling(ABC):
         self._schedule_origins: dict[str, Origin] = {}
         self.retention = retention
         self._sandbox_scheduler: Scheduler | None = None
+        self._sandbox_pacer: Pacer | None = None
 
     def schedule(
         self,
@@ -242,13 +248,23 @@ class Scheduling(ABC):
         return when if isinstance(when, Cron | Every) else Every(when), new
 
     def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
-        """Register the schedules of the code. Returns a function that runs the pool, its scheduler and its cleaner."""
+        """Register the schedules of the code. Returns a function that runs the pool, its scheduler, pacer and cleaner."""
         from dura.app.background import repeat_beside
         from dura.store.upkeep.watching import has_added_schedules
 
         engine, scheduler = self.engine, self._new_scheduler() if self.schedules else None
 
+        pacer, paces_at = Pacer(engine, self.tasks), 0.0
+
         def turn(_stopped: Callable[[], bool]) -> float:
+            nonlocal paces_at
+            seconds = serve_schedules()
+            if monotonic() >= paces_at:
+                paces_at = monotonic() + _PACE_SECONDS
+                pacer.look()
+            return seconds
+
+        def serve_schedules() -> float:
             nonlocal scheduler
             # Another process may add the first schedule at any time. Until then, nothing of schedules is loaded.
             if scheduler is None and (self.schedules or engine.database.read(has_added_schedules)):
@@ -278,10 +294,11 @@ class Scheduling(ABC):
         return Scheduler(self.engine, self.name, self.schedules, self.tasks)
 
     def _upkeep_now(self) -> float | None:
-        """Do on this thread what a pool does in the background. Returns the seconds until the next due time of a schedule, if any."""
+        """Do on this thread what a pool does in the background. Returns the seconds until there is more to do, if there will be."""
         engine, scheduler = self.engine, self._sandbox_scheduler
         if (
             scheduler is None
+            or self._sandbox_pacer is None
             or scheduler.engine is not engine
             or scheduler.definitions != self.schedules
             or len(scheduler.task_names) != len(self.tasks)
@@ -289,6 +306,7 @@ class Scheduling(ABC):
             from dura.workers.offering import Offering
 
             scheduler = self._sandbox_scheduler = self._new_scheduler()
+            self._sandbox_pacer = Pacer(engine, self.tasks)
             offering = Offering(engine, self.tasks)
             while offering.wake_for_start():
                 pass
@@ -299,7 +317,8 @@ class Scheduling(ABC):
 
             if Cleaner(engine, self.retention).has_work():
                 engine.cleanup(self.retention)
-        return left
+        again = self._sandbox_pacer.look()
+        return min((seconds for seconds in (left, again) if seconds is not None), default=None)
 
 
 def _checked_retention(retention: Duration) -> timedelta:

@@ -2,9 +2,11 @@
 
 Two things are stored. A **slot** is a call that has begun, and only slots decide whether the next one may. So the limit holds however
 late a task wakes up. A **turn** is a wait with the time at which a call will probably find a slot. Turns are evenly spaced, a little
-wider than the limit demands, so a task that waits needs only one more run. A call that finds no slot at its turn, as after downtime,
-gets a new turn after all others. Each call moves the next turns forward if they are later than they need be, as after cancellations or a
-deploy with a higher rate, and those calls move the next ones.
+wider than the limit demands, so a task that waits needs only one more run.
+
+The turns of a key form a **line**: the higher priority first, then in the order of arrival. A call that finds no slot at its turn, as
+after downtime, keeps its place. Only the times at the front of the line are exact. Each call corrects them (`_plan`), so its work does not
+depend on the length of the line. Giving up a turn only deletes a wait: pools notice the gap, and close it (`close_gap`).
 
 Each slot has a position, which is the sum of the costs before it. So the slots that must be free are found without adding any up.
 """
@@ -12,13 +14,13 @@ Each slot has a position, which is the sum of the costs before it. So the slots 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds, seconds_between
 from dura.reserved import ANY_EVENT, RATE_EVENT, RATE_STEP
 from dura.states import SleepCause
 from dura.store.core.connection import Connection
-from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import refuse_ending
 from dura.store.lifecycle.transitions import put_to_sleep, require_held
@@ -32,17 +34,62 @@ twice as much, since tasks wake up late."""
 _CLOCK_SECONDS: Final = 5.0
 """A slot that is taken for so much longer than a new one shows that the clock was set back, or the period shortened."""
 
-_MOVED_TURNS: Final = 32
-"""How many turns one call moves forward."""
+_FRONT: Final = 32
+"""How many turns of a line have exact times."""
 
-_LAST_TURN: Final = with_fragments("""
-    SELECT timeout_at FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY w.event_name DESC, w.rowid DESC LIMIT 1
-""")
+_LEAST_SLACK: Final = 0.05
+_MOST_SLACK: Final = 1.0
+"""A turn is not moved by less than a quarter of the spacing, within these bounds in seconds."""
 
-_FIRST_TURNS: Final = with_fragments("""
-    SELECT run_id, task_id, step_name, timeout_at, rate
-    FROM waits w INDEXED BY waits_event_name WHERE @of_event ORDER BY @wait_order LIMIT ?
-""")
+_LEAST_GRACE: Final = 0.25
+_MOST_GRACE: Final = 5.0
+"""A turn that has come keeps its room for one spacing, within these bounds in seconds. Its run may be in a paused queue."""
+
+_PLACE: Final = "w.run_id, w.task_id, w.step_name, w.timeout_at, w.rate"
+
+_FIRST_IN_LINE: Final = f"""
+    SELECT {_PLACE} FROM waits w INDEXED BY waits_line WHERE w.event_name = ? AND w.priority IS NOT NULL
+    ORDER BY w.priority DESC, w.rowid LIMIT ?
+"""  # noqa: S608 - a constant
+
+_LAST_AHEAD: Final = """
+    SELECT timeout_at FROM waits w INDEXED BY waits_line WHERE w.event_name = ? AND w.priority >= ?
+    ORDER BY w.priority, w.rowid DESC LIMIT 1
+"""
+
+_TURNS_BETWEEN: Final = f"""
+    SELECT {_PLACE} FROM waits w INDEXED BY waits_turns
+    WHERE w.event_name = ? AND w.rate IS NOT NULL AND w.timeout_at > ? AND w.timeout_at <= ? ORDER BY w.timeout_at LIMIT ?
+"""  # noqa: S608 - a constant
+
+_LATEST_TURN: Final = """
+    SELECT timeout_at FROM waits w INDEXED BY waits_turns
+    WHERE w.event_name = ? AND w.rate IS NOT NULL AND w.timeout_at <= ? ORDER BY w.timeout_at DESC LIMIT 1
+"""
+
+_NEXT_LINE: Final = (
+    "SELECT min(event_name) FROM waits INDEXED BY waits_line WHERE priority IS NOT NULL AND event_name >"
+)
+
+_HEADS: Final = f"""
+    WITH RECURSIVE line (name, number) AS (
+        SELECT ({_NEXT_LINE} :after), 1
+        UNION ALL SELECT ({_NEXT_LINE} line.name), number + 1 FROM line WHERE name IS NOT NULL AND number < :most
+    )
+    SELECT w.event_name, (SELECT task_name FROM tasks WHERE task_id = w.task_id), {_PLACE}
+    FROM line CROSS JOIN waits w WHERE w.rowid = (
+        SELECT f.rowid FROM waits f INDEXED BY waits_line WHERE f.event_name = line.name AND f.priority IS NOT NULL
+        ORDER BY f.priority DESC, f.rowid LIMIT 1)
+"""  # noqa: S608 - constants
+
+_PUT_OFF_RUN: Final = """
+    UPDATE runs SET available_at = max(available_at, min(
+        min(:at, COALESCE((SELECT min(timeout_at) FROM waits WHERE task_id = :task), :at)),
+        min(COALESCE((SELECT min(due_at) FROM step_attempts WHERE task_id = :task AND due_at >= :before), :at),
+            COALESCE((SELECT deadline_at FROM tasks WHERE task_id = :task AND ending IS NULL), :at))))
+    WHERE run_id = :run AND +state = 'sleeping' AND wake_event IN (:event, :any) AND +available_at = :before
+"""
+"""A run that sleeps until a turn follows it to a later time, but not past its other waits, its retries or its deadline."""
 
 
 class Demand(NamedTuple):
@@ -67,6 +114,16 @@ class Demand(NamedTuple):
         """Seconds between the turn of a call with this cost and the one before it."""
         return (self.per + 2 * self.margin) / max(self.count // cost, 1)
 
+    @property
+    def slack(self) -> float:
+        """Seconds by which a turn may differ from its best time."""
+        return min(max(self.spacing(1) / 4, _LEAST_SLACK), _MOST_SLACK)
+
+    @property
+    def grace(self) -> float:
+        """Seconds for which a turn that has come keeps its room."""
+        return min(max(self.spacing(1), _LEAST_GRACE), _MOST_GRACE)
+
 
 class Turn(NamedTuple):
     """When a call may begin."""
@@ -76,6 +133,49 @@ class Turn(NamedTuple):
     """From the time of the transaction."""
     position: int | None = None
     """Of its slot. None: it has to wait until then, and ask again."""
+
+
+class Place(NamedTuple):
+    """A stored turn."""
+
+    run_id: str
+    task_id: str
+    step: str
+    at: str
+    rate: str
+    """JSON."""
+
+
+class Head(NamedTuple):
+    """The first turn of a line."""
+
+    event: str
+    task_name: str
+    place: Place
+
+    @property
+    def demand(self) -> Demand | None:
+        """The rate as it was when the turn was last moved; None if that is damaged."""
+        try:
+            stored = json.loads(self.place.rate)
+            count, per = int(stored["count"]), float(stored["per"])
+        except (ArithmeticError, LookupError, TypeError, ValueError):
+            return None
+        is_sound = 0 < count < 2**62 and 0 < per < 1e9
+        return Demand(self.event.removeprefix(RATE_EVENT), count, per, 1) if is_sound else None
+
+
+class Plan(NamedTuple):
+    """What has to change at the front of a line."""
+
+    called: list[Place]
+    """Turns that have come, and so leave the line."""
+    moves: dict[Place, str]
+    """New times."""
+    has_gap: bool = False
+    """Whether the next turn is later than it need be."""
+    is_settled: bool = False
+    """Whether the plan stays the same for as long as the first turn does."""
 
 
 def waiting_turn(connection: Connection, now: str, task_id: str, step: str, event: str) -> Turn | None:
@@ -90,29 +190,33 @@ def waiting_turn(connection: Connection, now: str, task_id: str, step: str, even
 def take_slot(tx: Transaction, holder: Holder, step: str, demand: Demand, patience: float) -> Turn:
     """Give a call a slot that begins within `patience` seconds, or else a turn."""
     tx.lock_name(demand.event)
-    task_id = require_held(tx, holder.run_id, holder.token).task_id
-    if (turn := waiting_turn(tx.connection, tx.now, task_id, step, demand.event)) is not None:
+    run = require_held(tx, holder.run_id, holder.token)
+    if (turn := waiting_turn(tx.connection, tx.now, run.task_id, step, demand.event)) is not None:
         return turn
-    has_waited = tx.changes("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
+    waited = tx.execute(
+        "SELECT event_name FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step)
+    ).fetchone()
     position, at = _next_slot(tx, demand)
-    (last,) = tx.execute(_LAST_TURN, (demand.event,)).fetchone() or ("",)
+    (ahead,) = tx.execute(_LAST_AHEAD, (demand.event, run.priority)).fetchone() or ("",)
     seconds = seconds_between(tx.now, at)
-    if seconds <= patience and (has_waited or last <= tx.now or _are_turns_missed(tx, demand)):
+    begins = seconds <= patience and (waited is not None or ahead <= tx.now or _are_turns_missed(tx, demand))
+    if waited is not None and (begins or waited[0] != demand.event):
+        tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
+    if begins:
         tx.execute(
             "INSERT INTO dura_rate_slots (rate_key, position, cost, free_at) VALUES (?, ?, ?, ?)",
             (demand.key, position, demand.cost, _end_of_slot(at, demand)),
         )
-        if last > tx.now:
-            _close_gap(tx, demand)
+        _apply(tx, demand, _plan(tx.connection, tx.now, demand))
         return Turn(at, seconds, position)
-    if last:
-        at = max(at, add_seconds(last, demand.spacing(demand.cost)))
+    if ahead:
+        at = max(at, add_seconds(ahead, demand.spacing(demand.cost)))
     tx.execute(
-        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, rate) VALUES (?, ?, ?, ?, ?, ?)",
-        (holder.run_id, step, task_id, demand.event, at, _stored(demand, demand.cost)),
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, rate, priority) VALUES (?, ?, ?, ?, ?, ?, ?) "
+        "ON CONFLICT (task_id, step_name) DO UPDATE SET timeout_at = excluded.timeout_at, rate = excluded.rate, priority = excluded.priority",
+        (holder.run_id, step, run.task_id, demand.event, at, _stored(demand, demand.cost), run.priority),
     )
-    if last > tx.now:
-        at = _close_gap(tx, demand).get((task_id, step), at)
+    at = _apply(tx, demand, _plan(tx.connection, tx.now, demand)).get((run.task_id, step), at)
     return Turn(at, seconds_between(tx.now, at))
 
 
@@ -156,43 +260,153 @@ def end_turns(tx: Transaction, task_id: str) -> None:
     )
 
 
+def heads(connection: Connection, after: str, most: int) -> list[Head]:
+    """The first turns of up to `most` lines whose events follow `after`, in the order of these."""
+    rows = connection.execute(_HEADS, {"after": after, "most": most}).fetchall()
+    return sorted(Head(event, name, Place(*place)) for event, name, *place in rows)
+
+
+def look_for_gap(connection: Connection, now: str, demand: Demand) -> Plan:
+    """What `close_gap` would do. No turn gets later, since the numbers of `demand` may be out of date."""
+    plan = _plan(connection, now, demand)
+    missed = add_seconds(now, -demand.grace)
+    return plan._replace(
+        called=[place for place in plan.called if place.at <= missed],
+        moves={place: at for place, at in plan.moves.items() if plan.has_gap and at < place.at},
+    )
+
+
+def close_gap(tx: Transaction, demand: Demand) -> None:
+    """Move the next turns forward if the rate would be unused until the first of them."""
+    tx.lock_name(demand.event)
+    _apply(tx, demand, look_for_gap(tx.connection, tx.now, demand))
+
+
+def ask_again(tx: Transaction, first: Sequence[Head]) -> None:
+    """Let these calls ask for a slot now. They keep their places, and tell their lines the rate that the code has now."""
+    locked = tx.lock_free_runs([head.place.run_id for head in first])
+    for event, _, place in first:
+        if place.run_id not in locked:
+            _move(tx, event, place, min(tx.now, place.at), place.rate)
+
+
 def _are_turns_missed(tx: Transaction, demand: Demand) -> bool:
-    """Whether the first turn is overdue, so that its slot would stay unused. Its run may be in the queue behind many new ones."""
-    first = tx.execute(_FIRST_TURNS, (demand.event, 1)).fetchone()
-    return first is not None and add_seconds(first[3], demand.margin) < tx.now
+    """Whether a turn is overdue, so that its slot would stay unused. Its run may be in the queue behind many new ones."""
+    overdue = add_seconds(tx.now, -demand.margin)
+    return tx.execute(_LATEST_TURN, (demand.event, overdue)).fetchone() is not None
 
 
-def _close_gap(tx: Transaction, demand: Demand) -> dict[tuple[str, str], str]:
-    """Move the next turns forward, if the first of them is later than it need be. Returns their new times, by task and step."""
-    turns = [
-        row for row in tx.execute(_FIRST_TURNS, (demand.event, _MOVED_TURNS)).fetchall() if row[3] > tx.now
-    ]
+def _plan(connection: Connection, now: str, demand: Demand) -> Plan:
+    """Find the best times for the front of a line.
+
+    The turns are evenly spaced. After a gap, those for which the rate has room come at once.
+    """
+    front = [Place(*row) for row in connection.execute(_FIRST_IN_LINE, (demand.event, _FRONT))]
+    called, turns = [each for each in front if each.at <= now], [each for each in front if each.at > now]
     if not turns:
-        return {}
-    first, cost = turns[0][3], _cost_in(turns[0][4])
-    at, slack = add_seconds(tx.now, demand.spacing(cost)), demand.spacing(cost) / 4
-    if first <= add_seconds(at, slack):
-        return {}
-    at = max(at, _next_slot(tx, demand._replace(cost=min(cost, demand.count)))[1])
-    if first <= add_seconds(at, slack):
+        return Plan(called, {})
+    expected = _turns_between(connection, demand, add_seconds(now, -demand.grace), now, _FRONT)
+    if len(expected) == _FRONT:
+        return Plan(called, {})  # Each of these calls will plan again.
+    position, began = _last_slot(connection, demand)
+    began = max([min(began, now), *(each.at for each in expected)])
+    taken = sum(_cost_in(each.rate) for each in expected)
+    costs = [min(_cost_in(each.rate), demand.count) for each in turns]
+
+    def room_at(cost: int) -> str:
+        if cost > demand.count:
+            return _end_of_slot(now, demand)
+        free_at = _free_at(connection, demand.key, position + cost - demand.count)
+        return max(now, min(free_at or now, add_seconds(_end_of_slot(now, demand), demand.slack)))
+
+    start = room_at(taken + costs[0])
+    paced = add_seconds(began, demand.spacing(demand.count) * costs[0] / demand.count) if began else now
+    has_gap = turns[0].at > add_seconds(max(start, paced), demand.slack)
+    moves, early = {}, 0
+    while has_gap and start == now:
+        moves[turns[early]] = now
+        taken, early = taken + costs[early], early + 1
+        if early in (len(turns), _FRONT - len(expected)):
+            return Plan(called, moves, has_gap)  # The gap stays open for the turns behind these.
+        start = room_at(taken + costs[early])
+    (first, first_cost), *others = list(zip(turns, costs, strict=True))[early:]
+    if add_seconds(start, demand.slack) >= _end_of_slot(now, demand):
+        # It waits for a whole period anyway, so cheaper calls that begin now do not delay it.
+        for place, cost in others:
+            if cost < first_cost and room_at(taken + cost) == now:
+                moves[place], taken = now, taken + cost
+    at = start if has_gap else max(start, first.at)
+    times = _spaced(demand, first, at, [place for place, _ in others if place not in moves])
+    moves |= {place: at for place, at in times.items() if at != place.at}
+    if len(front) == _FRONT:
+        ordered = list(times.values())
+        moves |= _overtaken(connection, now, demand, front, ordered[len(ordered) // 2], ordered[-1])
+    return Plan(called, moves, has_gap, is_settled=not (expected or called))
+
+
+def _spaced(demand: Demand, first: Place, at: str, others: Sequence[Place]) -> dict[Place, str]:
+    """Evenly spaced times for turns, of which the first is `at`. One that is close enough keeps its time."""
+    times, best = {first: at}, at
+    for place in others:
+        best = add_seconds(best, demand.spacing(_cost_in(place.rate)))
+        is_close = place.at > at and abs(seconds_between(place.at, best)) <= demand.slack
+        at = times[place] = place.at if is_close else max(best, at)
+    return times
+
+
+def _overtaken(
+    connection: Connection, now: str, demand: Demand, front: Sequence[Place], until: str, end: str
+) -> dict[Place, str]:
+    """Later times for turns that would come by `until`, although others have pushed them out of the front, which ends at `end`.
+
+    They get their exact times when they reach the front again.
+    """
+    found = [each for each in _turns_between(connection, demand, now, until, 2 * _FRONT) if each not in front]
+    moves = {}
+    if found:
+        at = max(end, connection.execute(_LATEST_TURN, (demand.event, FOREVER)).fetchone()[0])
+        for place in found:
+            at = moves[place] = add_seconds(at, demand.spacing(_cost_in(place.rate)))
+    return moves
+
+
+def _turns_between(connection: Connection, demand: Demand, after: str, until: str, most: int) -> list[Place]:
+    return [Place(*row) for row in connection.execute(_TURNS_BETWEEN, (demand.event, after, until, most))]
+
+
+def _apply(tx: Transaction, demand: Demand, plan: Plan) -> dict[tuple[str, str], str]:
+    """Carry out a plan. Returns the new times, by task and step."""
+    if not (plan.called or plan.moves):
         return {}
     # Waiting for another task's lock would hold up all calls with this key.
-    locked, moved = tx.lock_free_runs([row[0] for row in turns]), {}
-    for index, (run_id, task_id, step, before, rate) in enumerate(turns):
-        cost = _cost_in(rate)
-        at = add_seconds(at, demand.spacing(cost)) if index else at
-        if at < before and run_id not in locked:
-            moved[task_id, step] = at
-            tx.execute(
-                "UPDATE waits SET timeout_at = min(timeout_at, ?), rate = ? WHERE task_id = ? AND step_name = ? AND +event_name = ?",
-                (at, _stored(demand, cost), task_id, step, demand.event),
-            )
-            tx.execute(
-                "UPDATE runs SET available_at = min(available_at, ?) WHERE run_id = ? AND +state = 'sleeping' AND wake_event IN (?, ?)",
-                (at, run_id, demand.event, ANY_EVENT),
-            )
-    tx.workers_to_wake += bool(moved)
+    locked, moved = tx.lock_free_runs([place.run_id for place in (*plan.called, *plan.moves)]), {}
+    tx.executemany(
+        "UPDATE waits SET priority = NULL WHERE task_id = ? AND step_name = ?",
+        [(place.task_id, place.step) for place in plan.called if place.run_id not in locked],
+    )
+    for place, at in plan.moves.items():
+        if place.run_id not in locked:
+            _move(tx, demand.event, place, at, _stored(demand, _cost_in(place.rate)))
+            moved[place.task_id, place.step] = at
     return moved
+
+
+def _move(tx: Transaction, event: str, place: Place, at: str, rate: str) -> None:
+    """Give a turn another time, and its run too, unless the turn has changed since it was read."""
+    if not tx.changes(
+        "UPDATE waits SET timeout_at = ?, rate = ? WHERE task_id = ? AND step_name = ? AND +event_name = ? AND +timeout_at = ?",
+        (at, rate, place.task_id, place.step, event, place.at),
+    ):
+        return
+    if at > place.at:
+        ids = {"run": place.run_id, "task": place.task_id, "event": event, "any": ANY_EVENT}
+        tx.execute(_PUT_OFF_RUN, {**ids, "at": at, "before": place.at})
+        return
+    tx.execute(
+        "UPDATE runs SET available_at = min(available_at, ?) WHERE run_id = ? AND +state = 'sleeping' AND wake_event IN (?, ?)",
+        (at, place.run_id, event, ANY_EVENT),
+    )
+    tx.workers_to_wake = max(tx.workers_to_wake, 1) + (at <= tx.now)
 
 
 def _stored(demand: Demand, cost: int) -> str:
@@ -209,25 +423,36 @@ def _cost_in(rate: str) -> int:
 
 def _next_slot(tx: Transaction, demand: Demand) -> tuple[int, str]:
     """The position of the next slot, and the earliest time at which it can begin."""
-    last = tx.execute(
-        "SELECT position + cost FROM dura_rate_slots WHERE rate_key = ? ORDER BY position DESC LIMIT 1",
-        (demand.key,),
-    ).fetchone()
-    position = 0 if last is None else last[0]
+    position, _ = _last_slot(tx.connection, demand)
     in_the_way = demand.key, position + demand.cost - demand.count
     tx.execute(
         "DELETE FROM dura_rate_slots WHERE rate_key = ? AND position < ? AND +free_at <= ?",
         (*in_the_way, tx.now),
     )
-    (free_at,) = tx.execute(
-        "SELECT max(free_at) FROM dura_rate_slots WHERE rate_key = ? AND position < ?", in_the_way
-    ).fetchone()
+    free_at = _free_at(tx.connection, *in_the_way)
     if free_at is not None and free_at > add_seconds(latest := _end_of_slot(tx.now, demand), _CLOCK_SECONDS):
         free_at = latest
         tx.execute(
             "UPDATE dura_rate_slots SET free_at = min(free_at, ?) WHERE rate_key = ?", (latest, demand.key)
         )
     return position, free_at or tx.now
+
+
+def _last_slot(connection: Connection, demand: Demand) -> tuple[int, str]:
+    """The position after the last slot, and when its call began; an empty text if there is none."""
+    last = connection.execute(
+        "SELECT position + cost, free_at FROM dura_rate_slots WHERE rate_key = ? ORDER BY position DESC LIMIT 1",
+        (demand.key,),
+    ).fetchone()
+    return (0, "") if last is None else (last[0], add_seconds(last[1], -demand.per - demand.margin))
+
+
+def _free_at(connection: Connection, key: str, position: int) -> str | None:
+    """When all slots before a position are free; None if there are none."""
+    found: str | None = connection.execute(
+        "SELECT max(free_at) FROM dura_rate_slots WHERE rate_key = ? AND position < ?", (key, position)
+    ).fetchone()[0]
+    return found
 
 
 def _end_of_slot(at: str, demand: Demand) -> str:
