@@ -93,8 +93,8 @@ class Pacer:
             return []
         plan = self._database.read(partial(rates.look_for_gap, now=now, demand=demand))
         if plan.called or plan.moves:
-            self._database.write(partial(rates.close_gap, demand=demand), patience=PATIENCE)
-            return [0.0]
+            has_moved = self._database.write(partial(rates.close_gap, demand=demand), patience=PATIENCE)
+            return [0.0 if has_moved else demand.grace]
         if plan.is_settled:
             self._settling.add(head)
             return []

@@ -13,14 +13,16 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
 from dura.app.origin import Origin, origin_of
 from dura.app.pacer import Pacer
+from dura.app.retention import checked_retention
 from dura.app.task import Task, as_task
-from dura.checks import check_name, check_text, seconds_of
+from dura.checks import check_name, check_text
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
 from dura.stored_json.codec import decode
 from dura.text.durations import Duration
 
 if TYPE_CHECKING:
+    from dura.app.cleaner import Cleaner
     from dura.app.scheduler import Scheduler
     from dura.app.transactions import Writer
     from dura.store.core.transaction import Transaction
@@ -39,11 +41,6 @@ _WATCH_SECONDS: Final = 1.0
 
 _PACE_SECONDS: Final = 0.5
 """The least time between two looks at the turns of rates, however often schedules are due."""
-
-_LEAST_BARE_SECONDS: Final = 3600
-"""A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
-
-_LONGEST_RETENTION: Final = timedelta(days=365_000)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -76,6 +73,10 @@ class Scheduling(ABC):
     def _writer(self) -> Writer:
         """Writes in the transaction that the calling thread has open, or else in one of its own."""
 
+    @abstractmethod
+    def _cleaner(self) -> Cleaner | None:
+        """The cleaner for a pool, if it needs one."""
+
     @property
     def retention(self) -> timedelta | None:
         """How long workers keep a task after its end; None: for ever. Workers read it when they start."""
@@ -83,7 +84,7 @@ class Scheduling(ABC):
 
     @retention.setter
     def retention(self, retention: Duration | None) -> None:
-        self._retention = None if retention is None else _checked_retention(retention)
+        self._retention = checked_retention(retention, "retention", "keeps all tasks")
 
     def _init_upkeep(self, retention: Duration | None) -> None:
         self.schedules = {}
@@ -280,10 +281,8 @@ class Scheduling(ABC):
             scheduler.extend(self.schedules)
             return scheduler.turn()
 
-        if self.retention is not None:
-            from dura.app.cleaner import Cleaner
-
-            pool = partial(repeat_beside, pool, engine, "cleaner", Cleaner(engine, self.retention).turn)
+        if (cleaner := self._cleaner()) is not None:
+            pool = partial(repeat_beside, pool, engine, "cleaner", cleaner.turn)
         if scheduler is not None:
             scheduler.announce()
         return partial(repeat_beside, pool, engine, "scheduler", turn)
@@ -312,28 +311,10 @@ class Scheduling(ABC):
                 pass
         while (left := scheduler.spawn_due()) is not None and left <= 0:
             pass  # They come in batches.
-        if self.retention is not None:
-            from dura.app.cleaner import Cleaner
-
-            if Cleaner(engine, self.retention).has_work():
-                engine.cleanup(self.retention)
+        if (cleaner := self._cleaner()) is not None and cleaner.has_work():
+            cleaner.clean()
         again = self._sandbox_pacer.look()
         return min((seconds for seconds in (left, again) if seconds is not None), default=None)
-
-
-def _checked_retention(retention: Duration) -> timedelta:
-    seconds = seconds_of(retention, "retention")
-    has_unit = isinstance(retention, timedelta) or (
-        isinstance(retention, str) and re.search(r"[^\W\d]|:", retention)
-    )
-    if seconds <= 0:
-        raise InvalidValue(f"retention must be more than 0, not {shown(retention)}. None keeps all tasks.")
-    if seconds < _LEAST_BARE_SECONDS and not has_unit:
-        raise InvalidValue(
-            f"retention={shown(retention)} would keep tasks for only {seconds:g} seconds. Give it a unit: "
-            f"'{seconds:g}d' for days, or '{seconds:g}s'."
-        )
-    return timedelta(seconds=min(seconds, _LONGEST_RETENTION.total_seconds()))
 
 
 def _info(name: str, schedule: Schedule) -> ScheduleInfo:

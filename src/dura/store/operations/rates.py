@@ -276,10 +276,10 @@ def look_for_gap(connection: Connection, now: str, demand: Demand) -> Plan:
     )
 
 
-def close_gap(tx: Transaction, demand: Demand) -> None:
-    """Move the next turns forward if the rate would be unused until the first of them."""
+def close_gap(tx: Transaction, demand: Demand) -> bool:
+    """Move the next turns forward if the rate would be unused until the first of them. Returns whether any has moved."""
     tx.lock_name(demand.event)
-    _apply(tx, demand, look_for_gap(tx.connection, tx.now, demand))
+    return bool(_apply(tx, demand, look_for_gap(tx.connection, tx.now, demand)))
 
 
 def ask_again(tx: Transaction, first: Sequence[Head]) -> None:
