@@ -30,6 +30,8 @@ class StateNamespace(StrEnum):
     """The mark of a store that a copy has closed."""
     COUNTS = "dura.counts"
     """The number of tasks by queue, name and state."""
+    FAMILIES = "dura.families"
+    """Tasks that a filter has removed, and whose children are still to follow."""
     HEALTH = "dura.health"
     """What is usual for each task name, and its symptoms."""
     HISTORY = "dura.history"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from time import sleep
@@ -14,7 +14,7 @@ from dura.store.core import audit
 from dura.store.core.backend import Backend
 from dura.store.core.counts import remove_zeros
 from dura.store.core.transaction import Transaction
-from dura.store.upkeep import retention
+from dura.store.upkeep import erasure, retention
 from dura.store.upkeep.retention_rules import Cutoffs
 
 
@@ -63,6 +63,52 @@ def clean_up(
     return removed
 
 
+def erase(
+    database: Backend,
+    members: Sequence[erasure.Member],
+    by: audit.Actor,
+    chosen_by: str,
+    progress: Callable[[int], object],
+) -> list[erasure.Member]:
+    """Remove the tasks of an `erasure.Selection`, and finish what an earlier call has left. Returns those that could not be removed.
+
+    Args:
+        database: The store.
+        members: The tasks.
+        by: Who and why, for the audit.
+        chosen_by: How they were chosen, for the audit; without values.
+        progress: Called after each transaction with the number of tasks removed so far.
+    """
+    entry_id, removed = new_id(), set[str]()
+
+    def note(tx: Transaction, after: str) -> None:
+        audit.record(tx, by, "cleanup", f"tasks chosen by {chosen_by}", after=after, entry_id=entry_id)
+
+    def remove(tx: Transaction, batch: Sequence[erasure.Member]) -> set[str]:
+        gone = erasure.remove_members(tx, {each.task_id: each.run_id for each in batch})
+        note(tx, f"removed {len(removed) + len(gone)}, not finished")
+        return gone
+
+    if members:
+        _record_series(database, database.now())
+        erasure.clear_audit(database, {each.task_id for each in members})
+    rest = members
+    while rest:
+        for start in range(0, len(rest), retention.BATCH):
+            removed |= database.write(partial(remove, batch=rest[start : start + retention.BATCH]))
+            progress(len(removed))
+            sleep(retention.PAUSE)
+        # A task may have been needed by one that went after it.
+        left = [each for each in rest if each.task_id not in removed]
+        rest = left if len(left) < len(rest) else []
+    _finish(database, bool, retention.remove_rate_slots)
+    database.write(erasure.forget_messages)
+    left = erasure.remaining(database, (each for each in members if each.task_id not in removed))
+    if members:
+        database.write(lambda tx: note(tx, f"removed {len(members) - len(left)}"))
+    return left
+
+
 def _record_series(database: Backend, cutoff: str) -> None:
     """Count the tasks that ended before this time in the history of their names, while they still exist."""
     from dura.store.recording import record
@@ -73,6 +119,12 @@ def _record_series(database: Backend, cutoff: str) -> None:
 
 def _finish(database: Backend, is_halted: Callable[[], bool], *others: Callable[..., int]) -> None:
     """Remove what removed tasks have left, also in earlier cleanups, do the other work, and return the free pages."""
-    for work in (retention.remove_rest, *others, remove_zeros, retention.free_pages):
+    for work in (
+        erasure.remove_descendants,
+        retention.remove_rest,
+        *others,
+        remove_zeros,
+        retention.free_pages,
+    ):
         while not is_halted() and database.write(partial(work, most=retention.BATCH)):
             sleep(retention.PAUSE)

@@ -7,6 +7,7 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
+from typing import Final
 
 from dura.address import is_server
 from dura.cli import arguments, values
@@ -18,18 +19,24 @@ from dura.clock import add_seconds, from_text, system_clock, to_text
 from dura.errors import NotADuraStore, StoreBusy, StoreError
 from dura.monitor import Monitor
 from dura.presentation.documents import document
-from dura.records import Want
+from dura.records import Condition, Want
 from dura.states import TERMINAL
 from dura.store.upkeep.invariants import COUNTERS
+from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
 from dura.text.display import number, plural, printable, size
-from dura.text.durations import duration, parse_duration
+from dura.text.durations import duration
 from dura.text.shell import quoted_path
+
+_DEFAULT_AGE: Final = 30 * 86_400.0
+"""Seconds. A filter has no default age, so this object is told from a typed `30d` by its identity."""
+
+_NAMED: Final = 10
 
 
 def _cleanup_arguments(parser: ArgumentParser) -> None:
     which = parser.add_mutually_exclusive_group()
     help_text = "only tasks that ended longer ago than 90s, 15m, 12h or 30d (default 30d)"
-    arguments.add(which, "--older-than", "DURATION", help_text, values.age, default=parse_duration("30d"))
+    arguments.add(which, "--older-than", "DURATION", help_text, values.age, default=_DEFAULT_AGE)
     arguments.add(
         which,
         "--before",
@@ -37,6 +44,11 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
         "only tasks that ended before this time; in UTC unless it has a zone",
         values.moment,
     )
+    help_text = (
+        "instead: the ended tasks that match, of any age, with their families; for example meta:user=7"
+    )
+    arguments.add(parser, "--filter", "LINE", help_text, values.conditions)
+    parser.add_argument("--yes", action="store_true", help="with --filter: do not ask before removing tasks")
     help_text = "count what would be removed, and remove nothing"
     parser.add_argument("--dry-run", action="store_true", help=help_text)
     arguments.operator(parser, wait="30s")
@@ -48,6 +60,7 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
     summary="remove tasks that ended long ago",
     about=(
         "Removes tasks with their attempts, steps and waits, and events that are no longer needed. "
+        "A task with a longer retention of its own stays, unless --filter chooses it. "
         "State is never removed. Workers can go on working."
     ),
     arguments=_cleanup_arguments,
@@ -55,10 +68,15 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
         "dura cleanup orders.db --dry-run",
         "dura cleanup orders.db",
         "dura cleanup orders.db --older-than 12h",
+        "dura cleanup orders.db --filter meta:user=7",
     ),
 )
 def cleanup(args: Namespace) -> Exit:
     """Remove tasks that ended long ago."""
+    if args.filter is not None:
+        from dura.cli.removing import remove_matching  # It loads the engine.
+
+        return remove_matching(args, _age_conditions(args))
     age = f"more than {duration(args.older_than)} ago"
     if args.before is not None:
         age = f"before {args.before.isoformat()}"
@@ -73,6 +91,10 @@ def cleanup(args: Namespace) -> Exit:
         ttl = timedelta(seconds=args.older_than)
         with progress(f"cleaning up {args.path}", removed_so_far):
             removed = engine.cleanup(ttl, before=args.before, actor=args.actor, reason=args.reason)
+        now = engine.database.now()
+        cutoff = to_text(args.before) if args.before else add_seconds(now, -args.older_than)
+        own = Cutoffs.on_request(engine.database.read(stored_rules), now, cutoff).own
+        longer = sorted({name for by_name in own.values() for name in by_name})
     if args.json:
         older_than = args.older_than if args.before is None else None
         before = args.before and to_text(args.before)
@@ -80,8 +102,20 @@ def cleanup(args: Namespace) -> Exit:
     elif removed:
         say(f"removed {plural(removed, 'task')} that ended {age}")
     else:
-        say(f"nothing to remove: no task ended {age}")
+        say(f"nothing to remove: no task {'without a longer retention ' if longer else ''}ended {age}")
+    if longer and not args.json:
+        names = ", ".join(longer[:_NAMED]) + (f" and {len(longer) - _NAMED} more" if longer[_NAMED:] else "")
+        note(f"note: tasks stay until their own retention is over, which is longer for {printable(names)}")
     return Exit.DONE
+
+
+def _age_conditions(args: Namespace) -> list[Condition]:
+    """What `--before` or `--older-than` add to a filter, if one of them was typed."""
+    if args.before is not None:
+        return [Condition(field="ended", relation="<", moment=args.before)]
+    if args.older_than is _DEFAULT_AGE:
+        return []
+    return [Condition(field="ended", relation=">", amount=args.older_than)]
 
 
 def _count_removable(args: Namespace, age: str) -> Exit:

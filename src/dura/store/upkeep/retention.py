@@ -342,9 +342,10 @@ def finds_tasks(connection: Connection, plan: Plan, after: Place) -> tuple[bool,
 
 
 def finds_others(connection: Connection, cutoff: str, now: str) -> bool:
-    """Whether there are events, calls under rate limits or rows of removed tasks to remove."""
+    """Whether there are events, calls under rate limits or rows and children of removed tasks to remove."""
     return bool(
         has(connection, StateNamespace.REMOVALS)
+        or has(connection, StateNamespace.FAMILIES)
         or fetch(connection, _FREE_SLOTS, (now, 1))
         or fetch(connection, _UNNEEDED_EVENTS, (events_unneeded_before(connection, cutoff), 1))
     )

@@ -1,0 +1,139 @@
+"""`dura cleanup --filter`: shows which tasks it would remove, asks, and reports those that stay."""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.opening import open_engine, open_monitor
+from dura.cli.output import ask, is_terminal, note, progress, say, say_json
+from dura.engine.base import actor_of
+from dura.engine.cleaning import erase
+from dura.filters import to_line
+from dura.records import Condition, TaskQuery, Want
+from dura.store.upkeep import erasure
+from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
+from dura.text.booleans import is_boolean, parse_boolean
+from dura.text.display import number, plural, printable, short_id
+
+if TYPE_CHECKING:
+    from dura.engine import DurableEngine
+
+_PAGE: Final = 1_000
+_LISTED: Final = 20
+
+
+def remove_matching(args: Namespace, age: Sequence[Condition]) -> Exit:
+    """Remove the ended tasks that match `--filter` and the conditions on their `age`, with their families."""
+    _check_filter(args.filter)
+    with open_engine(args, writes=not args.dry_run) as engine:
+        by = actor_of(args.actor, args.reason)
+        with progress(f"searching {args.path}"):
+            removable, kept = erasure.select(engine.database, _matching(args, (*args.filter, *age)))
+        removed: list[erasure.Member] = []
+        if removable:
+            _show(args, engine, removable)
+        if not args.dry_run:
+            _confirm(args, len(removable))
+            fields = ", ".join(sorted({each.field for each in args.filter}))
+            done = [0]
+            with progress(f"cleaning up {args.path}", lambda: f"{number(done[-1])} tasks removed"):
+                left = erase(engine.database, removable, by, f"a filter on {fields}", done.append)
+            kept += [(each, "it or its family has changed since the search") for each in left]
+            left_ids = {each.task_id for each in left}
+            removed = [each for each in removable if each.task_id not in left_ids]
+    _report(args, removable, removed, kept)
+    if not (removable or kept):
+        raise CommandFailed(f"{args.path} has no tasks that match {to_line((*args.filter, *age))}")
+    return Exit.NOT_DONE if kept and not args.dry_run else Exit.DONE
+
+
+def _check_filter(conditions: Sequence[Condition]) -> None:
+    """Refuse a filter that a slip of the finger may have made much wider."""
+    for each in conditions:
+        if each.field == "text":
+            raise CommandFailed(
+                f"{to_line([each])} is no field with a value, and cleanup does not search for text: nothing was removed. "
+                "Write for example meta:user=7, name:heartbeat or id:7f3a9c12.",
+                Exit.USAGE,
+            )
+    if all(each.negated for each in conditions):
+        raise CommandFailed(
+            "--filter needs at least one term that tasks must match, such as meta:user=7: nothing was removed",
+            Exit.USAGE,
+        )
+
+
+def _matching(args: Namespace, conditions: tuple[Condition, ...]) -> set[str]:
+    found: set[str] = set()
+    query = TaskQuery(where=conditions, limit=_PAGE)
+    with open_monitor(args) as monitor:
+        while (page := monitor.snapshot(Want(tasks=query)).tasks) is not None:
+            found |= {task.task_id for task in page.tasks}
+            if page.next_page is None:
+                break
+            query = replace(query, after=page.next_page)
+    if page is None or page.truncated:
+        note("note: the search ended early, so there may be more: repeat the command")
+    return found
+
+
+def _show(args: Namespace, engine: DurableEngine, removable: Sequence[erasure.Member]) -> None:
+    """List the tasks, and say which of them an ordinary cleanup would not remove yet."""
+    if args.json and not _asks(args):
+        return
+    tell = say if args.dry_run else note
+    for task in removable[:_LISTED]:
+        tell(f"  {short_id(task.task_id)}  {task.state:<9}  {printable(task.name)}")
+    if len(removable) > _LISTED:
+        tell(f"  and {number(len(removable) - _LISTED)} more")
+    now = engine.database.now()
+    own = Cutoffs.on_request(engine.database.read(stored_rules), now, now).own
+    early = Counter(
+        each.name for each in removable if (each.ended_at or "") >= own[each.state].get(each.name, "~")
+    )
+    for name, count in sorted(early.items()):
+        note(
+            f"note: this includes {plural(count, 'task')} named {printable(name)} whose retention is not over"
+        )
+
+
+def _asks(args: Namespace) -> bool:
+    return not (args.yes or args.dry_run) and is_terminal(sys.stdin)
+
+
+def _confirm(args: Namespace, count: int) -> None:
+    """On a terminal, ask. Unlike other actions this one cannot be taken back, so it asks about a single task too."""
+    if count and _asks(args):
+        answer = ask(f"remove {plural(count, 'task')} for good? [y/N] ")
+        if not (is_boolean(answer) and parse_boolean(answer)):
+            raise CommandFailed("nothing was done: cleanup was not confirmed")
+
+
+def _report(
+    args: Namespace,
+    removable: Sequence[erasure.Member],
+    removed: Sequence[erasure.Member],
+    kept: Sequence[tuple[erasure.Member, str]],
+) -> None:
+    tasks = removable if args.dry_run else removed
+    if args.json:
+        stay = [_fields(task) | {"why": why} for task, why in kept]
+        say_json({"removed": len(removed), "tasks": [*map(_fields, tasks)], "kept": stay})
+    elif removable or kept:
+        say(f"{'would remove' if args.dry_run else 'removed'} {plural(len(tasks), 'task')}")
+        for task, why in kept[:_LISTED]:
+            note(f"kept {printable(task.name)} {task.task_id} ({task.state}): {why}")
+        if len(kept) > _LISTED:
+            note(f"and {number(len(kept) - _LISTED)} more; --json lists them all")
+        if kept:
+            note("repeat the command once those tasks have ended, or cancel them first")
+
+
+def _fields(task: erasure.Member) -> dict[str, Any]:
+    return {"task_id": task.task_id, "name": task.name, "state": task.state}

@@ -1,0 +1,260 @@
+"""Removing chosen tasks with their families, whatever their retention, and the copies of their values.
+
+The family of a task is its children and the notices about it, and theirs. A task stays if it is live, if a member of its family stays,
+or if a task that stays needs it (see `retention`).
+
+A cleanup that is killed must leave nothing that the same choice would not find again. So the audit is cleared first, and notices go
+before the tasks that they are about. Parents go before their children, so that nobody can requeue a parent without them. A row in the
+state namespace `dura.families` names a removed parent until its children are gone too, and any later cleanup finishes that.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from dura.errors import UNREADABLE, raised_by_dura
+from dura.reserved import ANSWER, ENDED, NOTICE_OF, StateNamespace
+from dura.states import TERMINAL, OutcomeKind
+from dura.store.core.backend import Backend
+from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
+from dura.store.core.state import get, put
+from dura.store.core.statement import Statement
+from dura.store.core.transaction import Transaction
+from dura.store.upkeep import retention
+from dura.text.display import plural
+
+_PAGE: Final = 500
+"""Tasks or audit entries that one query reads."""
+
+_WITH_VALUES: Final = ("answer", "set-result")
+"""The actions whose audit entries quote values of their task."""
+
+_COLUMNS: Final = "t.task_id, t.task_name, t.state, t.last_attempt_run, t.terminal_at, t.parent_id"
+_BY_ID: Final = "json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value"
+_BY_PARENT: Final = "json_each(?) pick CROSS JOIN tasks t ON t.parent_id = pick.value"
+
+_MAY_NEED: Final = f"""
+    WITH needed AS MATERIALIZED (SELECT t.task_id, t.parent_id, t.kept_for FROM {_BY_ID} WHERE {retention.IS_KEPT})
+    SELECT link.needed, link.holder FROM (
+        SELECT task_id AS needed, parent_id AS holder FROM needed
+        UNION SELECT task_id, kept_for FROM needed
+        UNION SELECT needed.task_id, c.task_id FROM needed CROSS JOIN checkpoints c ON c.child_id = needed.task_id
+        UNION SELECT needed.task_id, w.task_id FROM needed CROSS JOIN waits w ON w.event_name = '{ENDED}' || needed.task_id
+    ) link WHERE (SELECT p.state FROM tasks p WHERE p.task_id = link.holder) != 'completed'
+"""  # noqa: S608 - constants
+"""Tasks that are needed, each with those that may need it."""
+
+_CAN_GO: Final = f"+t.state IN ('completed', 'failed', 'cancelled') AND NOT {retention.IS_KEPT}"
+
+_REMOVE_ANSWERS: Final = f"""
+    DELETE FROM events WHERE emitted_at = ? AND +event_name >= '{ANSWER}' AND +event_name < '{ANSWER[:-1]};'
+    AND json_extract(payload, '$.question') = ? AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.event_name = events.event_name)
+"""  # noqa: S608 - constants
+"""Only the time and the question link the event of an answer to its task."""
+
+_FORGET_MESSAGES: Final = Statement(
+    sqlite="SELECT 1",
+    postgres="""
+        UPDATE failure_count_shards SET message = NULL WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM failure_count_shards WHERE message IS NOT NULL AND (period, error, task_name) IN (
+                SELECT period, error, task_name FROM failure_counts WHERE message IS NULL)
+            FOR UPDATE SKIP LOCKED))
+    """,
+)
+
+
+class Member(NamedTuple):
+    """A chosen task, or one of its family."""
+
+    task_id: str
+    name: str
+    state: str
+    run_id: str
+    ended_at: str | None
+    parent_id: str | None
+
+
+class Selection(NamedTuple):
+    """What becomes of chosen tasks and their families."""
+
+    removable: list[Member]
+    """In the order in which to remove them."""
+    kept: list[tuple[Member, str]]
+    """Each with the reason; live tasks come first."""
+
+
+def select(database: Backend, task_ids: Collection[str]) -> Selection:
+    """Find the families of these tasks, and decide which members can go. It only reads, in short queries."""
+    notices = _notices(database) if task_ids else {}
+    members: dict[str, Member] = {}
+    found = [Member(*row) for row in _paged(database, f"SELECT {_COLUMNS} FROM {_BY_ID}", task_ids)]  # noqa: S608 - constants
+    while new := {each.task_id: each for each in found if each.task_id not in members}:
+        members |= new
+        about = [notice for task_id in new for notice in notices.get(task_id, ())]
+        found = [
+            Member(*row)
+            for source, ids in ((_BY_PARENT, new), (_BY_ID, about))
+            for row in _paged(database, f"SELECT {_COLUMNS} FROM {source}", ids)  # noqa: S608 - constants
+        ]
+    subjects = {notice: task_id for task_id, about in notices.items() for notice in about}
+    kept = _kept(members, subjects, _paged(database, _MAY_NEED, members))
+    order = sorted(members.keys() - kept.keys(), key=lambda task_id: (task_id not in subjects, task_id))
+    return Selection([members[each] for each in order], [(members[each], why) for each, why in kept.items()])
+
+
+def remaining(database: Backend, members: Iterable[Member]) -> list[Member]:
+    """Those of the tasks that still exist, as they are now."""
+    sql = f"SELECT {_COLUMNS} FROM {_BY_ID}"  # noqa: S608 - constants
+    return [Member(*row) for row in _paged(database, sql, [each.task_id for each in members])]
+
+
+def clear_audit(database: Backend, task_ids: Collection[str]) -> None:
+    """Take the values of these tasks out of the audit, and the filters that have chosen them. Who did what, when and why stays."""
+    bulk = {
+        key.rpartition(":")[0]
+        for key, targets in _entries(database, StateNamespace.AUDIT_TARGETS)
+        if isinstance(targets, list) and any(str(each) in task_ids for each in targets)
+    }
+    keys = [
+        key
+        for key, entry in _entries(database, StateNamespace.AUDIT)
+        if isinstance(entry, dict)
+        and (key in bulk or (entry.get("action") in _WITH_VALUES and str(entry.get("target")) in task_ids))
+    ]
+    for start in range(0, len(keys), retention.BATCH):
+        database.write(partial(_clear_entries, keys=keys[start : start + retention.BATCH]))
+
+
+def remove_members(tx: Transaction, runs: Mapping[str, str]) -> set[str]:
+    """Remove tasks, given with their latest runs, unless they have been requeued or are needed. Returns the ids of the removed ones."""
+    removed: set[str] = set()
+    sql = f"SELECT t.rowid, t.task_id, t.last_attempt_run FROM {_BY_ID} WHERE {_CAN_GO}"  # noqa: S608 - constants
+    # With a parent gone, its children are no longer needed.
+    while ready := {
+        task_id: row
+        for row, task_id, run_id in tx.locked_rows(sql, (json.dumps([*runs.keys() - removed]),), task=0)
+        if run_id == runs[task_id]
+    }:
+        _remove(tx, ready)
+        removed |= ready.keys()
+    _note_parents(tx, removed)
+    return removed
+
+
+def remove_descendants(tx: Transaction, most: int) -> int:
+    """Remove up to `most` children of a task in `dura.families`, or else notes that are done. Returns how many."""
+    notes = f"SELECT key FROM state WHERE namespace = '{StateNamespace.FAMILIES}' LIMIT ?"  # noqa: S608 - a constant
+    if not (parents := [key for (key,) in tx.execute(notes, (most,))]):
+        return 0
+    sql = f"SELECT t.rowid, t.task_id FROM {_BY_PARENT} WHERE {_CAN_GO} LIMIT ?"  # noqa: S608 - constants
+    if ready := {task_id: row for row, task_id in tx.locked_rows(sql, (json.dumps(parents), most), task=0)}:
+        _remove(tx, ready)
+        _note_parents(tx, ready)
+        return len(ready)
+    done = [(StateNamespace.FAMILIES, each) for each in sorted(parents)]
+    tx.executemany("DELETE FROM state WHERE namespace = ? AND key = ?", done)
+    return len(done)
+
+
+def forget_messages(tx: Transaction) -> None:
+    """On a server, a shard of a failure counter may hold the message of a removed task, which the other shards hide. Clear those."""
+    tx.execute(_FORGET_MESSAGES)
+
+
+def _paged(database: Backend, sql: str, task_ids: Collection[str]) -> Iterator[Any]:
+    """The rows of a query that takes a JSON list of ids."""
+    ids = list(task_ids)
+    for start in range(0, len(ids), _PAGE):
+        yield from database.read(partial(fetch, sql=sql, values=(json.dumps(ids[start : start + _PAGE]),)))
+
+
+def _notices(database: Backend) -> dict[str, list[str]]:
+    """The ids of all notices, by the task that they are about. No index has them, so it reads all tasks."""
+
+    def page(connection: Connection, after: int) -> list[Any]:
+        sql = "SELECT rowid, task_id, CASE WHEN instr(meta, ?) > 0 THEN meta END FROM tasks WHERE rowid > ? ORDER BY rowid LIMIT ?"
+        return fetch(connection, sql, (NOTICE_OF, after, 10 * _PAGE))
+
+    found, after = defaultdict(list), 0
+    while rows := database.read(partial(page, after=after)):
+        for _, task_id, stored in rows:
+            if stored and isinstance(meta := _decoded(stored), dict) and NOTICE_OF in meta:
+                found[str(meta[NOTICE_OF])].append(task_id)
+        after = rows[-1][0]
+    return found
+
+
+def _kept(
+    members: Mapping[str, Member], subjects: Mapping[str, str], needs: Iterable[tuple[str, str]]
+) -> dict[str, str]:
+    """Why members stay, by their ids. `subjects` has the tasks that notices are about, and `needs` the rows of `_MAY_NEED`."""
+    kept = {task_id: "it is live" for task_id, each in sorted(members.items()) if each.state not in TERMINAL}
+    needed_by = defaultdict(list)
+    for task_id, holder in needs:
+        needed_by[holder].append(task_id)
+    staying = [*kept, *(needed_by.keys() - members.keys())]
+    for task_id in staying:  # It grows.
+        reasons = dict.fromkeys(needed_by[task_id], f"task {task_id} may still need it")
+        if task_id in members:
+            for owner in filter(None, (members[task_id].parent_id, subjects.get(task_id))):
+                reasons[owner] = f"task {task_id} of its family stays"
+        for other, why in reasons.items():
+            if other in members and other not in kept:
+                kept[other] = why
+                staying.append(other)
+    return kept
+
+
+def _entries(database: Backend, namespace: str) -> Iterator[tuple[str, Any]]:
+    sql, after = "SELECT key, value FROM state WHERE namespace = ? AND key > ? ORDER BY key LIMIT ?", ""
+    while rows := database.read(partial(fetch, sql=sql, values=(namespace, after, _PAGE))):
+        yield from ((key, _decoded(value)) for key, value in rows)
+        after = rows[-1][0]
+
+
+def _clear_entries(tx: Transaction, keys: Sequence[str]) -> None:
+    for key in keys:
+        entry = json.loads(get(tx.connection, StateNamespace.AUDIT, key) or "{}")
+        if "total" in entry:
+            entry["target"] = plural(entry["total"], "task")
+            entry["each"] = None if entry["action"] in _WITH_VALUES else entry["each"]
+        else:
+            if entry["action"] == "answer":
+                # A restart or a requeue may have deleted the step that has this answer.
+                tx.execute(_REMOVE_ANSWERS, (entry["at"], entry["before"]))
+            entry |= {"before": None, "after": None}
+        put(tx, StateNamespace.AUDIT, [(key, json.dumps(entry))])
+
+
+def _remove(tx: Transaction, rows: Mapping[str, int]) -> None:
+    """Remove locked tasks, given with their rowids, the events of their answers, and what their spawns have noted of their arguments."""
+    ids = json.dumps([*rows])
+    answers = "SELECT c.state FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value WHERE c.kind = ?"
+    for (stored,) in fetch(tx.connection, answers, (ids, OutcomeKind.ANSWER)):
+        if isinstance(answer := _decoded(stored), dict):
+            tx.execute(_REMOVE_ANSWERS, (answer.get("at"), answer.get("question")))
+    tx.executemany(
+        "UPDATE checkpoints SET params = NULL, unused_params = NULL, unused_at = NULL "
+        "WHERE child_id = ? AND COALESCE(params, unused_params) IS NOT NULL",
+        [(task_id,) for task_id in rows],
+    )
+    retention.remove(tx, [*rows.values()], ended_before=tx.now)
+
+
+def _note_parents(tx: Transaction, removed: Collection[str]) -> None:
+    sql = "SELECT pick.value FROM json_each(?) pick WHERE (SELECT 1 FROM tasks t WHERE t.parent_id = pick.value LIMIT 1) IS NOT NULL"
+    parents = tx.execute(sql, (json.dumps(sorted(removed)),)).fetchall()
+    put(tx, StateNamespace.FAMILIES, [(task_id, "true") for (task_id,) in parents])
+
+
+def _decoded(stored: str) -> Any:
+    """A stored value; None if it is damaged, which must not keep its task from being removed."""
+    try:
+        return json.loads(stored)
+    except raised_by_dura(*UNREADABLE):
+        return None

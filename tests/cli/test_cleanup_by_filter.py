@@ -1,0 +1,202 @@
+"""`dura cleanup --filter` removes chosen tasks with their families, and the copies of their values."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from cli.shop import Command, Shop
+from dura import Context, Dura, Notice
+from dura.cli import removing
+from dura.clock import system_clock
+from dura.testing import Sandbox
+from support.sandboxes import sandbox_on
+from support.stores import Address, dump, rows
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+SECRET = "marker-of-user-seven"
+
+
+class Orders:
+    """An application whose tasks put their argument wherever a store can hold a value."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.app = app = Dura("orders.db")
+        self.sandbox = sandbox
+
+        def refuse(text: str) -> None:
+            raise ValueError(text)
+
+        @app.task
+        def part(text: str) -> str:
+            return text
+
+        @app.task(retention="10y")
+        def order(ctx: Context, text: str) -> None:
+            logging.getLogger("shop").warning("for %s", text)
+            ctx.step("reserve", str, text)
+            ctx.publish(text)
+            ctx.map("parts", part, [text] * 3)
+            ctx.receive("address")
+            ctx.ask("approval", f"ship {text}?", details={"text": text})
+            ctx.step("charge", refuse, text)
+
+        @app.on_failure
+        @app.task
+        def alert(notice: Notice) -> str:
+            return str(notice)
+
+        @app.task
+        def batch(ctx: Context, wait: bool) -> None:
+            part.options(meta={"user": "7"}, delay=None if wait else "1d").spawn("x")
+            if wait:
+                ctx.sleep("long", "1d")
+
+        self.order, self.batch = order, batch
+        self.path: Address = app.engine.db_path
+
+    def fail(self, dura: Command, user: str, text: str) -> str:
+        handle = self.order.options(meta={"user": user}, key=text).spawn(text)
+        handle.send(text)
+        self.sandbox.drain()
+        assert dura("answer", self.path, handle.task_id, "yes").code == 0
+        self.sandbox.advance(hours=1)
+        assert handle.status() == "failed"
+        return handle.task_id
+
+    def names(self) -> list[str]:
+        return [name for (name,) in rows(self.path, "SELECT task_name FROM tasks ORDER BY 1")]
+
+
+@pytest.fixture
+def orders(server: LocalServer | None) -> Iterator[Orders]:
+    with sandbox_on(server, system_clock()) as sandbox:
+        yield Orders(sandbox)
+
+
+def confirm(monkeypatch: pytest.MonkeyPatch, answer: str, meanwhile: Callable[[], object] = bool) -> None:
+    def ask(_: str) -> str:
+        meanwhile()
+        return answer
+
+    monkeypatch.setattr(removing, "is_terminal", lambda stream: stream is sys.stdin)
+    monkeypatch.setattr(removing, "ask", ask)
+
+
+@pytest.mark.parametrize("line", [f"meta:user={SECRET}", f"key:{SECRET}"])
+def test_no_row_and_after_compaction_no_byte_holds_a_value_of_a_removed_task(
+    dura: Command, orders: Orders, line: str
+) -> None:
+    orders.fail(dura, SECRET, SECRET)
+    orders.fail(dura, "8", "another")
+    assert dura("acknowledge", orders.path, "--filter", "name:order", "--json").code == 0
+    assert dura("requeue", orders.path, "--filter", line).code == 0
+    orders.sandbox.advance(hours=1)
+    holding = {table for table, found in dump(orders.path).items() if SECRET in str(found)}
+    assert holding >= {"tasks", "runs", "checkpoints", "events", "state", "dura_messages", "dura_items"}
+
+    done = dura("cleanup", orders.path, "--filter", line)
+    assert (done.code, done.out) == (0, "removed 6 tasks\n")
+    assert "1 task named order whose retention is not over" in done.err
+    assert orders.names() == ["alert", "order", "part", "part", "part"]
+    assert SECRET not in str(dump(orders.path))
+    assert len(rows(orders.path, "SELECT 1 FROM events")) == 1
+    assert "tasks chosen by a filter on" in dura("audit", orders.path, "--json").out
+    assert orders.app.engine.check() == ()
+    if (file := Path(orders.path)).exists():
+        orders.app.engine.close()
+        assert dura("upgrade", file, "--compact").code == 0
+        stored = b"".join(each.read_bytes() for each in file.parent.glob(f"{file.name}*"))
+        assert (SECRET.encode() in stored, b"another" in stored) == (False, True)
+
+
+def test_live_tasks_their_families_and_what_they_need_stay_and_are_named(
+    dura: Command, orders: Orders
+) -> None:
+    waiting = orders.batch.spawn(wait=True)
+    ended = orders.batch.options(meta={"user": "7"}).spawn(wait=False)
+    orders.sandbox.drain()
+    done = dura("cleanup", orders.path, "--filter", "meta:user=7", "--json")
+    assert (done.code, done.json["removed"]) == (1, 0)
+    live, *others = done.json["kept"]
+    assert (live["state"], live["why"]) == ("sleeping", "it is live")
+    assert {each["why"] for each in others} == {
+        f"task {live['task_id']} of its family stays",
+        f"task {waiting.task_id} may still need it",
+    }
+    assert ended.task_id in dura("cleanup", orders.path, "--filter", "meta:user=7").err
+    orders.sandbox.advance(days=2)
+    assert dura("cleanup", orders.path, "--filter", "meta:user=7").code == 0
+    assert (orders.names(), waiting.status()) == (["batch"], "completed")
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        (["--filter", ""], 2),
+        (["--filter", "meat:user=7"], 2),
+        (["--filter", "a"], 2),
+        (["--filter=-meta:usr=7"], 2),
+        (["--filter", "name:"], 2),
+        (["--filter", "meta:user="], 1),
+        (["--filter", "name:*", "--older-than", "100y"], 1),
+        (["--filter", "name:*", "--before", "2001-01-01"], 1),
+        (["--filter", "name:*", "--dry-run"], 0),
+    ],
+)
+def test_a_wrong_filter_and_a_dry_run_remove_nothing(
+    dura: Command, shop: Shop, words: list[str], code: int
+) -> None:
+    before = dump(shop.path)
+    assert dura("cleanup", shop.path, *words).code == code
+    assert dump(shop.path) | {"state": before["state"]} == before
+
+
+def test_it_asks_on_a_terminal_and_leaves_a_task_that_was_requeued_meanwhile(
+    dura: Command, orders: Orders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task_id = orders.fail(dura, "7", "x")
+    words = "cleanup", orders.path, "--filter", "name:order"
+    confirm(monkeypatch, "n")
+    done = dura(*words)
+    assert (done.code, "not confirmed" in done.err) == (1, True)
+    assert (done.err.count("  part"), len(orders.names())) == (3, 5)
+    confirm(monkeypatch, "y", lambda: orders.app.engine.requeue_task(task_id))
+    assert (dura(*words).code, orders.names()) == (1, ["order", "part", "part", "part"])
+    orders.sandbox.advance(hours=1)
+    confirm(monkeypatch, "n")
+    assert (dura(*words, "--yes").code, orders.names()) == (0, [])
+
+
+KILLED = """
+import os, sys
+from dura.cli import main
+from dura.engine import cleaning
+from dura.store.upkeep import retention
+
+retention.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
+cleaning.sleep = lambda _: next(pauses) or os._exit(9)
+main(["cleanup", sys.argv[1], "--filter", "name:order"])
+"""
+
+
+@pytest.mark.parametrize("transactions", [1, 2])
+def test_a_killed_cleanup_is_finished_by_the_next_one(
+    dura: Command, orders: Orders, transactions: int
+) -> None:
+    orders.fail(dura, "7", SECRET)
+    command = [sys.executable, "-c", KILLED, str(orders.path), str(transactions)]
+    assert subprocess.run(command, stdin=subprocess.DEVNULL, timeout=120, check=False).returncode == 9
+    assert (len(orders.names()), orders.app.engine.check()) == (4 - transactions, ())
+    dura("cleanup", orders.path, "--filter", "name:order")
+    assert orders.names() == []
+    assert SECRET not in str(dump(orders.path))
+    assert not rows(orders.path, "SELECT 1 FROM state WHERE namespace = 'dura.families'")
