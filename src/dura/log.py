@@ -3,8 +3,8 @@
 A handler's error may contain anything, and logs are kept, copied and sent on. So each record is redacted before the application's
 log handlers get it. If one of them fails, or an error cannot be formatted, the message is lost, but not the run or the worker.
 
-Nothing in an error can pass for a line of the log: a message is one line, and in a traceback the further lines of an error are
-indented.
+Nothing in an error can pass for a line of the log: a message is one line, and the lines of a `Stack` and the further lines of an error in
+a traceback are indented.
 """
 
 from __future__ import annotations
@@ -38,6 +38,12 @@ class Log(logging.LoggerAdapter[logging.Logger]):
                     sys.stderr.writelines(f"{line}\n" for line in printable_lines(trace))
 
 
+class Stack(str):
+    """The last argument of a message that ends with `%s`. It is printed below the message, on indented lines."""
+
+    __slots__ = ()
+
+
 def logger_of(name: str) -> Log:
     """Return the logger with this name; it hides secrets."""
     logger = logging.getLogger(name)
@@ -49,7 +55,13 @@ def _make_safe(record: logging.LogRecord) -> bool:
     """Redact and escape a log record. It is a filter that lets every record pass."""
     rules = _present_rules()
     message = record.getMessage()
-    if (shown := printable(rules.text(message))) != message:
+    stack = record.args[-1] if isinstance(record.args, tuple) and record.args else None
+    if isinstance(stack, Stack):
+        lines = printable_lines(rules.text(stack.rstrip()))
+        shown = "\n  ".join([printable(rules.text(message.removesuffix(stack))), *lines])
+    else:
+        shown = printable(rules.text(message))
+    if shown != message:
         record.msg, record.args = shown, ()
     if record.exc_info:
         pieces = traceback.format_exception(*record.exc_info)

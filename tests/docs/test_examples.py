@@ -17,7 +17,7 @@ from support.stores import Address
 EXAMPLES = Path(__file__).parents[2] / "examples"
 GAVE_UP = r"order: task \w+ failed for good: nobody approved it\ndura.errors.GiveUp: nobody approved it\n"
 TOOK_OVER = r"worker \S+ no longer runs; another worker continues run \w+\n"
-BLOCKED_LOOP = r"the event loop of \d+ async tasks has been blocked .*\n"
+BLOCKED_LOOP = r"the event loop of \d+ async tasks has been blocked .*\n(?:  .*\n)*"
 """On a busy machine, a library's first call may take a second of the event loop, and dura is right to say so."""
 NAMES = sorted(path.stem for path in EXAMPLES.glob("*.py"))
 

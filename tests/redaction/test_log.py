@@ -11,7 +11,7 @@ import pytest
 
 import dura
 from dura import ClaimedTask, DurableEngine, process_task
-from dura.log import _make_safe, logger_of
+from dura.log import Stack, _make_safe, logger_of
 from dura.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text
@@ -151,3 +151,13 @@ def test_a_line_names_the_place_that_it_comes_from(
 ) -> None:
     logged(engine, caplog)
     assert [record.filename for record in caplog.records] == ["executor.py"]
+
+
+def test_stack_has_indented_lines_and_other_text_stays_on_one(caplog: pytest.LogCaptureFixture) -> None:
+    stack = Stack("File a.py\nERROR forged \x1b[2J\rpostgresql://ada:hunter2@db/shop\n")
+    logger_of("dura.workers").warning("task %s is at:%s", "a\nb", stack)
+    first, *others = caplog.records[-1].getMessage().split("\n")
+    assert first == "task a\\nb is at:"
+    assert [line[:7] for line in others] == ["  File ", "  ERROR"]
+    assert others[1].isprintable()
+    assert "hunter2" not in others[1]

@@ -12,7 +12,7 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.current import current
-from dura.log import logger_of
+from dura.log import Stack, logger_of
 from dura.store.core.backend import Backend
 from dura.workers.slow_steps import next_stack_age
 from dura.workers.stacks import frames_of, stack_of
@@ -60,8 +60,8 @@ class LoopWatch:
             where = "".join(traceback.format_stack(frames[-1])[-3:]) if frames else "unknown"
             logger.warning(
                 "the event loop of %d async tasks has been blocked for %.0f s. Await something there, or pass the function to "
-                "ctx.step, which runs it on a thread. It is at:\n%s",
-                *(runs, now - self._pinged, where),
+                "ctx.step, which runs it on a thread. It is at:%s",
+                *(runs, now - self._pinged, Stack(where)),
             )
 
     def blockage(self) -> str | None:
