@@ -5,6 +5,7 @@
     raises anything, SystemExit too      ──▶ the attempt fails, with the exception's type, message and traceback
     returns a value that is not JSON     ──▶ the task fails: a retry would only repeat what the handler did
     loses the server, or meets a copy    ──▶ the run is given back without using up an attempt, unless that keeps happening
+    fails of the signal to stop the pool ──▶ the run is given back without using up an attempt
     Ctrl-C on the main thread            ──▶ the run is given back without using up an attempt; KeyboardInterrupt is raised
     a child that it forked leaves it     ──▶ the child exits; its parent settles the run
 
@@ -47,6 +48,7 @@ from dura.store.operations.task_info import is_last_attempt
 from dura.stored_json.codec import encode
 from dura.workers import django_connections
 from dura.workers.journal import write_journals
+from dura.workers.stop_signal import is_due_to_stop
 
 logger = logger_of("dura.workers")
 
@@ -290,13 +292,16 @@ def _report_swallowed(claim: CurrentClaim) -> None:
 def failed(claim: CurrentClaim, error: BaseException, *, may_read: bool = False) -> Settlement | None:
     """The outcome of a run whose handler has raised an exception; None if its claim has ended.
 
-    A final failure is logged as an error. `may_read`: whether the thread may wait for the store, to learn if the attempt was the last.
+    A final failure is logged as an error. `may_read`: whether the thread may wait, to learn if the pool stops or the attempt was the last.
     """
     task = claim.task
     if claim.ended:
         _report_swallowed(claim)
         return None
-    if is_outage(cast("DurableEngine", claim.engine).database, error, task.run_id, tuple(claim.notes.stored)):
+    database = cast("DurableEngine", claim.engine).database
+    if is_outage(database, error, task.run_id, tuple(claim.notes.stored)) or (
+        may_read and is_due_to_stop(claim, error)
+    ):
         logger.warning(
             "%s: task %s was interrupted, and keeps its attempt: %s", task.name, task.task_id, error
         )

@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
 
+from dura.workers.stop_signal import expect_signal, forget_signal, note_look, note_signal
+
 _restorers: list[Callable[[], None]] = []
 """What a forked child calls to get the earlier handlers back."""
 
@@ -23,15 +25,21 @@ def catch(
     """Set the handler of these signals. Only the main thread can. Returns a function that restores the earlier ones."""
     before = {number: signal.getsignal(number) for number in numbers}
 
+    def handle(number: int, frame: FrameType | None) -> None:
+        note_signal()
+        handler(number, frame)
+
     def restore() -> None:
+        forget_signal()
         for number, earlier in before.items():
             signal.signal(number, signal.SIG_DFL if earlier is None else earlier)
         with suppress(ValueError):
             _restorers.remove(restore)
 
     _restorers.append(restore)
+    expect_signal()
     for number in numbers:
-        signal.signal(number, handler)
+        signal.signal(number, handle)
     return restore
 
 
@@ -39,13 +47,19 @@ class SignalCounter:
     """Counts the signals that stop a pool: the first one drains it, the second one ends the process."""
 
     def __init__(self) -> None:
-        self.count = 0
+        self._count = 0
         self.latest = 0
         """The number of the latest signal; 0 if there was none."""
 
+    @property
+    def count(self) -> int:
+        """How many signals have come."""
+        note_look()
+        return self._count
+
     def note(self, number: int, frame: FrameType | None = None) -> None:  # noqa: ARG002 - the handler's signature
         """Count a signal."""
-        self.count += 1
+        self._count += 1
         self.latest = number
 
     @contextmanager

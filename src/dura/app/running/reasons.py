@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final
 
 from dura.app.replay.causes import Missing, rebuilt, stored_form
 from dura.errors import GiveUp, StepFailed, TaskFailed
@@ -11,7 +12,16 @@ from dura.records.outcomes import Stored, exception_in, failure_in, of_failure
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
 from dura.stored_json.codec import encode
+from dura.workers.exception_chain import chain_of
 from dura.workers.executor import class_of, describe, message_of, users_part
+
+_WRONG_LOOP: Final = ("attached to a different loop", "is bound to a different event loop")
+"""What asyncio says. These errors have no class of their own."""
+
+_USE_HOOK: Final = (
+    "Tasks run on dura's own event loop, and cannot use an async client that was opened on another one, such as a web server's. "
+    "Open one for them in a hook: give `app.hook` an object with `async def serving(self)`, which opens the client and yields."
+)
 
 
 class UndoFailed(Exception):  # noqa: N818 - named as it is shown
@@ -74,6 +84,14 @@ def step_failure(
     return error
 
 
+def note_wrong_loop(error: BaseException) -> None:
+    """Add advice to an exception that comes from using an object of another event loop."""
+    messages = [message_of(each) for each in chain_of(error) if type(each) is RuntimeError]
+    if any(words in message for message in messages for words in _WRONG_LOOP) and not _has_advice(error):
+        with suppress(AttributeError, TypeError):  # It may be frozen.
+            error.add_note(_USE_HOOK)
+
+
 def error_of_call(error: BaseException) -> str:
     """The error (JSON) of a failed call of a step."""
     reason = describe(error)
@@ -95,4 +113,10 @@ def root_cause(error: BaseException) -> Any:
 def in_one_line(error: BaseException) -> str:
     """An exception for the log of an attempt that is followed by others. The last one is logged with its traceback."""
     kind, message = type(error).__name__, message_of(error)
-    return (f"{kind}: {message}" if message else kind).partition("\n")[0][:500]
+    line = (f"{kind}: {message}" if message else kind).partition("\n")[0][:500]
+    return f"{line}. {_USE_HOOK}" if _has_advice(error) else line
+
+
+def _has_advice(error: BaseException) -> bool:
+    noted = (vars(each).get("__notes__") for each in chain_of(error))
+    return any(isinstance(notes, list) and _USE_HOOK in notes for notes in noted)

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from dura.app.replay.failures import Next, Verdict, classify, involves, members
 from dura.app.replay.state import Stop
-from dura.app.running.reasons import failure, in_one_line, outcome_of_failure, trace
+from dura.app.running.reasons import failure, in_one_line, note_wrong_loop, outcome_of_failure, trace
 from dura.app.running.run import TaskRun
 from dura.app.running.store import BETWEEN_STEPS
 from dura.app.steps import StepCall
@@ -17,6 +17,7 @@ from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
 from dura.text.display import printable
 from dura.workers.executor import message_of
+from dura.workers.stop_signal import is_due_to_stop
 
 logger = logger_of("dura.app")
 
@@ -48,6 +49,10 @@ def step_failed(
     """
     if run.store.is_outage(error):
         raise _hand_back(run, error) from error
+    # The call of a step with `once` stays in doubt, so the next run asks.
+    if was_called and is_due_to_stop(run.claim, error):
+        raise _hand_back_at_stop(run, f"step {step.name!r}", error) from error
+    note_wrong_loop(error)
     run.note_failure(step.name, error)
     task, before = run.claim.task, run.replay.attempts(step.first_name)
     named, made = (task.name, step.name, task.task_id), before.failures + 1
@@ -103,6 +108,10 @@ def forgive(run: TaskRun, step: StepCall) -> None:
 def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
     """End a run whose function has raised an exception outside of its steps."""
     task, is_working = run.claim.task, run.replay.ending is None
+    if is_working and is_due_to_stop(run.claim, raised):
+        _hand_back_at_stop(run, "the function", raised)
+        return
+    note_wrong_loop(raised)
     give_up_on = run.definition.give_up_on if is_working else ()
     verdict = classify(raised, in_step=False, give_up_on=give_up_on, misused=run.misused)
     run.note_failure(None, raised)
@@ -148,6 +157,14 @@ def _warn_of_unwinding(run: TaskRun, raised: BaseException) -> None:
 
 def _hand_back(run: TaskRun, error: BaseException) -> Stop:
     logger.info("%s: task %s stopped: %s", run.claim.task.name, run.task_id, error)
+    return run.pause()
+
+
+def _hand_back_at_stop(run: TaskRun, what: str, error: BaseException) -> Stop:
+    logger.warning(
+        "%s: %s of task %s was interrupted by the stop of the pool, and keeps its attempt: %s",
+        *(run.claim.task.name, what, run.task_id, in_one_line(error)),
+    )
     return run.pause()
 
 

@@ -1,0 +1,126 @@
+"""Tells whether a failure comes from the signal that stops the pool.
+
+Ctrl-C in a terminal and a service manager's SIGTERM also reach the programs of steps. Python code does not notice the signal, so only a
+process with programs can fail of it. What a step then raises is up to the program and the step, and proves nothing. In doubt, the signal
+is blamed: that costs one more call, whereas a wrong failure may be final.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import signal
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from dura.current import CurrentClaim
+from dura.errors import EngineError, RetryAfter
+from dura.workers.exception_chain import chain_of
+from dura.workers.programs import own_programs_were_killed
+
+_SPREAD_SECONDS: Final = 0.05
+"""How much later than a program this process may get the signal. A service manager sends it to one process after the other."""
+
+_NOTICE_SECONDS: Final = 10.0
+"""The longest wait for the main thread to handle a signal, and then for the pool to begin its drain."""
+
+_HOST_SECONDS: Final = 3.0
+"""How long after a signal an application that handles it, such as a web server, may take to stop its pool."""
+
+_CODES: Final = tuple(
+    code for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) for code in (-number, 128 + number)
+)
+"""The exit codes of a program that such a signal has ended, as Python and as a shell report them."""
+
+
+class _Seen:
+    """What this process has seen since it began to handle the signals."""
+
+    signal_at: float | None = None
+    looked_at = 0.0
+    """When the main thread last looked for signals. It had handled all earlier ones by then."""
+    usage: object = None
+    """What the ended programs had used when it was last certain that no signal had ended one. None if signals are not handled."""
+
+
+def expect_signal() -> None:
+    """Note that this process handles the signals from now on."""
+    _Seen.signal_at, _Seen.usage = None, _usage()
+
+
+def forget_signal() -> None:
+    """Note that it does not handle them any more."""
+    _Seen.signal_at = _Seen.usage = None
+
+
+def note_signal() -> None:
+    """Note that this process has got one."""
+    _Seen.signal_at = time.monotonic()
+
+
+def note_look() -> None:
+    """Note that the calling thread looks for signals. A pool's main thread does that several times a second."""
+    if threading.current_thread() is threading.main_thread():
+        _Seen.looked_at = time.monotonic()
+
+
+def is_due_to_stop(claim: CurrentClaim, error: BaseException) -> bool:
+    """Whether the pool drains, and its stop may have caused an exception of the application's code. It may wait for a few seconds."""
+    pool = claim.pool
+    if pool is None or claim.policy is not None or _is_verdict(error):
+        return False
+    if own_programs_were_killed():
+        return True
+    is_named = _names_signal(error)
+    if _Seen.usage is None:
+        return is_named and _comes_true(pool.is_stopping, time.monotonic() + _HOST_SECONDS)
+    (has_programs, has_zombies), usage = _children(), _usage()
+    if is_named or has_zombies or usage != _Seen.usage:
+        # The program may have died before the main thread has handled the same signal.
+        since = time.monotonic() + _SPREAD_SECONDS
+        _comes_true(lambda: _Seen.signal_at is not None or _Seen.looked_at > since, since + _NOTICE_SECONDS)
+        if _Seen.signal_at is None:
+            _Seen.usage = usage
+    elif not has_programs:
+        return False
+    if (signal_at := _Seen.signal_at) is None:
+        return is_named and pool.is_stopping()
+    # Before the drain, the worker would claim the run again.
+    return _comes_true(pool.is_stopping, signal_at + _NOTICE_SECONDS)
+
+
+def _is_verdict(error: BaseException) -> bool:
+    """Whether an exception says itself what has happened: a timeout, a stored failure, a request for a pause."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_verdict, error.exceptions))
+    return isinstance(error, EngineError | RetryAfter)
+
+
+def _names_signal(error: BaseException) -> bool:
+    """Whether an exception, or one behind it, has the exit code of a program that was told to stop."""
+    from subprocess import CalledProcessError  # Only here, since every pool imports this module.
+
+    return any(isinstance(each, CalledProcessError) and each.returncode in _CODES for each in chain_of(error))
+
+
+def _children() -> tuple[bool, bool]:
+    """Whether this process has children, and whether one of them has ended and was not waited for."""
+    with suppress(ChildProcessError, AttributeError):  # macOS has no `waitid` before Python 3.13.
+        return True, os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+    return False, False
+
+
+def _usage() -> object:
+    """A value that changes whenever this process has waited for the end of a program."""
+    return resource.getrusage(resource.RUSAGE_CHILDREN)
+
+
+def _comes_true(condition: Callable[[], bool], deadline: float) -> bool:
+    while not condition():
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(0.005)
+    return True

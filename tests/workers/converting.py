@@ -1,0 +1,131 @@
+"""An application whose steps start programs. `python converting.py PROCESSES` runs its workers, in the folder of its store."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+
+from dura import AsyncContext, Context, Dura, Step
+
+app = Dura("store.db")
+
+HOLD = ["sh", "-c", 'test -e go && exit; echo "program $$" >> ledger; exec sleep 600']
+CONVERT = Step("convert", give_up_on=(Exception,))
+
+
+def note(line: str, pid: int | None = None) -> None:
+    with Path("ledger").open("a") as ledger:
+        ledger.write(f"{line} {pid or os.getpid()}\n")
+
+
+def convert() -> None:
+    """Fail as a step does that gives no hint of a signal."""
+    if subprocess.call(HOLD):
+        raise RuntimeError("the conversion has failed")
+
+
+async def convert_async() -> None:
+    program = await asyncio.create_subprocess_exec(*HOLD)
+    if await program.wait():
+        raise RuntimeError("the conversion has failed")
+
+
+@app.task
+def film(ctx: Context) -> None:
+    ctx.on_failure("delete", note, "undone")
+    ctx.step(CONVERT, convert)
+
+
+@app.task
+async def async_film(ctx: AsyncContext) -> None:
+    await ctx.step(CONVERT, convert_async)
+
+
+@app.task(attempts=1)
+def plain_film() -> None:
+    convert()
+
+
+@app.task
+def checked_film(ctx: Context) -> None:
+    ctx.step(CONVERT, subprocess.check_call, HOLD)
+
+
+@app.task
+def film_once(ctx: Context) -> None:
+    ctx.step(Step("convert", once=True, give_up_on=(Exception,)), convert)
+
+
+@app.task(attempts=1)
+def fail_later() -> None:
+    note("waiting")
+    while not Path("go").exists():
+        time.sleep(0.01)
+    raise ValueError("a failure of its own")
+
+
+@app.task
+def family() -> None:
+    """Start programs in each way that could hide them, unless an earlier run has."""
+    if Path("started").exists():
+        return
+    Path("started").touch()
+    sleep = ["/bin/sleep", "600"]
+    note("detached", subprocess.Popen(sleep, start_new_session=True).pid)
+    note("program", subprocess.Popen(sleep, env={}).pid)
+    note("program", subprocess.Popen(sleep, process_group=0).pid)
+    subprocess.check_call(["sh", "-c", 'sleep 600 & echo "program $!" >> ledger'])
+    if (fork := os.fork()) == 0:
+        time.sleep(600)
+        os._exit(0)
+    note("program", fork)
+    note("worker")
+    convert()
+
+
+@app.task
+def talk() -> None:
+    subprocess.check_call(
+        ["sh", "-c", 'echo asking > /dev/tty; read word < /dev/tty; echo "$word $$" >> ledger']
+    )
+    with Path("/dev/tty").open() as keys:
+        note("debugging")
+        import pdb
+
+        pdb.Pdb(stdin=keys, nosigint=True, readrc=False).set_trace()
+        note("continued")
+
+
+@app.task
+def stubborn() -> None:
+    note("worker")
+    subprocess.call(["sh", "-c", 'trap "" INT; echo "program $$" >> ledger; exec sleep 600'])
+    raise RuntimeError("the program has ended")
+
+
+class Clients:
+    async def serving(self) -> AsyncIterator[None]:
+        note("opened")
+        yield
+        note("closed")
+
+
+app.hook(Clients())
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    if sys.argv[1] == "block":
+        with suppress(KeyboardInterrupt), app.workers():
+            while True:
+                time.sleep(0.05)
+    else:
+        app.run(8, processes=int(sys.argv[1]), grace=600)
