@@ -156,7 +156,7 @@ class InvalidFilter(InvalidValue):
 
 
 class PoolFailed(EngineError):
-    """A process of a pool cannot be started. The message says why, if that is known; the pool has ended."""
+    """A process of a pool cannot be started, which ends the pool; or its hook `serving` cannot open, which fails an attempt."""
 
 
 class StoreError(EngineError):

@@ -53,9 +53,9 @@ from dura.store.core.transaction import Transaction
 from dura.store.sqlite.markers import FileMarkers
 from dura.text.durations import Duration
 from dura.workers import django_connections
-from dura.workers.event_loop import EventLoop
 from dura.workers.executor import run_handler, settle
 from dura.workers.journal import RunLog, write_journals
+from dura.workers.spare_loop import SpareLoop, run_without_pool, shared_loop
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -102,6 +102,7 @@ class Sandbox:
         self._stack = ExitStack()
         self._run_log = RunLog()
         self._failures = LiveFailures()
+        self._loop = SpareLoop()
         self._checks: dict[str, ReplayCheck] | None = None
         """By run, once `check_replay` was called. A task that fails or restarts gets a new run, and may then go another way."""
 
@@ -126,7 +127,9 @@ class Sandbox:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stack.close()
+        with self._stack:
+            if self._loop.has_hooks:  # They close first, since they may use a store.
+                _on_thread(list(self._engines.values()), self._loop.close)
 
     def _replace(self, owner: object, name: str, value: object) -> None:
         if name in vars(owner):
@@ -285,17 +288,18 @@ class Sandbox:
         if self._checks is not None and definition.takes_context and not claim.notes.ending:
             claim.pool = claim.policy = check = self._checks.setdefault(task.run_id, ReplayCheck())
             execute = partial(check.watch, task, definition, execute)
-        execute = partial(self._watching_failures, claim, execute)
+        execute = partial(self._in_sandbox, claim, execute)
         # On a thread of its own, since the test may have an event loop itself.
         settle(claim, _on_thread([engine], execute) if definition.is_async else execute())
         write_journals(engine)
         return True
 
-    def _watching_failures(self, claim: CurrentClaim, execute: Callable[[], R]) -> R:
-        before = watching_failures.set(self._failures.watcher(claim))
+    def _in_sandbox(self, claim: CurrentClaim, execute: Callable[[], R]) -> R:
+        before, loop = watching_failures.set(self._failures.watcher(claim)), shared_loop.set(self._loop)
         try:
             return execute()
         finally:
+            shared_loop.reset(loop)
             watching_failures.reset(before)
 
 
@@ -358,8 +362,7 @@ def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:
         return await handler.run(claim.engine, claim, call)
 
     current.set(claim)
-    with asyncio.Runner(loop_factory=EventLoop) as runner:
-        settlement: Settlement | None = runner.run(run())
+    settlement: Settlement | None = run_without_pool(run())
     return settlement
 
 

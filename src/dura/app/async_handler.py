@@ -15,6 +15,7 @@ from dura.app.replay.failures import decisive
 from dura.app.replay.state import Stop
 from dura.app.running.async_run import AsyncRun
 from dura.app.running.attempt import exhaust
+from dura.app.running.opening import open_serving
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun, in_function
 from dura.app.running.undoing import Undoing, begin_again
@@ -62,6 +63,8 @@ class AsyncHandler(Handler):
             if not run.collects_undos:
                 run.may_expire = True
                 return await self._work_on(loop, function)
+            if hooks.serving:
+                await open_serving(run)
             with self._hooks(run):
                 while begin_again(run, raised := await _replay(loop, function)):
                     loop = AsyncRun(run, call)
@@ -80,6 +83,8 @@ class AsyncHandler(Handler):
     async def _work_on(self, loop: AsyncRun, function: Callable[[], Awaitable[Any]]) -> Settlement:
         run, task = loop.run, loop.run.claim.task
         try:
+            if self.definition.app.hooks.serving:
+                await open_serving(run)
             with self._hooks(run):
                 result = await loop.execute(partial(_call, run, function))
                 result = (

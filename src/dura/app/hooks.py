@@ -1,9 +1,9 @@
-"""Hooks: code of the application that runs around spawns, runs and steps, and after a task has ended."""
+"""Hooks: code of the application that runs around spawns, runs and steps, after a task has ended, and around a pool's event loop."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import Any, Final, Self
@@ -18,7 +18,7 @@ from dura.store.lifecycle.new_task import NewTask
 
 logger = logger_of("dura.app")
 
-_METHODS: Final = ("spawning", "running", "stepping", "ended")
+_METHODS: Final = ("spawning", "running", "stepping", "ended", "serving")
 
 
 @dataclass(kw_only=True, slots=True)
@@ -78,6 +78,14 @@ class Hooks:
         `error` is why it has failed. If that was in an earlier run, it is what the replay has raised, or else a `TaskFailed`.
         """
 
+    def serving(self) -> AbstractAsyncContextManager[object]:
+        """Around all async code of a pool's process, on its event loop: the place to open and close async clients.
+
+        It is an `async def` that yields once, or returns an async context manager. It opens before the first async run. If that
+        fails, it costs the runs that wait for it an attempt, and the next run tries again.
+        """
+        return nullcontext()
+
 
 class HookLists:
     """The hooks of an application, by their methods, the outermost first."""
@@ -87,6 +95,7 @@ class HookLists:
         self.running: tuple[Callable[..., Any], ...] = ()
         self.stepping: tuple[Callable[..., Any], ...] = ()
         self.ended: tuple[Callable[..., Any], ...] = ()
+        self.serving: tuple[Callable[..., Any], ...] = ()
         self.added: list[tuple[object, Origin]] = []
 
     def __bool__(self) -> bool:
@@ -101,9 +110,15 @@ class HookLists:
             )
         for name, method in found.items():
             inner = getattr(method, "__wrapped__", method)
-            if iscoroutinefunction(inner) or isasyncgenfunction(inner):
+            if name == "serving":
+                if iscoroutinefunction(inner) or isgeneratorfunction(inner):
+                    raise InvalidValue(
+                        "the hook serving must be an `async def` that yields once, or return an async context manager."
+                    )
+            elif iscoroutinefunction(inner) or isasyncgenfunction(inner):
                 raise InvalidValue(
-                    f"the hook {name} must be an ordinary function, also for async tasks. Remove its `async`."
+                    f"the hook {name} must be an ordinary function, also for async tasks. Remove its `async`. "
+                    "Open async clients in the hook serving."
                 )
         if isgeneratorfunction(found.get("ended")):
             raise InvalidValue("the hook ended surrounds nothing, so it must not yield. Remove its `yield`.")

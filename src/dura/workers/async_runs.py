@@ -37,6 +37,7 @@ from dura.workers.executor import (
     report_end,
 )
 from dura.workers.loop_watch import LoopWatch
+from dura.workers.serving_hooks import CLOSE_SECONDS
 from dura.workers.slots import Slots
 from dura.workers.store_calls import StoreCalls
 from dura.workers.succession import Succession
@@ -74,7 +75,7 @@ class AsyncRuns:
         self._options = options
         self._engine = options.engine
         self._lock = Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop: EventLoop | None = None
         self._thread: threading.Thread | None = None
         self._call = StoreCalls(options.engine.database)
         self._requests: dict[str, ClaimRequest] = {}
@@ -119,7 +120,7 @@ class AsyncRuns:
                 self._loop = loop
             return self._loop
 
-    def _run_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _run_loop(self, loop: EventLoop) -> None:
         asyncio.set_event_loop(loop)
         while not self._closing:
             try:
@@ -127,6 +128,8 @@ class AsyncRuns:
             except (SystemExit, KeyboardInterrupt):
                 # Python stops the loop when this is raised. The code that awaits the raising code gets it too.
                 logger.exception("something in an async task has tried to end the process")
+        if loop.hooks:
+            loop.run_until_complete(loop.hooks.close())
         if left := asyncio.all_tasks(loop):
             for task in left:
                 task.cancel()
@@ -240,15 +243,16 @@ class AsyncRuns:
         return None if self._watch is None else self._watch.blockage()
 
     def close(self) -> None:
-        """Cancel the handlers that are still running, give their runs back, and end the loop's thread."""
+        """Cancel the handlers that are still running, give their runs back, close the hooks, and end the loop's thread."""
         loop, thread = self._loop, self._thread
         if loop is not None and thread is not None:
             deadline = time.monotonic() + _CANCEL_SECONDS
             while self._running and time.monotonic() < deadline:
                 self.interrupt(self.tasks())
                 time.sleep(0.01)
+            patience = _CANCEL_SECONDS + (CLOSE_SECONDS if loop.hooks else 0)
             self._closing = True
             loop.call_soon_threadsafe(loop.stop)
-            thread.join(_CANCEL_SECONDS)
+            thread.join(patience)
             self._loop = None
         self._call.shutdown(_LEFT_SECONDS)

@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar, copy_context
+from functools import cached_property
 from time import monotonic
 from typing import Any, Final, Protocol
 
 from dura.workers.hosting import Host
+from dura.workers.serving_hooks import ServingHooks
 
 
 class Observer(Protocol):
@@ -38,6 +40,11 @@ observer: Final[ContextVar[Observer | None]] = ContextVar("dura_observer", defau
 
 class EventLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop for code without an observer, such as steps."""
+
+    @cached_property
+    def hooks(self) -> ServingHooks:
+        """The `serving` hooks that are open on it."""
+        return ServingHooks()
 
     def time(self) -> float:
         """The loop's clock, as the calling code sees it."""

@@ -1,0 +1,108 @@
+"""The `serving` hooks of one event loop: each opens before the first run that needs it, and closes before the loop ends.
+
+A hook has an asyncio task of its own from its start to its end, since task groups and cancel scopes must be left where they were entered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextvars import Context
+from inspect import isasyncgenfunction
+from typing import Any, Final
+
+from dura.errors import InvalidValue, PoolFailed, shown
+from dura.log import logger_of
+from dura.workers.executor import message_of
+
+logger = logger_of("dura.workers")
+
+OPEN_SECONDS: Final = 60.0
+"""How long a hook may take to reach its `yield`."""
+
+CLOSE_SECONDS: Final = 3.0
+"""How long the hooks may take together to close. A pool's parent kills a process soon after the grace period."""
+
+
+class ServingHooks:
+    """The hooks that are open on a loop. Only its thread uses them."""
+
+    def __init__(self) -> None:
+        self.are_skipped = False
+        """Whether `open` does nothing, because they are open on another loop."""
+        self._hooks: dict[Callable[..., Any], _Hook] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._hooks)
+
+    async def open(self, methods: Sequence[Callable[..., Any]]) -> None:
+        """Open the hooks that are not open. Callers at the same time share one try.
+
+        Raises:
+            PoolFailed: One has failed, or takes too long. The next call tries again.
+        """
+        for method in () if self.are_skipped else methods:
+            hook = self._hooks.get(method)
+            if hook is None or hook.task.done():
+                hook = self._hooks[method] = _Hook(method)
+            if (error := await asyncio.shield(hook.opened)) is not None:
+                raise PoolFailed(
+                    f"the hook {hook.name} has failed to open: {type(error).__name__}: {message_of(error)}"
+                ) from error
+
+    async def close(self) -> None:
+        """Close the hooks, the innermost first. Their errors are logged."""
+        deadline = asyncio.get_running_loop().time() + CLOSE_SECONDS
+        while self._hooks:
+            _, hook = self._hooks.popitem()
+            await hook.close(deadline - asyncio.get_running_loop().time())
+
+
+class _Hook:
+    """One hook, from its opening to its end."""
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        loop = asyncio.get_running_loop()
+        self.name = getattr(method, "__qualname__", None) or shown(method)
+        self.opened: asyncio.Future[BaseException | None] = loop.create_future()
+        """Gets None when it is open, or else why it is not."""
+        self._closing = asyncio.Event()
+        # Without the variables of the run that happens to be the first.
+        self.task = Context().run(loop.create_task, self._serve(method))
+        self._timer = Context().run(loop.call_later, OPEN_SECONDS, self._give_up)
+
+    async def close(self, seconds: float) -> None:
+        self._timer.cancel()
+        self._closing.set()
+        if not self.opened.done():
+            self.task.cancel()
+        await asyncio.wait({self.task}, timeout=max(seconds, 0))
+        if self.task.cancel():
+            logger.warning(
+                "the hook %s has not closed within %g s, and is cancelled", self.name, CLOSE_SECONDS
+            )
+
+    async def _serve(self, method: Callable[..., Any]) -> None:
+        try:
+            manager = asynccontextmanager(method)() if isasyncgenfunction(method) else method()
+            if not isinstance(manager, AbstractAsyncContextManager):
+                raise InvalidValue(
+                    f"it must be an `async def` that yields once, or return an async context manager, not {type(manager).__name__}"
+                )
+            async with manager:
+                if not self.opened.done():
+                    self.opened.set_result(None)
+                    await self._closing.wait()
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            if not self.opened.done():
+                self.opened.set_result(error)
+            elif not isinstance(error, asyncio.CancelledError):
+                logger.exception("the hook %s has failed after it had opened", self.name)
+
+    def _give_up(self) -> None:
+        if not self.opened.done():
+            self.opened.set_result(TimeoutError(f"it has not reached its `yield` within {OPEN_SECONDS:g} s"))
+            self.task.cancel()
