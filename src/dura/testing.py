@@ -53,6 +53,7 @@ from dura.store.core.transaction import Transaction
 from dura.store.sqlite.markers import FileMarkers
 from dura.text.durations import Duration
 from dura.workers import django_connections
+from dura.workers.deadline_watch import end_late_tasks, seconds_to_deadline
 from dura.workers.executor import run_handler, settle
 from dura.workers.journal import RunLog, write_journals
 from dura.workers.spare_loop import SpareLoop, run_without_pool, shared_loop
@@ -262,6 +263,7 @@ class Sandbox:
         found = [
             due for apps in self._apps.values() if (due := apps[0].engine.seconds_until_due()) is not None
         ]
+        found += [left for each in self._engines.values() if (left := seconds_to_deadline(each)) is not None]
         return min(found + self._spawn_scheduled(), default=None)
 
     def _spawn_scheduled(self) -> list[float]:
@@ -274,6 +276,8 @@ class Sandbox:
     def _run_one(self, apps: list[Dura]) -> bool:
         engine = apps[0].engine
         task = engine.claim_task(worker_id="test")
+        while task is None and end_late_tasks(engine, engine.database.now()):
+            task = engine.claim_task(worker_id="test")
         if task is None:
             return False
         # The latest version of a program is the one that is deployed.
