@@ -159,6 +159,11 @@ def predicate(reason: Reason, now: datetime) -> Cell:
         case Cause.RETRY:
             what = f"calls step {subject} again" if subject else "is tried again"
             return cell(f"{what} in {left or '0s'}{f', after {note}' if note else ''}")
+        case Cause.ABANDONED:
+            process = printable(worker_process(reason.note))
+            return cell(
+                f"waits until its abandoned step {subject} has returned, or process {process} has ended{at_most}"
+            )
         case Cause.EVENT:
             return (("waits for event ", ""), (subject, "cyan"), (at_most, ""))
         case Cause.MESSAGE:

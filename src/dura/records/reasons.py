@@ -35,6 +35,7 @@ class Cause(StrEnum):
     RATE = "rate"
     DEBOUNCE = "debounce"
     RETRY = "retry"
+    ABANDONED = "abandoned"
     EVENT = "event"
     QUESTION = "question"
     MESSAGE = "message"
@@ -64,7 +65,7 @@ class Reason:
     subject: str = ""
     """The key, event, topic, step, worker or operator that the cause is about."""
     note: str = ""
-    """The text of a question, the error before a retry, why no worker can run the task, or the topics of unread messages."""
+    """The text of a question, the error before a retry, the worker of an abandoned step, why no worker can run the task, or the topics of unread messages."""
     since: datetime | None = None
     until: datetime | None = None
     """When it ends at the latest."""

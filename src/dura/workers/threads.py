@@ -118,7 +118,7 @@ def run_threads(
         reporter.registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
         is_busy = any(thread.is_alive() for thread in threads) or (async_runs and async_runs.tasks())
         # Tasks that wait for an abandoned call take the end of the lock for the end of the process.
-        if not is_busy and options.supervision is None:
+        if not is_busy and not (options.supervision and options.supervision.abandoned):
             lock.release()
         engine.close()
 

@@ -110,6 +110,20 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
     return tuple(record(AbandonedStep, row, presence=present[str(row["worker_id"])]) for row in rows)
 
 
+def supervised_calls(tx: ReadTransaction, task_ids: Sequence[str]) -> dict[str, Row]:
+    """Return by task an abandoned call that may still execute in a supervised process."""
+    if not task_ids or not tx.records_steps:
+        return {}
+    rows = tx.rows(
+        """
+        SELECT a.task_id, a.step_name, a.abandoned_at, a.abandoned_by, a.abandoned_until
+        FROM json_each(?) pick CROSS JOIN step_attempts a ON a.task_id = pick.value WHERE a.abandoned_until > ?
+        """,
+        (json.dumps(task_ids), tx.now),
+    )
+    return {row["task_id"]: row for row in rows}
+
+
 def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
     """Return the forms of a task's steps that have no result of their own."""
     if not tx.records_steps:

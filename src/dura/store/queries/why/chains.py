@@ -19,6 +19,7 @@ _CAN_COME: Final = (
     Cause.DEBOUNCE,
     Cause.TIMER,
     Cause.RETRY,
+    Cause.ABANDONED,
     Cause.EVENT,
     Cause.QUESTION,
     Cause.MESSAGE,

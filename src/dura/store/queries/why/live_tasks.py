@@ -18,7 +18,7 @@ from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
 from dura.store.queries.questions import question_in
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.runs import leases, leases_to_judge
-from dura.store.queries.steps import RESUMES_AT, next_retries
+from dura.store.queries.steps import RESUMES_AT, next_retries, supervised_calls
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, decide, rank
 from dura.store.queries.why.ready import ReadyTasks
 from dura.store.queries.why.running import MANY_CRASHES, SLOW_SECONDS, RunningTasks
@@ -123,6 +123,9 @@ class LiveTasks:
         for wait in tx.rows_for_each(_WAITS, [(row["task_id"], _MOST_WAITS) for row in parked]):
             waits[wait["task_id"]].append(wait)
         retries = next_retries(tx, rows)
+        calls = supervised_calls(
+            tx, [row["task_id"] for row in rows if row["sleep_cause"] == SleepCause.BACKOFF]
+        )
         added: list[Wait] = []
         for row in rows:
             if row["parent_id"] is not None:
@@ -132,6 +135,14 @@ class LiveTasks:
                 node = self._node(
                     row, waits[row["task_id"]], (retry.step_name, retry.reason) if retry else None
                 )
+                call, reason = calls.get(row["task_id"]), node.waits[0].reason
+                # A task whose function has gone on after the timeout may wait to call another step again.
+                if (
+                    call is not None
+                    and reason.cause is Cause.RETRY
+                    and reason.subject in ("", call["step_name"])
+                ):
+                    node = _behind(call, reason) or node
                 if row["state"] != State.RUNNING and str(row["undoing_deadline"] or FOREVER) <= tx.now:
                     node.waits = [_as_late(wait) for wait in node.waits]
                 self.nodes[row["task_id"]] = node
@@ -214,6 +225,17 @@ class LiveTasks:
             )
             self._holders[key] = sorted(row[0] for row in rows) + [_UNREAD] * (len(rows) == _MOST_WAITS)
         return self._holders[key]
+
+
+def _behind(call: Row, backoff: Reason) -> Node | None:
+    """The node of a task in a backoff that waits for an abandoned call; None if the backoff outlasts that call."""
+    since, until = moment_of(call["abandoned_at"]), moment_of(call["abandoned_until"])
+    if until is None or (backoff.until is not None and backoff.until > until):
+        return None
+    step, worker = str(call["step_name"]), str(call["abandoned_by"] or "")
+    return Node(
+        [Wait(replace(backoff, cause=Cause.ABANDONED, subject=step, note=worker, since=since, until=until))]
+    )
 
 
 def _as_late(wait: Wait) -> Wait:

@@ -1,0 +1,290 @@
+"""A supervised process that has gone bad is replaced, and a task waits for the call that it has abandoned in such a process."""
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step, StepFailed
+from dura.cli.program import main
+from dura.store.operations import attempts
+from dura.store.operations.checkpoints import Holder
+from dura.text.sizes import memory_size, parse_size
+from dura.workers.pool import prepare_pool
+from dura.workers.supervision import Supervision
+from support.pools import hurry
+from support.stores import rows
+from support.waiting import wait_until
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="looks at processes in /proc")
+
+AT_ONCE = RetryStrategy(kind="fixed", base_seconds=0)
+
+
+# --- real processes ---------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def worker(store, start, ledger, monkeypatch):
+    monkeypatch.setenv("BAD_FOLDER", str(ledger.folder))
+    monkeypatch.setenv("BAD_STORE", store.db_path)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]), prepend=":")
+    (ledger.folder / "ledger").touch()
+    return lambda *options: start("-m", "dura", "worker", "workers.going_bad", *options)
+
+
+def stop(program):
+    program.process.terminate()
+    assert program.end() == 0, program.log
+
+
+@on_linux
+@pytest.mark.crash
+def test_the_retry_and_the_undo_step_begin_when_the_hung_process_and_its_program_are_gone(
+    worker, store, ledger
+):
+    task = store.spawn_task(name="film", params={}).task_id
+    program = worker("--supervise", "--grace=1s")
+    for times in (1, 2):
+        program.wait_for(f"is replaced: step 'convert' of task film {task} has overrun its time", times)
+    ledger.wait_for("refund")
+    wait_until(lambda: store.get_task(task).state == "failed")
+    stop(program)
+    assert ledger.pids("survivor") == []
+    assert ledger.lines()[-1] == "refund"
+
+
+@on_linux
+@pytest.mark.crash
+def test_a_process_that_is_too_large_hands_back_a_task_after_its_step_at_no_cost(worker, store, ledger, path):
+    task = store.spawn_task(name="report", params={}).task_id
+    program = worker("--max-memory=110M", "--grace=10m")
+    program.wait_for("Runs since its start: report (1)")
+    ledger.go()
+    wait_until(lambda: store.get_task(task).state == "completed")
+    stop(program)
+    assert "of memory, more than the limit of 110M" in program.log
+    assert ledger.lines() == ["leaks", "sent"]
+    assert rows(path, "SELECT attempt, reclaims FROM runs") == [(1, 0)]
+
+
+@on_linux
+@pytest.mark.crash
+@pytest.mark.session
+def test_a_task_that_never_lets_its_large_process_drain_has_crashed(worker, store, ledger):
+    task = store.spawn_task(name="huge", params={}).task_id
+    program = worker("--max-memory=110M", "--grace=0")
+    wait_until(lambda: store.get_task(task).state == "failed")
+    stop(program)
+    assert store.get_task(task).failure_reason["type"] == "PoisonRun"
+    assert f"for which that is a crash: huge {task}" in program.log
+
+
+@pytest.mark.sqlite
+def test_a_limit_below_the_size_at_start_is_refused_before_any_task_runs(worker, store):
+    task = store.spawn_task(name="report", params={}).task_id
+    program = worker("--max-memory=1M")
+    assert program.end() == 2
+    assert "the memory limit of 1M is too low: a worker process uses" in program.log
+    assert store.get_task(task).state == "pending"
+
+
+# --- sizes ------------------------------------------------------------------------------------------------------------
+
+
+def test_sizes():
+    sizes = ["500M", "2g", "1.5 GiB", "500MB", "64k", "1000"]
+    assert list(map(parse_size, sizes)) == [500 * 2**20, 2**31, 3 * 2**29, 5 * 10**8, 2**16, 1000]
+    assert list(map(memory_size, [500, 2**29, 3 * 2**19])) == ["500B", "512M", "1.5M"]
+
+
+@pytest.mark.parametrize("size", [0, -1, True, "", "0M", "much", "1e9", "5X", [1]])
+def test_what_is_not_a_size_is_refused(size, tmp_path):
+    with pytest.raises(InvalidValue, match="max_memory must be a number of bytes"):
+        Dura(tmp_path / "unused.db").run(max_memory=size)
+
+
+# --- what waits for an abandoned call ---------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def app(engine, path, monkeypatch):
+    hurry(monkeypatch)
+    app = Dura(path)
+    app.use(engine)
+    return app
+
+
+class Hanging:
+    """A step whose first call hangs until it is let go."""
+
+    def __init__(self):
+        self.events, self.go = [], threading.Event()
+
+    def __call__(self):
+        self.events.append("call")
+        if self.events == ["call"]:
+            self.go.wait(600)
+            self.events.append("return")
+
+
+@contextmanager
+def supervised(app, hanging):
+    """The pool of a supervised process, without the parent that would end it. Yields what the parent is told."""
+    reports, stopped = [], threading.Event()
+    options = app._options(
+        stop_event=stopped, poll_interval=0.02, concurrency=5, supervision=Supervision(30, reports.append)
+    )
+    thread = threading.Thread(target=prepare_pool(options, 1, handle_signals=False))
+    thread.start()
+    try:
+        yield reports
+    finally:
+        hanging.go.set()
+        wait_until(lambda: not options.supervision.abandoned)
+        stopped.set()
+        thread.join()
+
+
+def wait_until_held_back(engine, path, clock):
+    """Let the task be due again, until it sleeps for a second because of its abandoned call."""
+    sleeping = "SELECT available_at FROM runs WHERE state = 'sleeping' AND started_at IS NOT NULL"
+    clock.advance(60)
+    wait_until(lambda: any(at > engine.database.now() for (at,) in rows(path, sleeping)))
+
+
+def is_abandoned(path):
+    return bool(rows(path, "SELECT 1 FROM step_attempts WHERE abandoned_until IS NOT NULL"))
+
+
+def let_go(hanging, path):
+    hanging.go.set()
+    wait_until(lambda: not is_abandoned(path))
+
+
+def ends(handle, clock):
+    def has_ended():
+        if handle.status() == "sleeping":
+            clock.advance(1)
+        return handle.status() in ("completed", "failed")
+
+    wait_until(has_ended)
+    return handle.status()
+
+
+def define(app, what, hanging):
+    """A task that calls the hanging step, and then does what has to wait for it."""
+    step = Step("call", timeout=0.05, attempts=50 if "retry" in what else 1, retry=AT_ONCE)
+
+    def plain(ctx: Context, again: bool = False) -> None:
+        if again:
+            ctx.step("after", hanging.events.append, "after")
+        elif what == "undo":
+            ctx.on_failure("after", hanging.events.append, "after")
+            ctx.step(step, hanging)
+        elif what == "exit":
+            with ctx.on_exit("after", hanging.events.append, "after"):
+                ctx.step(step, hanging)
+        elif what == "restart":
+            try:
+                ctx.step(step, hanging)
+            except StepFailed:
+                ctx.restart(again=True)
+        else:
+            ctx.step(step, hanging)
+
+    async def asynchronous(ctx: AsyncContext) -> None:
+        if what == "async undo":
+            ctx.on_failure("after", hanging.events.append, "after")
+        await ctx.step(step, hanging)
+
+    return app.task(asynchronous if "async" in what else plain)
+
+
+@pytest.mark.session
+@pytest.mark.parametrize("what", ["retry", "undo", "exit", "restart", "async retry", "async undo"])
+def test_what_follows_a_timeout_waits_without_a_worker_until_the_call_returns(app, engine, path, clock, what):
+    task = define(app, what, hanging := Hanging())
+    other = app.task(lambda: 1, name="other")
+    handle = task.spawn()
+    with supervised(app, hanging) as reports:
+        wait_until(lambda: hanging.events and is_abandoned(path))
+        wait_until_held_back(engine, path, clock)
+        assert other.spawn().result(timeout=60) == 1
+        assert hanging.events == ["call"]
+        assert reports[0][0][1:3] == (handle.task_id, "call")
+        let_go(hanging, path)
+        ends(handle, clock)
+    assert hanging.events[:3] == ["call", "return", "call" if "retry" in what else "after"]
+
+
+@pytest.mark.session
+def test_a_requeue_waits_too(app, engine, path, clock):
+    handle = define(app, "nothing", hanging := Hanging()).spawn()
+    with supervised(app, hanging):
+        assert ends(handle, clock) == "failed"
+        wait_until(lambda: hanging.events)
+        engine.requeue_task(handle.task_id)
+        wait_until_held_back(engine, path, clock)
+        let_go(hanging, path)
+        ends(handle, clock)
+    assert hanging.events == ["call", "return", "call"]
+
+
+@pytest.mark.session
+def test_undo_steps_wait_for_a_call_that_the_deadline_has_abandoned(app, engine, path, clock):
+    hanging = Hanging()
+
+    @app.task(deadline=10)
+    def order(ctx: Context) -> None:
+        ctx.step("charge", hanging)
+        ctx.on_failure("refund", hanging.events.append, "refund")
+
+    handle = order.spawn()
+    with supervised(app, hanging):
+        wait_until(lambda: hanging.events)
+        clock.advance(11)
+        wait_until(lambda: is_abandoned(path))
+        wait_until_held_back(engine, path, clock)
+        let_go(hanging, path)
+        assert ends(handle, clock) == "failed"
+    assert hanging.events == ["call", "return", "refund"]
+
+
+@pytest.mark.parametrize("end", ["the supervisor says so", "the time is over"])
+def test_a_pool_without_a_supervisor_waits_for_a_process_that_holds_no_lock(app, engine, path, clock, end):
+    hanging = Hanging()
+    hanging.go.set()
+    handle = define(app, "retry", hanging).spawn()
+    claimed = engine.claim_task(worker_id="host:7:worker_0")
+    holder = Holder(claimed.run_id, claimed.claim_token, False)
+    engine.database.write(lambda tx: attempts.abandon(tx, holder, "call", 3600))
+    engine.return_claim(claimed)
+    with app.workers(1):
+        engine.database.write(lambda tx: attempts.note_death(tx, handle.task_id, "call", "host:70:"))
+        wait_until_held_back(engine, path, clock)
+        assert hanging.events == []
+        if end == "the time is over":
+            clock.advance(3600)
+        else:
+            engine.database.write(lambda tx: attempts.note_death(tx, handle.task_id, "call", "host:7:"))
+        assert ends(handle, clock) == "completed"
+
+
+def test_why_names_the_call_that_a_task_waits_for(store, path, capsys):
+    task = store.spawn_task(
+        name="film", params={}, retry=RetryStrategy(kind="fixed", base_seconds=1800)
+    ).task_id
+    claimed = store.claim_task(worker_id="host:7:worker_0")
+    holder = Holder(claimed.run_id, claimed.claim_token, False)
+    store.database.write(lambda tx: attempts.abandon(tx, holder, "convert", 3600))
+    store.fail_run(run_id=claimed.run_id, claim_token=claimed.claim_token, reason={})
+    assert main(["why", str(path), task, "--json"]) == 0
+    said = json.loads(capsys.readouterr().out)
+    assert said["why"][0]["cause"] == "abandoned"
+    assert "waits until its abandoned step convert has returned, or process host:7 has ended" in said["text"]
