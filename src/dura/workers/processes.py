@@ -25,6 +25,7 @@ import math
 import os
 import pickle
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -538,6 +539,8 @@ def _signal_name(number: int) -> str:
 def run_child(connection: Connection, parent: int, share: bytes, max_memory: int | None = None) -> None:
     """Run some of the pool's workers in this process, until the parent says to stop or is gone."""
     mark_programs()
+    if os.isatty(0):
+        sys.stdin = open(0, closefd=False)  # noqa: SIM115 - multiprocessing has closed it, but `breakpoint()` needs it
     # The signals are handled, not ignored: programs that handlers start would inherit that.
     catch(
         [number for number in _PARENT_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN],
