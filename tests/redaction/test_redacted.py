@@ -134,7 +134,7 @@ NAMES = {
     "latest_task_id", "name", "names", "namespace", "next_page", "origin", "path", "presence", "queue", "reading", "relation",
     "run_id", "sleep_cause", "source", "state", "step_name", "steps", "steps_after", "taken_from", "target", "task_id",
     "task_name", "truncated", "wake_event", "worker_id", "by", "field", "values", "retry", "ending", "form", "to", "unreached",
-    "paused_by", "moved", "holders", "in_use", "taken_over_by", "kind", "parent_id", "app", "cron", "tz", "missed", "host", "version",
+    "paused_by", "moved", "holders", "in_use", "taken_over_by", "kind", "parent_id", "app", "cron", "tz", "missed", "overlap", "host", "version",
     "needs", "unknown", "description", "error_type", "subject", "pool_id", "worker_ids", "queues", "task_names", "async_names",
     "schedules", "function", "notice_of", "task_ids", "removed_schedules", "topic", "stream", "sent_by",
     "given_by", "replaced_by",

@@ -184,6 +184,8 @@ def _announcement(schedule: schedules.Schedule, now: datetime) -> str:
     if isinstance(timing, Cron):
         six = ", whose first field is the second," if len(timing.expression.split()) == 6 else ""
         text, tz = f"{timing.expression!r}{six} is due {text}", timing.tz
+    if timing.overlap == "skip":
+        text += ", unless its last task has not ended"
     if schedule.paused:
         return f"{text}; paused"
     times = (time.astimezone(zone_of(tz)) for time in next_times(timing, schedule.next_at, now))

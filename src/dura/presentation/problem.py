@@ -44,6 +44,7 @@ class Kind(StrEnum):
     RATE_DEADLINE = "rate_deadline"
     SCHEDULE_PAUSED = "schedule_paused"
     SCHEDULE_UNSERVED = "schedule_unserved"
+    SCHEDULE_STUCK = "schedule_stuck"
     FAILED = "failed"
     UNDO_FAILED = "undo_failed"
     RETRYING = "retrying"

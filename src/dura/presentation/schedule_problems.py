@@ -12,7 +12,7 @@ from dura.records import Snapshot
 from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.records.rows import strangers
-from dura.text.display import printable
+from dura.text.display import plural, printable
 
 _DEPLOY_SECONDS: Final = 300.0
 """How long after the start of a pool those with other code are expected to be replaced."""
@@ -23,6 +23,7 @@ def schedule_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     yield from _schedules(snapshot, now)
     yield from _removed_schedules(snapshot, now)
     yield from _added_schedules(snapshot, now)
+    yield from _stuck_schedules(snapshot)
 
 
 def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -58,6 +59,44 @@ def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             view="schedules",
             filter=text_filter(row.name),
             advice=advice,
+        )
+
+
+def _stuck_schedules(snapshot: Snapshot) -> Iterator[Problem]:
+    """A line for each schedule of the code that skips for a task that takes unusually long, and one per task for added ones."""
+    for row in snapshot.schedules:
+        if row.stuck and not row.added and (task := row.skipped_for) is not None:
+            skipped = plural(row.skipped_in_a_row, "due time")
+            yield Problem(
+                kind=Kind.SCHEDULE_STUCK,
+                severity=Severity.WARNING,
+                weight=500,
+                key=f"stuck schedule {row.name}",
+                text=(
+                    ("schedule ", ""),
+                    (printable(row.name), "bold"),
+                    (printable(f" has skipped {skipped} in a row: its task is still {task.state}"), "yellow"),
+                ),
+                view="tasks",
+                task_id=task.task_id,
+                advice="find out why the task does not end, or cancel it",
+            )
+    for group in (each for each in snapshot.added_schedules if each.stuck):
+        count = bound(group.stuck, capped=group.stuck_capped)
+        what = "keeps skipping: its task has" if count == "1" else "keep skipping: their tasks have"
+        yield Problem(
+            kind=Kind.SCHEDULE_STUCK,
+            severity=Severity.WARNING,
+            weight=500,
+            key=f"stuck schedules of {group.task_name}",
+            text=(
+                (f"{count} {'schedule' if count == '1' else 'schedules'} of ", ""),
+                (printable(group.task_name), "bold"),
+                (f" {what} not ended", "yellow"),
+            ),
+            view="schedules",
+            filter=text_filter(group.task_name),
+            advice="find out why the tasks do not end, or cancel them",
         )
 
 

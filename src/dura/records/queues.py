@@ -122,6 +122,18 @@ class ScheduleRow:
     """`next_at`, and the next two due times that have not passed; empty while it is paused."""
     added: bool = False
     """Whether `add_schedule` has stored it, so that every pool with its task serves it."""
+    overlap: str = "allow"
+    """`skip` if it spawns no task while an earlier one has not ended."""
+    skipped: int = 0
+    """How many due times it has skipped for that reason."""
+    skipped_in_a_row: int = 0
+    """How many of them since it last spawned a task for a due time."""
+    skipped_at: datetime | None = None
+    """The latest of them."""
+    skipped_for: ScheduledTask | None = None
+    """The task that had not ended then, with its present state."""
+    stuck: bool = False
+    """Whether it still waits for that task, which takes unusually long."""
 
 
 OVERDUE_SECONDS: Final = 30.0
@@ -141,3 +153,6 @@ class AddedSchedules:
     """Whether there may be more."""
     paused: int
     paused_capped: bool
+    stuck: int = 0
+    """How many skip their due times for a task that takes unusually long."""
+    stuck_capped: bool = False

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from cronsim import CronSim
 
 Missed = Literal["once", "all", "skip"]
+Overlap = Literal["allow", "skip"]
 
 _LATE: Final = timedelta(minutes=1)
 """A due time counts as missed once it is longer ago than this."""
@@ -39,6 +40,7 @@ class Cron:
             as `@daily`. With six fields, the first is the second: `0 9 * * * *` is due every hour.
         tz: Its time zone, by name or as a `ZoneInfo`, for example `Europe/Berlin`.
         missed: What to do about times at which no worker ran: run `once` for all of them, run `all`, or `skip` them.
+        overlap: What to do about a due time while an earlier task of the schedule has not ended: `allow` another one, or `skip` it.
     """
 
     expression: str
@@ -47,18 +49,27 @@ class Cron:
     tz: str
     """The zone's IANA name."""
     missed: Missed
+    overlap: Overlap
 
-    def __init__(self, expression: str, *, tz: str | tzinfo = "UTC", missed: Missed = "once") -> None:
+    def __init__(
+        self,
+        expression: str,
+        *,
+        tz: str | tzinfo = "UTC",
+        missed: Missed = "once",
+        overlap: Overlap = "allow",
+    ) -> None:
         fields, own_zone = split_zone(check_name(expression, "expression"))
         zone = zone_name(tz)
         if own_zone and zone not in (own_zone, "UTC"):
             raise InvalidValue(
                 f"{shown(expression)} has another time zone than tz={zone!r}. Remove one of them."
             )
-        _check_missed(missed)
+        _check_rules(missed, overlap)
         object.__setattr__(self, "expression", standard(fields))
         object.__setattr__(self, "tz", own_zone or zone)
         object.__setattr__(self, "missed", missed)
+        object.__setattr__(self, "overlap", overlap)
         self.after(_EPOCH)
 
     @property
@@ -105,21 +116,24 @@ class Every:
     Args:
         interval: In seconds, as a timedelta or as text such as `15m`, from 0.1 seconds to 366 days.
         missed: As for `Cron`.
+        overlap: As for `Cron`.
     """
 
     interval: float | timedelta
     _: KW_ONLY
     missed: Missed
+    overlap: Overlap
 
-    def __init__(self, interval: Duration, *, missed: Missed = "once") -> None:
+    def __init__(self, interval: Duration, *, missed: Missed = "once", overlap: Overlap = "allow") -> None:
         seconds = seconds_of(_bare_interval(interval) if isinstance(interval, str) else interval, "interval")
         if not _SHORTEST_SECONDS <= seconds <= _LONGEST_DAYS * 86_400:
             raise InvalidValue(
                 f"interval must be from {_SHORTEST_SECONDS} seconds to {_LONGEST_DAYS} days, not {shown(interval)}"
             )
-        _check_missed(missed)
+        _check_rules(missed, overlap)
         object.__setattr__(self, "interval", interval if isinstance(interval, int | timedelta) else seconds)
         object.__setattr__(self, "missed", missed)
+        object.__setattr__(self, "overlap", overlap)
 
     @property
     def seconds(self) -> float:
@@ -185,6 +199,8 @@ def _bare_interval(text: str) -> str:
     return re.sub(r"(?i)^\s*@?every\s+", "", text)
 
 
-def _check_missed(missed: object) -> None:
+def _check_rules(missed: object, overlap: object) -> None:
     if not isinstance(missed, str) or missed not in get_args(Missed):
         raise InvalidValue(f"missed must be 'once', 'all' or 'skip', not {shown(missed)}")
+    if not isinstance(overlap, str) or overlap not in get_args(Overlap):
+        raise InvalidValue(f"overlap must be 'allow' or 'skip', not {shown(overlap)}")

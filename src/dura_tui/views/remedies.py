@@ -25,6 +25,7 @@ _ACTIONS: Final = {
     Kind.CANNOT_RUN: ("cancel",),
     Kind.PAUSED: ("resume",),
     Kind.SCHEDULE_PAUSED: ("resume",),
+    Kind.SCHEDULE_STUCK: ("cancel",),
     Kind.FAILED: ("requeue", "acknowledge"),
     Kind.UNDO_FAILED: ("requeue",),
     Kind.RETRYING: ("wake",),

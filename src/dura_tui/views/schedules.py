@@ -22,11 +22,12 @@ class SchedulesView(FilteredView[ScheduleRow]):
     """The schedules that workers have registered, and those that were added at run time."""
 
     TABLE = SCHEDULES
-    ORDER = "the overdue, the paused, and the others by name"
+    ORDER = "the overdue, stuck and paused, and the others by name"
     LIMIT = 200
     ABOUT = (
         "LAST is the latest task of a schedule, and when it was spawned. RECENT shows the last ten, the latest on the right.",
         "A schedule is overdue if no worker that has it is running.",
+        "SKIPPED counts the due times at which its last task had not ended. It is stuck if that task takes unusually long.",
         "Below the list is the schedule under the cursor: in words, as it is stored, and its next due times.",
         "enter  the schedule's tasks",
     )

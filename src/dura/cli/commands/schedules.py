@@ -40,7 +40,7 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="schedules, when they are due, and their latest tasks",
     about=(
-        "Lists the schedules that workers have registered, then those that were added at run time, the overdue and paused ones "
+        "Lists the schedules that workers have registered, then those that were added at run time, the overdue, stuck and paused ones "
         "first. One is overdue if no worker that has it is running."
     ),
     arguments=_schedules_arguments,

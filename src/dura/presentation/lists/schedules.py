@@ -10,24 +10,44 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, free_text, text
 from dura.presentation.text import ago, at
 from dura.records import ScheduleRow, Want
-from dura.text.display import printable
+from dura.states import TERMINAL
+from dura.text.display import number, plural, printable
 from dura.text.shown_time import in_zone, zone
 
 
 def facts(row: ScheduleRow) -> list[str]:
-    """What a narrow list has no room for: the schedule in words, its cron expression, and its next due times."""
+    """What a narrow list has no room for: the schedule in words, its cron expression, its next due times, and those that it skips."""
     by_zone = groupby(row.next_times, key=zone)
     times = ", ".join(
         f"{', '.join(f'{in_zone(time):%Y-%m-%d %H:%M:%S}' for time in alike)} {name}"
         for name, alike in by_zone
     )
-    lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times}")
+    lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times}", *_skips(row))
     return [printable(line) for line in lines if line]
 
 
 def when(row: ScheduleRow) -> str:
     """As `Cron` or `Every` reads it: `0 2 * * * Europe/Berlin` or `every 15m`."""
     return printable(f"{row.cron} {row.tz}") if row.cron else row.description or "(damaged)"
+
+
+def _skips(row: ScheduleRow) -> list[str]:
+    """How often and when it has skipped a due time, and why."""
+    if row.skipped_at is None or row.skipped_for is None:
+        return ["skips a due time while its last task has not ended"] if row.overlap == "skip" else []
+    in_a_row = f" ({number(row.skipped_in_a_row)} in a row)" if row.skipped_in_a_row > 1 else ""
+    latest, task = f"{in_zone(row.skipped_at):%Y-%m-%d %H:%M:%S} {zone(row.skipped_at)}", row.skipped_for
+    why = "had not ended" if task.state is None or task.state in TERMINAL else f"is still {task.state}"
+    return [
+        f"skipped {plural(row.skipped, 'due time')}{in_a_row}, last {latest}",
+        f"because task {task.task_id} {why}",
+    ]
+
+
+def _skipped(row: ScheduleRow, _: CellContext) -> Cell:
+    if not row.skipped:
+        return cell("0", FAINT) if row.overlap == "skip" else EMPTY
+    return cell(number(row.skipped), "bold yellow" if row.stuck else "")
 
 
 def _cron(row: ScheduleRow, _: CellContext) -> Cell:
@@ -43,6 +63,8 @@ def _times(row: ScheduleRow, context: CellContext) -> Cell:
 def _next(row: ScheduleRow, context: CellContext) -> Cell:
     if row.paused_at is not None:
         return cell("‖ paused", "bold yellow")
+    if row.stuck:
+        return cell("stuck", "bold yellow")
     return cells.due_countdown(row.next_at, context.now)
 
 
@@ -81,5 +103,6 @@ SCHEDULES: Final[Table[ScheduleRow]] = Table(
         Column("RECENT", 10, _recent, min_width=105),
         text("MISSED", "missed", 6, FAINT, min_width=180),
         text("APP", "app", 0, FAINT, min_width=195),
+        Column("SKIPPED", 7, _skipped, min_width=115, right=True),
     ),
 )

@@ -4,7 +4,8 @@ Those of the code are few, and are rows of the state. Those that are added at ru
 with the same JSON and an index of their due times. A name is in at most one of the two, and has the same lock in both.
 
 One transaction compares that time with the present, spawns the task, and stores the following time. So each due time gets one task,
-however many processes try, and what becomes of a task has no effect on the schedule.
+however many processes try. What becomes of a task has no effect on the schedule, unless that skips due times while one of its recent
+tasks is live. The same transaction decides that.
 """
 
 from __future__ import annotations
@@ -14,24 +15,26 @@ import os
 import socket
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cache, lru_cache
 from typing import Any, Final
 
-from dura.clock import from_text, to_text
+from dura.clock import from_text, seconds_between, to_text
 from dura.errors import UNREADABLE, ActionRefused, InvalidValue, KeyConflict, raised_by_dura
 from dura.ids import new_id, new_ids
 from dura.records import TaskRef
 from dura.reserved import StateNamespace, schedule_key
+from dura.states import State
 from dura.store.core import state
 from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import replacement
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.stored_json.codec import decode, encode
-from dura.timing import Cron, Every, Missed, times_to_run
+from dura.timing import Cron, Every, Missed, Overlap, times_to_run
 
 _RECENT: Final = 10
 """How many of its tasks a schedule remembers."""
@@ -39,10 +42,32 @@ _RECENT: Final = 10
 BATCH: Final = 50
 """How many due schedules one transaction serves. It also ends once it has spawned that many tasks for missed times."""
 
+_STUCK_SECONDS: Final = 3600.0
+_STUCK_FACTOR: Final = 3
+"""A schedule that skips is stuck once it has spawned nothing for so long, and for so many times what its last completed task took."""
+
+_MOST_REPLACEMENTS: Final = 100
+"""How far a chain of tasks is followed that operators have requeued from scratch."""
+
 _OF_ONE_TASK: Final = ("task_id", "last_attempt_run", "idempotency_key", "kept_for")
 
 Definition = tuple[Cron | Every, NewTask]
 """When to spawn what."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Skipped:
+    """The due times that a schedule has skipped, because one of its tasks had not ended."""
+
+    count: int
+    in_a_row: int
+    """Since it last spawned a task for a due time."""
+    at: str
+    """The latest one."""
+    task_id: str
+    """The task that was live then."""
+    is_stuck: bool
+    """Whether that task has taken unusually long."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -61,6 +86,7 @@ class Schedule:
     """Its latest tasks (`task_id`) and when they were spawned (`at`), the latest first."""
     added: bool = False
     """Whether it was added at run time."""
+    skipped: Skipped | None = None
 
 
 def read(connection: Connection, name: str) -> Schedule | None:
@@ -210,7 +236,7 @@ def resume(tx: Transaction, name: str, by: Actor) -> bool:
 
 
 def run_now(tx: Transaction, name: str, by: Actor) -> TaskRef:
-    """Spawn the task of a schedule once more."""
+    """Spawn the task of a schedule once more, even if an earlier one has not ended."""
     schedule, ref = _spawn(tx, _require(tx, name), schedule_key(name, f"{new_id()}@{tx.now}"), tx.now)
     _write(tx, name, schedule)
     record(tx, by, "run-schedule", name, run_id=ref.run_id, after=f"spawned {ref.task_id}")
@@ -261,7 +287,7 @@ def _replace(tx: Transaction, app: str, name: str, definition: Definition, *, ad
             raise InvalidValue(
                 f"the schedule {name!r} {whose}. Choose another name, or delete it first: dura schedule PATH delete NAME"
             )
-        new = replace(new, paused=old.paused, recent=old.recent)
+        new = replace(new, paused=old.paused, recent=old.recent, skipped=old.skipped)
         if timing.after(old.next_at - datetime.resolution) == old.next_at:
             new = replace(new, next_at=min(old.next_at, new.next_at))
     _write(tx, name, new)
@@ -275,12 +301,62 @@ def _serve(tx: Transaction, due: Mapping[str, Schedule], now: datetime) -> None:
         times, next_at = times_of(schedule.timing, schedule.next_at, now)
         served = replace(schedule, next_at=next_at)
         for time in times:
+            if schedule.timing.overlap == "skip" and (live := _live_task(tx, served)):
+                served = _skip(tx, served, to_text(time), live)
+                continue
+            if served.skipped is not None:
+                served = replace(served, skipped=replace(served.skipped, in_a_row=0, is_stuck=False))
             # After the clock was set back, this time may have a task already, under the task's former name.
             with suppress(KeyConflict):
                 served, _ = _spawn(tx, served, schedule_key(name, time.isoformat()), to_text(time))
         _write(tx, name, served)
         if (spawned := spawned + len(times)) >= BATCH:
             return
+
+
+def _live_task(tx: Transaction, schedule: Schedule) -> str | None:
+    """A recent task of a schedule that has not ended, or the one that has taken its place when an operator requeued it."""
+    ids = [each["task_id"] for each in schedule.recent]
+    if schedule.skipped is not None:
+        ids.append(schedule.skipped.task_id)  # Tasks that operators have run may have pushed it out.
+    for _ in range(_MOST_REPLACEMENTS):
+        rows = tx.execute(
+            "SELECT t.task_id, t.terminal_at, t.ending FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value",
+            (json.dumps(ids),),
+        ).fetchall()
+        if live := [task_id for task_id, ended_at, _ in rows if ended_at is None]:
+            return str(min(live))
+        if not (ids := [other for *_, ending in rows if ending and (other := replacement(ending))]):
+            break
+    return None
+
+
+def _skip(tx: Transaction, schedule: Schedule, due: str, task_id: str) -> Schedule:
+    """Count a due time that gets no task, because this one is live."""
+    before = schedule.skipped
+    skipped = Skipped(
+        count=before.count + 1 if before else 1,
+        in_a_row=before.in_a_row + 1 if before else 1,
+        at=due,
+        task_id=task_id,
+        is_stuck=(before is not None and before.is_stuck and before.task_id == task_id)
+        or _is_stuck(tx, schedule),
+    )
+    return replace(schedule, skipped=skipped)
+
+
+def _is_stuck(tx: Transaction, schedule: Schedule) -> bool:
+    """Whether a schedule has spawned nothing for much longer than its tasks take."""
+    waited = seconds_between(schedule.recent[0]["at"], tx.now) if schedule.recent else 0
+    if waited < _STUCK_SECONDS:
+        return False
+    for each in schedule.recent:
+        row = tx.execute(
+            "SELECT state, terminal_at FROM tasks WHERE task_id = ?", (each["task_id"],)
+        ).fetchone()
+        if row is not None and row[0] == State.COMPLETED:
+            return waited >= _STUCK_FACTOR * seconds_between(each["at"], row[1])
+    return True
 
 
 def _spawn(tx: Transaction, schedule: Schedule, key: str, due: str) -> tuple[Schedule, TaskRef]:
@@ -311,13 +387,26 @@ def _write(tx: Transaction, name: str, schedule: Schedule) -> None:
         # Not as text, so that the monitor finds secrets in the params by their names.
         "task": task | {"params": decode(schedule.task.params)},
     }
+    skipped, skips = schedule.skipped, timing.overlap == "skip"
+    if skips:
+        row["overlap"] = timing.overlap
+    if skipped is not None:
+        row["skipped"] = asdict(skipped)
     if not schedule.added:
         state.put(tx, StateNamespace.SCHEDULES, [(name, json.dumps(row))])
         return
+    stuck_on = skipped.task_id if skipped and skipped.is_stuck and skips and not schedule.paused else None
     tx.execute(
-        "INSERT INTO dura_schedules (name, task_name, due_at, value) VALUES (?, ?, ?, ?) "
-        "ON CONFLICT (name) DO UPDATE SET task_name = excluded.task_name, due_at = excluded.due_at, value = excluded.value",
-        (name, schedule.task.task_name, None if schedule.paused else row["next_at"], json.dumps(row)),
+        "INSERT INTO dura_schedules (name, task_name, due_at, value, stuck_on) VALUES (?, ?, ?, ?, ?) "
+        "ON CONFLICT (name) DO UPDATE SET task_name = excluded.task_name, due_at = excluded.due_at, value = excluded.value, "
+        "stuck_on = excluded.stuck_on",
+        (
+            name,
+            schedule.task.task_name,
+            None if schedule.paused else row["next_at"],
+            json.dumps(row),
+            stuck_on,
+        ),
     )
 
 
@@ -341,7 +430,7 @@ def _readable(text: str, *, added: bool) -> Schedule | None:
 
 def _decoded(text: str, *, added: bool) -> Schedule:
     row = json.loads(text)
-    missed = row["missed"]
+    missed, overlap = row["missed"], row.get("overlap", "allow")
     # Another version of dura may have written it, with other fields.
     task: dict[str, Any] = {
         column: value for column, value in row["task"].items() if column in NewTask._fields
@@ -353,16 +442,19 @@ def _decoded(text: str, *, added: bool) -> Schedule:
     }
     return Schedule(
         app=row["app"],
-        timing=_cron(row["cron"], row["tz"], missed) if "cron" in row else Every(row["every"], missed=missed),
+        timing=_cron(row["cron"], row["tz"], missed, overlap)
+        if "cron" in row
+        else Every(row["every"], missed=missed, overlap=overlap),
         task=NewTask(**task),
         next_at=from_text(row["next_at"]).astimezone(UTC),
         paused=row["paused"],
         recent=list(row["recent"]),
         added=added,
+        skipped=Skipped(**row["skipped"]) if "skipped" in row else None,
     )
 
 
 @lru_cache(maxsize=1024)
-def _cron(expression: str, tz: str, missed: Missed) -> Cron:
+def _cron(expression: str, tz: str, missed: Missed, overlap: Overlap) -> Cron:
     """Many schedules have the same expression, and checking it takes longer than spawning a task."""
-    return Cron(expression, tz=tz, missed=missed)
+    return Cron(expression, tz=tz, missed=missed, overlap=overlap)

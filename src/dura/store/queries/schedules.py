@@ -14,6 +14,7 @@ from dura.records import AddedSchedules, PoolRow, ScheduledTask, ScheduleRow
 from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.reserved import StateNamespace
+from dura.states import TERMINAL
 from dura.store.queries.read_transaction import ReadTransaction, distinct, json_of, moment_of
 from dura.store.queries.text_search import Binder, contains
 from dura.text import letters
@@ -25,13 +26,17 @@ _LONGEST_SECONDS: Final = 1e9
 _MOST_TASKS: Final = 1_000
 
 _MOST_COUNTED: Final = 1_000
-"""Overdue and paused schedules of a task are counted up to this."""
+"""Overdue, stuck and paused schedules of a task are counted up to this."""
 
 _CHUNK: Final = 100
 """Schedules whose tasks are looked up by one query."""
 
 _OVERDUE: Final = "task_name = :task AND due_at < :late"
 _PAUSED: Final = "task_name = :task AND due_at IS NULL"
+_STUCK: Final = (
+    "task_name = :task AND stuck_on IS NOT NULL "
+    "AND (SELECT 1 FROM tasks t WHERE t.task_id = stuck_on AND +t.state IN ('pending', 'running', 'sleeping')) = 1"
+)
 
 _STATES: Final = (
     "SELECT t.task_id, t.state FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value"
@@ -46,7 +51,8 @@ def added_schedules(tx: ReadTransaction) -> tuple[AddedSchedules, ...]:
             f"""
             SELECT (SELECT min(due_at) FROM dura_schedules WHERE task_name = :task),
                    (SELECT count(*) FROM (SELECT 1 FROM dura_schedules WHERE {_OVERDUE} LIMIT :most) overdue),
-                   (SELECT count(*) FROM (SELECT 1 FROM dura_schedules WHERE {_PAUSED} LIMIT :most) paused)
+                   (SELECT count(*) FROM (SELECT 1 FROM dura_schedules WHERE {_PAUSED} LIMIT :most) paused),
+                   (SELECT count(*) FROM (SELECT 1 FROM dura_schedules WHERE {_STUCK} LIMIT :most) stuck)
             """,  # noqa: S608 - constants
             {"task": task, "late": add_seconds(tx.now, -OVERDUE_SECONDS), "most": _MOST_COUNTED},
         )
@@ -59,6 +65,8 @@ def added_schedules(tx: ReadTransaction) -> tuple[AddedSchedules, ...]:
                     overdue_capped=row[1] == _MOST_COUNTED,
                     paused=row[2],
                     paused_capped=row[2] == _MOST_COUNTED,
+                    stuck=row[3],
+                    stuck_capped=row[3] == _MOST_COUNTED,
                 )
             )
     return tuple(found)
@@ -105,6 +113,7 @@ def _added(
     late = add_seconds(tx.now, -OVERDUE_SECONDS)
     searches = [
         *((_OVERDUE, "due_at", {"task": each.task_name, "late": late}) for each in groups if each.overdue),
+        *((_STUCK, "task_name", {"task": each.task_name}) for each in groups if each.stuck),
         *((_PAUSED, "due_at", {"task": each.task_name}) for each in groups if each.paused),
         ("true", "name", {}),
     ]
@@ -125,6 +134,7 @@ def _schedules(tx: ReadTransaction, stored: Sequence[tuple[str, str]], *, added:
     for start in range(0, len(stored), _CHUNK):
         rows = [(name, json_of(value)) for name, value in stored[start : start + _CHUNK]]
         ids = [_field(task, "task_id") or "" for _, row in rows for task in _field(row, "recent", list) or ()]
+        ids += [held for _, row in rows if (held := _field(_field(row, "skipped", dict), "task_id"))]
         # Otherwise the tasks of a long list would seem to be removed.
         tx.restart_clock()
         states = {task[0]: str(task[1]) for task in tx.rows(_STATES, (json.dumps(ids),))} if ids else {}
@@ -140,6 +150,10 @@ def _schedule(
     every = every if every and 0 < every < _LONGEST_SECONDS else None
     next_at = None if paused else moment_of(_field(row, "next_at"))
     description, times = _timing(cron, tz, every, next_at, next_at and max(next_at, from_text(tx.now)))
+    recent = tuple(_task(spawned, states) for spawned in _field(row, "recent", list) or ())
+    overlap, skipped = _field(row, "overlap") or "allow", _field(row, "skipped", dict)
+    held = _field(skipped, "task_id")
+    is_live = held in states and states[held] not in TERMINAL
     return ScheduleRow(
         name=name,
         app=_field(row, "app"),
@@ -152,10 +166,18 @@ def _schedule(
         paused_at=moment_of(_field(paused, "at")),
         paused_by=_field(paused, "by"),
         paused_reason=_field(paused, "reason"),
-        recent=tuple(_task(spawned, states) for spawned in _field(row, "recent", list) or ()),
+        recent=recent,
         description=description,
         next_times=times,
         added=added,
+        overlap=overlap,
+        skipped=_field(skipped, "count", int) or 0,
+        skipped_in_a_row=_field(skipped, "in_a_row", int) or 0,
+        skipped_at=moment_of(_field(skipped, "at")),
+        skipped_for=next(
+            (task for task in (*recent, _task({"task_id": held}, states)) if task.task_id == held), None
+        ),
+        stuck=is_live and overlap == "skip" and not paused and bool(_field(skipped, "is_stuck", bool)),
     )
 
 
