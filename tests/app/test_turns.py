@@ -246,6 +246,18 @@ def test_the_turns_of_a_paused_queue_do_not_keep_a_call_behind_them_waiting(sand
     assert list(program.began) == [0, 40]
 
 
+def test_a_new_call_does_not_pass_a_higher_priority_although_a_turn_was_missed(sandbox):
+    program = Program(sandbox, Rate("api", 1, per=10))
+    for number, queue in enumerate(["default", "bulk", "default"]):
+        program.tasks["task"].options(queue=queue, priority=1).spawn(number)
+        sandbox.drain()
+    program.app.engine.pause_queue("bulk")
+    sandbox.advance(seconds=12)
+    program.tasks["task"].spawn(3)
+    sandbox.advance(seconds=30)
+    assert list(program.began) == [0, 2, 3]
+
+
 def test_a_call_moves_only_the_front_of_its_line(sandbox):
     program = Program(sandbox, HOURLY)
     for number in range(80):

@@ -63,8 +63,7 @@ _TURNS_BETWEEN: Final = f"""
 """  # noqa: S608 - a constant
 
 _LATEST_TURN: Final = """
-    SELECT timeout_at FROM waits w INDEXED BY waits_turns
-    WHERE w.event_name = ? AND w.rate IS NOT NULL AND w.timeout_at <= ? ORDER BY w.timeout_at DESC LIMIT 1
+    SELECT timeout_at FROM waits w INDEXED BY waits_turns WHERE w.event_name = ? AND w.rate IS NOT NULL ORDER BY w.timeout_at DESC LIMIT 1
 """
 
 _NEXT_LINE: Final = (
@@ -199,7 +198,9 @@ def take_slot(tx: Transaction, holder: Holder, step: str, demand: Demand, patien
     position, at = _next_slot(tx, demand)
     (ahead,) = tx.execute(_LAST_AHEAD, (demand.event, run.priority)).fetchone() or ("",)
     seconds = seconds_between(tx.now, at)
-    begins = seconds <= patience and (waited is not None or ahead <= tx.now or _are_turns_missed(tx, demand))
+    begins = seconds <= patience and (
+        waited is not None or ahead <= tx.now or _may_pass(tx, demand, run.priority)
+    )
     if waited is not None and (begins or waited[0] != demand.event):
         tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
     if begins:
@@ -290,10 +291,16 @@ def ask_again(tx: Transaction, first: Sequence[Head]) -> None:
             _move(tx, event, place, min(tx.now, place.at), place.rate)
 
 
-def _are_turns_missed(tx: Transaction, demand: Demand) -> bool:
-    """Whether a turn is overdue, so that its slot would stay unused. Its run may be in the queue behind many new ones."""
+def _may_pass(tx: Transaction, demand: Demand, priority: int) -> bool:
+    """Whether a new call may use the slot of a turn that was just missed. Its run may be in the queue behind many new ones."""
     overdue = add_seconds(tx.now, -demand.margin)
-    return tx.execute(_LATEST_TURN, (demand.event, overdue)).fetchone() is not None
+    if not _turns_between(tx.connection, demand, add_seconds(overdue, -demand.per), overdue, 1):
+        return False
+    higher = tx.execute(
+        "SELECT priority FROM waits INDEXED BY waits_line WHERE event_name = ? AND priority > ? ORDER BY priority DESC LIMIT 1",
+        (demand.event, priority),
+    )
+    return higher.fetchone() is None
 
 
 def _plan(connection: Connection, now: str, demand: Demand) -> Plan:
@@ -364,7 +371,7 @@ def _overtaken(
     found = [each for each in _turns_between(connection, demand, now, until, 2 * _FRONT) if each not in front]
     moves = {}
     if found:
-        at = max(end, connection.execute(_LATEST_TURN, (demand.event, FOREVER)).fetchone()[0])
+        at = max(end, connection.execute(_LATEST_TURN, (demand.event,)).fetchone()[0])
         for place in found:
             at = moves[place] = add_seconds(at, demand.spacing(_cost_in(place.rate)))
     return moves
