@@ -178,6 +178,16 @@ def test_a_pool_that_starts_with_a_higher_rate_lets_all_calls_begin_that_fit(san
     assert list(program.began) == list(range(45))
 
 
+def test_calls_under_a_longer_period_count_for_one_of_the_new_periods(sandbox):
+    program = Program(sandbox, Rate("api", 1, per="1d"))
+    for number in range(3):
+        program.tasks["task"].spawn(number)
+    sandbox.drain()
+    program.deploy(Rate("api", 2, per=100))
+    sandbox.advance(seconds=102)
+    assert program.began == {0: 0, 1: 0, 2: 100.5}
+
+
 def test_a_line_asks_once_more_if_a_pool_with_the_old_rate_has_answered(sandbox):
     program = Program(sandbox, HOURLY)
     rates_of_pools = [HOURLY]

@@ -437,8 +437,13 @@ def _next_slot(tx: Transaction, demand: Demand) -> tuple[int, str]:
         (*in_the_way, tx.now),
     )
     free_at = _free_at(tx.connection, *in_the_way)
-    if free_at is not None and free_at > add_seconds(latest := _end_of_slot(tx.now, demand), _CLOCK_SECONDS):
-        free_at = latest
+    latest = _end_of_slot(tx.now, demand)
+    # The oldest slot may not be in the way of this call, but of the turns that it plans.
+    oldest = tx.execute(
+        "SELECT free_at FROM dura_rate_slots WHERE rate_key = ? ORDER BY position LIMIT 1", (demand.key,)
+    ).fetchone()
+    if oldest is not None and max(oldest[0], free_at or "") > add_seconds(latest, _CLOCK_SECONDS):
+        free_at = free_at and min(free_at, latest)
         tx.execute(
             "UPDATE dura_rate_slots SET free_at = min(free_at, ?) WHERE rate_key = ?", (latest, demand.key)
         )
