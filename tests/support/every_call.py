@@ -13,8 +13,8 @@ from dura.ids import new_id
 from dura.records.outcomes import CANCELLED, Attempts, Entry, Owed, Stored, of_group
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import holders, mailbox, notices, transitions
-from dura.store.lifecycle.spawn import NewTask
+from dura.store.lifecycle import holders, limits, mailbox, notices, transitions
+from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.operations import (
     attempts,
     children,
@@ -34,7 +34,7 @@ from dura.store.operations.checkpoints import Holder, Result, keep_all
 from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.passing import Search
 from dura.store.operations.task_info import full_info
-from dura.workers import takeover
+from dura.workers import deadline_watch, takeover
 from model.limits import spawn_limited
 from support.clocks import ManualClock
 from support.scheduling import scheduled
@@ -162,6 +162,7 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     engine.delete_schedule("nightly")
     _steps(engine)
     _passing(engine)
+    _missed_deadline(engine, clock)
     _pacing(engine, clock)
     _messages_and_streams(engine)
     clock.advance(10**7)
@@ -188,6 +189,21 @@ def _passing(engine: DurableEngine) -> None:
     engine.spawn_task(name="wanted", params=None, queue="passing", priority=-1)
     request = ClaimRequest(worker_id="w", lease_seconds=10, queues=("passing",), max_priority=None)
     assert engine.claim_next(replace(request, only=Search(engine.database, {"wanted"}, bool).find(request)))
+
+
+def _missed_deadline(engine: DurableEngine, clock: ManualClock) -> None:
+    """The statements of a task that has given up its place, and that a pool ends at its deadline."""
+    new = NewTask(new_id(), new_id(), "late", "1", None, None, None, "late", None, None, 1)
+    new = new._replace(limit_key="late", limit_count=1, limit_only_running=1, deadline_seconds=1)
+    engine.database.write_together(spawn, [new])
+    task = engine.claim_task(worker_id="w", queue="late")
+    assert task is not None
+    engine.database.read(lambda connection: limits.is_place_wanted(connection, task.task_id))
+    engine.await_event(run_id=task.run_id, task_id=task.task_id, step_name="s", event_name="too late")
+    engine.database.write(lambda tx: history.note_owed(tx, task.task_id, Owed()))
+    assert deadline_watch.seconds_to_deadline(engine) == 1
+    clock.advance(1)
+    assert deadline_watch.end_late_tasks(engine, engine.database.now()) == 1
 
 
 def _pacing(engine: DurableEngine, clock: ManualClock) -> None:

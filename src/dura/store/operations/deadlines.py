@@ -37,6 +37,11 @@ _MISSED: Final = f"""
     ORDER BY t.deadline_at LIMIT {BATCH}
 """  # noqa: S608 - constants
 
+_IS_LATE: Final = """
+    SELECT 1 FROM tasks WHERE task_id = ? AND deadline_at <= ? AND ending IS NULL AND state || '' IN ('pending', 'sleeping')
+"""
+"""It does not repeat the condition of a partial index, in which a planner would look for the task."""
+
 _PROGRESS: Final = f"""
     SELECT t.owed, r.lost, t.first_started_at IS NOT NULL AND (
                t.attempts > 1 OR r.reclaims > 0 OR t.owed IS NOT NULL
@@ -92,11 +97,13 @@ def end_missed(tx: Transaction, late: Sequence[Late]) -> list[Ended]:
     locked = tx.lock_free_runs([each.run_id for each in late])
     ended = []
     for task_id, run_id in late:
-        is_late = f"SELECT 1 FROM tasks t WHERE task_id = ? AND {_CAN_MISS} AND deadline_at <= ? AND state != 'running'"  # noqa: S608
-        if run_id in locked or tx.execute(is_late, (task_id, tx.now)).fetchone() is None:
+        if run_id in locked or tx.execute(_IS_LATE, (task_id, tx.now)).fetchone() is None:
             continue
         task = find_task(tx, task_id)
-        task.run.check_types()
+        try:
+            task.run.check_types()
+        except raised_by_dura(TypeError):
+            continue  # A claim fails a damaged run. It must not keep the others from ending.
         message = message_for(task.deadline_at or "")
         undoes_first = task.undoes and _may_owe(tx, task_id)
         if tx.unless_locked(partial(_end, tx, task, _reason(message), undoes_first=undoes_first)):
