@@ -53,9 +53,9 @@ _PROGRESS: Final = f"""
 """  # noqa: S608 - constants
 
 _LAST_CALL: Final = with_fragments(f"""
-    SELECT checkpoint_name, updated_at FROM checkpoints WHERE task_id = ? AND COALESCE(kind, '') NOT IN (
-        '{OutcomeKind.TIMER}', '{OutcomeKind.CANCELLED}', '{OutcomeKind.STEP_SPAWN}', '{OutcomeKind.WRITE}')
-    ORDER BY @sorted_rowid DESC LIMIT 1
+    SELECT checkpoint_name, updated_at FROM checkpoints WHERE task_id = :task AND rowid = (
+        SELECT max(@sorted_rowid) FROM checkpoints WHERE task_id = :task AND COALESCE(kind, '') NOT IN (
+            '{OutcomeKind.TIMER}', '{OutcomeKind.CANCELLED}', '{OutcomeKind.STEP_SPAWN}', '{OutcomeKind.WRITE}'))
 """)  # noqa: S608 - constants
 """The outcome that `Owed.after` names if the function has not come further since."""
 
@@ -123,7 +123,7 @@ def _may_owe(tx: Transaction, task_id: str) -> bool:
         return False
     if stored is None or has_abandoned:
         return True
-    last, stored_at = tx.execute(_LAST_CALL, (task_id,)).fetchone() or (None, "")
+    last, stored_at = tx.execute(_LAST_CALL, {"task": task_id}).fetchone() or (None, "")
     try:
         owed = Owed(**decode(stored))
         # A run that was lost may have registered undo steps without noting them.
