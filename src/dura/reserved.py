@@ -36,6 +36,8 @@ class StateNamespace(StrEnum):
     """What is usual for each task name, and its symptoms."""
     HISTORY = "dura.history"
     """Completed tasks and failed attempts that cleanup has removed, by hour."""
+    HISTORY_RECENT = "dura.history.recent"
+    """The same for the last hour, by ten seconds."""
     NOTICES = "dura.notices"
     """The tasks to spawn when a task of some name fails or asks a question."""
     PAUSED = "dura.paused"

@@ -65,6 +65,22 @@ def test_a_day_has_the_same_numbers_after_a_cleanup(
     assert len(rows(path, "SELECT key FROM state WHERE namespace = 'dura.history'")) == 1
 
 
+@pytest.mark.parametrize("period", ["10m", "1h"])
+def test_a_shorter_chart_has_the_same_numbers_after_a_cleanup(
+    path: Address, engine: DurableEngine, clock: ManualClock, period: Any
+) -> None:
+    for _ in range(3):
+        work(engine, clock, wait=0, run=1)
+        work(engine, clock, wait=0, run=1, fails=True)
+        clock.advance(60)
+    assert engine.cleanup(timedelta(seconds=90)) == 4
+    assert ended(path, clock, period) == (3, 3)
+    clock.advance(2 * 3600)
+    assert engine.cleanup(timedelta(0)) == 2
+    assert ended(path, clock, period) == (0, 0)
+    assert not rows(path, "SELECT key FROM state WHERE namespace = 'dura.history.recent'")
+
+
 def test_waiting_and_running_are_measured_by_name(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:

@@ -76,6 +76,7 @@ apart.refresh()
 assert get_app("apart").engine.db_path.endswith("own.db")
 
 assert get_app("apart").retention == timedelta(days=30)
+assert get_app("apart").failure_retention == timedelta(days=90)
 
 asking = tasks.review.dura.spawn("draft")
 with app.workers(1):

@@ -5,6 +5,6 @@ TASKS = {
     "default": {"BACKEND": "dura.contrib.django.DuraBackend", "QUEUES": ["default", "mail"]},
     "apart": {
         "BACKEND": "dura.contrib.django.DuraBackend",
-        "OPTIONS": {"path": "own.db", "retention": "30d"},
+        "OPTIONS": {"path": "own.db", "retention": "30d", "failure_retention": "90d"},
     },
 }

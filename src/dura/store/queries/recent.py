@@ -143,6 +143,8 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
         failed = _sampled(tx, [row["failed_at"] for row in attempts], edges)
     if seconds == _HOUR:
         _add_removed(tx, edges, completed, failed)
+    else:
+        _add_lately_removed(tx, edges, completed, failed)
     return Throughput(
         bucket_seconds=seconds,
         ends_at=tx.moment,
@@ -166,6 +168,21 @@ def _add_removed(
             good, bad = decode(value)
             completed[place] = (completed[place] or 0) + good
             failed[place] = (failed[place] or 0) + bad
+
+
+def _add_lately_removed(
+    tx: ReadTransaction, edges: list[str], completed: list[int | None], failed: list[int | None]
+) -> None:
+    """The same for periods of less than an hour. Each ten seconds count where they begin."""
+    rows = tx.rows(
+        f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY_RECENT}' AND key > ? AND key <= ?",  # noqa: S608 - constants
+        (edges[-1], edges[0]),
+    )
+    for start, value in rows:
+        place = sum(edge >= start for edge in edges) - 1
+        good, bad = decode(value)
+        completed[place] = (completed[place] or 0) + good
+        failed[place] = (failed[place] or 0) + bad
 
 
 def task_times(tx: ReadTransaction, period: Period) -> tuple[TaskTimes, ...]:

@@ -35,8 +35,8 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import OLDEST_LIVE
 from dura.store.upkeep.retention_rules import NEVER, Cutoffs
 
-HISTORY_SECONDS: Final = 8 * 86_400.0
-"""How long these numbers are kept."""
+_HISTORIES: Final = ((StateNamespace.HISTORY, 13, 8 * 86_400.0), (StateNamespace.HISTORY_RECENT, 18, 3_660.0))
+"""Where removed tasks are counted for the charts: a namespace, how many characters of a time its keys have, and how long they stay."""
 
 BATCH: Final = 100
 """Tasks, events, rows or pages that one transaction removes. That takes one or two milliseconds."""
@@ -190,8 +190,9 @@ def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
     if not rows:
         return 0
     chosen = json.dumps(rows)
-    if ended_before > add_seconds(tx.now, -HISTORY_SECONDS):
-        _keep_history(tx, chosen)
+    for namespace, length, seconds in _HISTORIES:
+        if ended_before > (oldest := add_seconds(tx.now, -seconds)):
+            _keep_history(tx, chosen, namespace, length, oldest)
     uncount_failures_of(tx, chosen)
     tx.execute(f"DELETE FROM waits WHERE task_id IN ({_CHOSEN})", (chosen,))  # noqa: S608 - constants
     for table in _BELONGINGS:
@@ -210,26 +211,26 @@ def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
     return len(removed)
 
 
-def _keep_history(tx: Transaction, chosen: str) -> None:
-    """Add the tasks that are removed to the hourly numbers that charts show, and forget hours that are too old for them."""
-    hours: dict[str, list[int]] = {}
-    completed = """
-        SELECT substr(t.terminal_at, 1, 13), count(*) FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)
+def _keep_history(tx: Transaction, chosen: str, namespace: str, length: int, oldest: str) -> None:
+    """Add the tasks that are removed to the numbers that charts show, and forget periods that are too old for them."""
+    periods: dict[str, list[int]] = {}
+    completed = f"""
+        SELECT substr(t.terminal_at, 1, {length}), count(*) FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)
         WHERE t.state = 'completed' GROUP BY 1
-    """
+    """  # noqa: S608 - constants
     failed = f"""
-        SELECT substr(r.failed_at, 1, 13), count(*) FROM ({_CHOSEN}) pick CROSS JOIN runs r ON r.task_id = pick.task_id
+        SELECT substr(r.failed_at, 1, {length}), count(*) FROM ({_CHOSEN}) pick CROSS JOIN runs r ON r.task_id = pick.task_id
         WHERE +r.state = 'failed' GROUP BY 1
     """  # noqa: S608 - constants
     for place, query in enumerate((completed, failed)):
-        for hour, count in tx.execute(query, (chosen,)):
-            hours.setdefault(hour, [0, 0])[place] += count
-    lock_key(tx, StateNamespace.HISTORY)
-    for hour, (good, bad) in hours.items():
-        before = json.loads(get(tx.connection, StateNamespace.HISTORY, hour) or "[0, 0]")
-        put(tx, StateNamespace.HISTORY, [(hour, f"[{before[0] + good},{before[1] + bad}]")])
-    oldest = add_seconds(tx.now, -HISTORY_SECONDS)
-    tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (StateNamespace.HISTORY, oldest))
+        for period, count in tx.execute(query, (chosen,)):
+            if isinstance(period, str) and period >= oldest:
+                periods.setdefault(period, [0, 0])[place] += count
+    lock_key(tx, namespace)
+    for period, (good, bad) in periods.items():
+        before = json.loads(get(tx.connection, namespace, period) or "[0, 0]")
+        put(tx, namespace, [(period, f"[{before[0] + good},{before[1] + bad}]")])
+    tx.execute("DELETE FROM state WHERE namespace = ? AND key < ?", (namespace, oldest))
 
 
 class _Found(NamedTuple):
