@@ -240,15 +240,19 @@ def _await(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
     from concurrent.futures import ThreadPoolExecutor
 
     from dura.app.running.async_attempt import Carried, without_exit
+    from dura.app.running.opening import after_opening
+    from dura.workers.spare_loop import run_without_pool
 
     loop = None if run.claim.pool is None else run.claim.pool.event_loop()
-    coroutine = without_exit(lambda: awaitable)
+    has_hooks = bool(run.definition.app.hooks.serving)
+    coroutine = without_exit(lambda: after_opening(run, awaitable) if has_hooks else awaitable)
     try:
         if loop is not None:
             return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
         with ThreadPoolExecutor(1) as thread:  # This one may have a loop of its own, as in an async test.
             try:
-                return thread.submit(copy_context().run, asyncio.run, coroutine).result()
+                execute: Callable[..., Any] = run_without_pool if has_hooks else asyncio.run
+                return thread.submit(copy_context().run, execute, coroutine).result()
             finally:
                 thread.submit(run.engine.close)
     except Carried as carried:
