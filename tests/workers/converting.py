@@ -96,12 +96,9 @@ def talk() -> None:
     subprocess.check_call(
         ["sh", "-c", 'echo asking > /dev/tty; read word < /dev/tty; echo "$word $$" >> ledger']
     )
-    with Path("/dev/tty").open() as keys:
-        note("debugging")
-        import pdb
-
-        pdb.Pdb(stdin=keys, nosigint=True, readrc=False).set_trace()
-        note("continued")
+    note("debugging")
+    breakpoint()
+    note("continued")
 
 
 @app.task

@@ -156,9 +156,7 @@ def test_programs_and_the_debugger_use_the_terminal_and_its_keys_reach_them(
         os.write(keyboard, b"\x03")
         assert pool.end() == 128 + signal.SIGINT
         assert not exists(program)
-        assert rows(films.db_path, f"SELECT state FROM runs WHERE task_id = '{stubborn}'") == [
-            ("pending",)
-        ]
+        assert rows(films.db_path, f"SELECT state FROM runs WHERE task_id = '{stubborn}'") == [("pending",)]
     finally:
         os.close(keyboard)
         os.close(terminal)
