@@ -77,11 +77,30 @@ def test_other_pools_leave_a_cleanup_alone_until_its_lease_has_expired(
     monkeypatch.setattr(retention, "BATCH", 1)
     end_tasks(engine, 3)
     clock.advance(2 * 86_400)
-    Cleaner(engine, DAY).turn(lambda: tasks(path) < 3)
+
+    def dies() -> bool:
+        if tasks(path) < 3:
+            raise SystemExit
+        return False
+
+    with pytest.raises(SystemExit):
+        Cleaner(engine, DAY).turn(dies)
     before = dump(path)
     Cleaner(engine, DAY).turn(bool)
     assert (tasks(path), dump(path)) == (2, before)
     clock.advance(61)
+    Cleaner(engine, DAY).turn(bool)
+    assert tasks(path) == 0
+
+
+def test_other_pools_continue_the_cleanup_of_one_that_stops(
+    engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "BATCH", 1)
+    end_tasks(engine, 3)
+    clock.advance(2 * 86_400)
+    Cleaner(engine, DAY).turn(lambda: tasks(path) < 3)
+    assert tasks(path) == 2
     Cleaner(engine, DAY).turn(bool)
     assert tasks(path) == 0
 

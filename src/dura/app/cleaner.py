@@ -85,7 +85,7 @@ class Cleaner:
             return is_lost or stopped()
 
         removed = self.clean(must_stop)
-        if held and not stopped():
+        if held and renew_at:
             database.write(partial(retention.lease, seen=held, seconds=0), patience=PATIENCE)
         if removed:
             logger.info("removed %d tasks that have outlived their retention", removed)
