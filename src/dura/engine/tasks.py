@@ -33,6 +33,7 @@ from dura.errors import (
 from dura.ids import new_ids
 from dura.records import ClaimedTask, FailureInfo, TaskInfo, TaskRef
 from dura.retry import RetryStrategy
+from dura.store.core.backend import Backend
 from dura.store.core.counts import counts
 from dura.store.core.interrupts import start_clean_up
 from dura.store.core.settlement import Settlement
@@ -188,7 +189,7 @@ class TaskCalls(OpenedStore):
         Returns:
             Why the run could not be settled (it is no longer the caller's), or None; and the next run, or None.
         """
-        turn = Turn(self.with_steps(settlement), wanted)
+        turn = Turn(with_steps(self.database, settlement), wanted)
         lost, task, again = self._retry_without_damaged_runs(partial(self._take_turn, turn))
         if again and task is None:
             # If that fails, the run is settled all the same; the next call meets the error again.
@@ -207,7 +208,7 @@ class TaskCalls(OpenedStore):
         """
 
         def operation(tx: Transaction) -> None:
-            done = self.database.checked(tx, self.with_steps(settlement))
+            done = self.database.checked(tx, with_steps(self.database, settlement))
             if done.result is not None:
                 transitions.complete(tx, done.run_id, done.token, done.result)
             else:
@@ -219,12 +220,6 @@ class TaskCalls(OpenedStore):
             return error
         return None
 
-    def with_steps(self, settlement: Settlement) -> Settlement:
-        """The settlement with the steps that a failover could have lost, for a pool."""
-        if not self.database.may_lose_commits:
-            return settlement
-        return settlement._replace(steps=tuple(claim_notes(settlement.run_id, settlement.token).stored))
-
     def _take_turn(self, turn: Turn) -> tuple[EngineError | None, ClaimedTask | None, bool]:
         """Returns why the last run was lost, the next run, and whether it may help to ask again if there is none."""
         before = claims_version.value
@@ -234,28 +229,11 @@ class TaskCalls(OpenedStore):
         if claim is None:
             return lost, None, more
         try:
-            task = self.claimed_task(claim, before)
+            task = claimed_task(self, claim, before)
         except BaseException:
             start_clean_up((self.return_claim, (claim,)))
             raise
         return lost, task, task is None
-
-    def claimed_task(self, claim: Claim, version: int) -> ClaimedTask | None:
-        """The claimed task. None if its params cannot be read; then it has failed. `version`: see `remember`."""
-        try:
-            params = decode(claim.params)
-        except raised_by_dura(*UNREADABLE):
-            # If that fails too, the run comes back when its lease runs out. Other runs were claimed with it.
-            with suppress(EngineError):
-                self._fail_damaged_runs()
-            return None
-        task = ClaimedTask(
-            run_id=claim.run_id, task_id=claim.task_id, attempt=claim.attempt, name=claim.name, params=params,
-            claim_token=claim.claim_token, queue=claim.queue, reclaims=claim.reclaims, deferrals=claim.deferrals,
-            linked=claim.linked,
-        )  # fmt: skip
-        remember(task, claim, version)
-        return task
 
     def seconds_until_due(self) -> float | None:
         """Seconds until a run becomes due, below zero if it is already; None if none will."""
@@ -445,3 +423,28 @@ def new_task(
 
 
 new_task.__qualname__ = "spawn_task"  # Python names it in errors about unknown and missing arguments.
+
+
+def with_steps(database: Backend, settlement: Settlement) -> Settlement:
+    """The settlement with the steps that a failover could have lost."""
+    if not database.may_lose_commits:
+        return settlement
+    return settlement._replace(steps=tuple(claim_notes(settlement.run_id, settlement.token).stored))
+
+
+def claimed_task(engine: OpenedStore, claim: Claim, version: int) -> ClaimedTask | None:
+    """The claimed task. None if its params cannot be read; then it has failed. `version`: see `remember`."""
+    try:
+        params = decode(claim.params)
+    except raised_by_dura(*UNREADABLE):
+        # If that fails too, the run comes back when its lease runs out. Other runs were claimed with it.
+        with suppress(EngineError):
+            engine._fail_damaged_runs()  # noqa: SLF001 - of this package
+        return None
+    task = ClaimedTask(
+        run_id=claim.run_id, task_id=claim.task_id, attempt=claim.attempt, name=claim.name, params=params,
+        claim_token=claim.claim_token, queue=claim.queue, reclaims=claim.reclaims, deferrals=claim.deferrals,
+        linked=claim.linked,
+    )  # fmt: skip
+    remember(task, claim, version)
+    return task

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dura.engine import DurableEngine
+from dura.engine.tasks import claimed_task, with_steps
 from dura.errors import CommitUnknown
 from dura.records import ClaimedTask
 from dura.store.core.transaction import claims_version
@@ -20,9 +20,8 @@ class Succession:
     __slots__ = ("_settling", "_version", "_worker", "may_find_more", "request", "successor")
 
     def __init__(self, settling: Settling, worker: Worker, wanted: ClaimRequest | None) -> None:
-        engine: DurableEngine = worker.engine
         self.request: WriteRequest[Any] = WriteRequest(
-            take_turns, Turn(engine.with_steps(settling.settlement), wanted)
+            take_turns, Turn(with_steps(worker.engine.database, settling.settlement), wanted)
         )
         self.successor: ClaimedTask | None = None
         self.may_find_more = False
@@ -40,6 +39,6 @@ class Succession:
         if lost is not None:
             report_lost(self._settling.claim.task, lost)
         if claim is not None:
-            self.successor = self._worker.engine.claimed_task(claim, self._version)
+            self.successor = claimed_task(self._worker.engine, claim, self._version)
             self.may_find_more = self.successor is None
         return True
