@@ -22,8 +22,8 @@ SEARCHES := tests/health tests/programs tests/model tests/interleavings tests/cr
     $(wildcard tests/plain_python tests/contrib/test_pydantic_ai_generated.py)
 # Most of these start many programs. Each of their folders keeps other tests in `make test`.
 SLOW_FILES := tests/cli/test_debugger.py tests/cli/test_program.py tests/engine/test_restore.py tests/project/test_benchmarks.py tests/sqlite/test_screens.py \
-    $(patsubst %,tests/workers/test_%.py,moved processes processes_forks processes_storms programs reloading signals) \
-    $(patsubst %,tests/app/test_%.py,killed nightly_import once_killed workers) \
+    $(patsubst %,tests/workers/test_%.py,moved processes processes_forks processes_storms programs reloading replacing signals step_programs) \
+    $(patsubst %,tests/app/test_%.py,killed nightly_import once_killed poison staying turns workers) \
     $(patsubst %,tests/docs/test_%.py,examples programs tutorial web_application) \
     $(patsubst %,tests/contrib/test_%.py,django django_database django_tasks sandbox_in_django) \
     $(patsubst %,tests/monitor/test_%.py,incidents true_times)

@@ -174,3 +174,23 @@ def test_error_of_another_loop_leads_to_the_hook(
     first, last = caplog.text.split("failed for good", 1)
     assert "async def serving" in first
     assert "async def serving" in last
+
+
+def test_a_method_named_serving_that_an_older_hook_has_is_left_alone(app, caplog):
+    class Older:
+        def serving(self, what):
+            return f"served {what}"
+
+        def running(self, ctx):
+            seen.append(self.serving(ctx.name))
+            yield
+
+    seen = []
+    app.hook(Older())
+
+    @app.task
+    async def fetch() -> None: ...
+
+    fetch.spawn().result()
+    assert seen == ["served fetch"]
+    assert "serving of Older is no hook" in caplog.text

@@ -20,7 +20,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.current import CurrentClaim
-from dura.engine import maintenance
+from dura.engine import cleaning
 from dura.store.core import backend, counts, work_signal, write_queue
 from dura.store.core.transaction import DueCheckTimer
 from dura.store.core.work_signal import WorkSignal, _Waiter
@@ -216,7 +216,7 @@ class Stage:
         patch.setattr(write_queue, "monotonic", lambda: self._waited)
         patch.setattr(claim, "monotonic", lambda: 0.0)
         rest: Callable[[float], None] = lambda _: self.scheduler.give_way("rests")  # noqa: E731
-        patch.setattr(maintenance, "sleep", rest)
+        patch.setattr(cleaning, "sleep", rest)
 
     def _monotonic(self) -> float:
         """The time by which a leader ends its batch: it stands still, or is over now and then."""

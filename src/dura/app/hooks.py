@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, unwrap
 from typing import Any, Final, Self
 
 from dura.app.metadata import meta_in, stored_meta
@@ -81,7 +81,7 @@ class Hooks:
     def serving(self) -> AbstractAsyncContextManager[object]:
         """Around all async code of a pool's process, on its event loop: the place to open and close async clients.
 
-        It is an `async def` that yields once, or returns an async context manager. It opens before the first async run. If that
+        It is an `async def` that yields once. It opens before the first async run. If that
         fails, it costs the runs that wait for it an attempt, and the next run tries again.
         """
         return nullcontext()
@@ -108,14 +108,16 @@ class HookLists:
             raise InvalidValue(
                 f"a hook must be an object (not a class) with one of the methods {', '.join(_METHODS)}, not {shown(hooks)}"
             )
+        if (serving := found.pop("serving", None)) is not None and not _is_hook("serving", serving):
+            misfit = f"serving of {type(hooks).__name__} is no hook, since it is not an `async def` that yields once."
+            if not found:
+                raise InvalidValue(misfit)
+            # Beside other hooks, it may be a method that the application has had since before this hook existed.
+            if getattr(serving, "__func__", None) is not Hooks.serving:
+                logger.warning("%s", misfit)
         for name, method in found.items():
             inner = getattr(method, "__wrapped__", method)
-            if name == "serving":
-                if iscoroutinefunction(inner) or isgeneratorfunction(inner):
-                    raise InvalidValue(
-                        "the hook serving must be an `async def` that yields once, or return an async context manager."
-                    )
-            elif iscoroutinefunction(inner) or isasyncgenfunction(inner):
+            if iscoroutinefunction(inner) or isasyncgenfunction(inner):
                 raise InvalidValue(
                     f"the hook {name} must be an ordinary function, also for async tasks. Remove its `async`. "
                     "Open async clients in the hook serving."
@@ -138,7 +140,7 @@ class HookLists:
             calls = [
                 contextmanager(method) if isgeneratorfunction(method) else method
                 for method in methods
-                if callable(method) and getattr(method, "__func__", None) is not getattr(Hooks, name)
+                if callable(method) and _is_hook(name, method)
             ]
             setattr(self, name, tuple(calls))
 
@@ -219,3 +221,9 @@ class AroundSpawn(Around):
         """Tell the hooks the id of the task, if it is known."""
         if self._spawn is not None:
             self._spawn.task_id = task_id or None
+
+
+def _is_hook(name: str, method: Callable[..., Any]) -> bool:
+    """Whether a method of this name does anything as a hook."""
+    is_inherited = getattr(method, "__func__", None) is getattr(Hooks, name)
+    return not is_inherited and (name != "serving" or isasyncgenfunction(unwrap(method)))
