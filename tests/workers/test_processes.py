@@ -177,6 +177,14 @@ def test_pauses_between_processes_that_do_not_last_grow_and_are_bounded() -> Non
     assert [slot.reset() for _ in range(2)] == [0, 0]
 
 
+def test_processes_that_tasks_keep_killing_are_replaced_within_a_second() -> None:
+    slot, pauses = ProcessSlot(0, b"", clock=lambda: 0.0), []
+    for _ in range(5):
+        slot.ready = True
+        pauses.append(slot.reset())
+    assert pauses == [0, 1, 1, 1, 1]
+
+
 _FRAIL = """
 import pathlib
 from workers.pool_program import pid

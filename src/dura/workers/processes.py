@@ -507,7 +507,8 @@ class ProcessSlot:
         now = self._clock()
         if now - self._started >= _LONGEST_PAUSE:
             self._pause = 0.0
-        pause = self._pause
+        # One that was ready has probably died of a task. That task waits longer each time, and the others must not.
+        pause = min(self._pause, _SHORTEST_PAUSE) if self.ready else self._pause
         self._pause = min(max(_SHORTEST_PAUSE, 2 * self._pause), _LONGEST_PAUSE)
         self.due = now + pause
         self.failed_starts = 0 if self.ready else self.failed_starts + 1

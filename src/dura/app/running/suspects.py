@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import random
+from collections import deque
 from time import monotonic
 from typing import Final, NamedTuple
 
@@ -49,6 +50,8 @@ class _Trial(NamedTuple):
 
 _trials: Final[dict[TaskRun, _Trial]] = {}
 _lock: Final = Lock()
+_told: Final[deque[tuple[str, int]]] = deque(maxlen=1_000)
+"""What was logged lately. A suspect that waits for something is claimed again and again."""
 
 
 def admit_suspect(run: TaskRun) -> None:
@@ -74,10 +77,12 @@ def admit_suspect(run: TaskRun) -> None:
     if since is None:
         if allowed is not None:
             run.store.note_trial()
-        logger.warning(
-            "%s: task %s has lost its process %d times in a row, so it runs apart from other such tasks",
-            *(task.name, task.task_id, deaths.in_a_row),
-        )
+        if (told := (task.run_id, deaths.in_a_row)) not in _told:
+            _told.append(told)
+            logger.warning(
+                "%s: task %s has lost its process %d times in a row, so it runs apart from other such tasks",
+                *(task.name, task.task_id, deaths.in_a_row),
+            )
         return
     pause = min(max(trial.began - since, _SHORTEST_PAUSE), _LONGEST_PAUSE) * random.uniform(0.5, 1.5)
     raise run.pause(add_seconds(run.engine.database.now(), pause))
