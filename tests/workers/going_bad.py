@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import ctypes
 import os
 import subprocess
 import time
 from pathlib import Path
 
-from dura import Context, Dura, RetryStrategy, Step
+from dura import AsyncContext, Context, Dura, RetryStrategy, Step
 from workers.program import exists
 
 folder, app = Path(os.environ["BAD_FOLDER"]), Dura(os.environ["BAD_STORE"])
@@ -67,3 +69,23 @@ def report(ctx: Context) -> None:
 @app.task(crashes=1)
 def huge(ctx: Context) -> None:
     ctx.step("load", lambda: (leak(), wait_to_go()))
+
+
+async def convert_async() -> None:
+    note_survivors()
+    ledger = folder / "ledger"
+    shell = await asyncio.create_subprocess_shell(f"sleep 600 & echo program $! >> {ledger}; wait")
+    note("program", shell.pid)
+    await shell.wait()
+
+
+@app.task
+async def clip(ctx: AsyncContext) -> None:
+    ctx.on_failure("refund", refund)
+    retry = RetryStrategy(kind="fixed", base_seconds=0)
+    await ctx.step(Step("convert", timeout=3.0, attempts=2, retry=retry), convert_async)
+
+
+@app.task(crashes=1)
+def frozen(ctx: Context) -> None:
+    ctx.step(Step("match", timeout=2.0), lambda: ctypes.PyDLL(None).sleep(600))

@@ -60,6 +60,30 @@ def test_the_retry_and_the_undo_step_begin_when_the_hung_process_and_its_program
 
 
 @on_linux
+@pytest.mark.sqlite
+def test_the_programs_of_an_async_step_end_at_its_timeout(worker, store, ledger):
+    task = store.spawn_task(name="clip", params={}).task_id
+    program = worker("--supervise")
+    wait_until(lambda: store.get_task(task).state == "failed")
+    stop(program)
+    assert ledger.pids("program") != []
+    assert (ledger.pids("survivor"), ledger.lines()[-1]) == ([], "refund")
+
+
+@on_linux
+@pytest.mark.sqlite
+def test_a_process_whose_step_keeps_the_interpreter_lock_past_its_timeout_is_killed(worker, store):
+    task = store.spawn_task(name="frozen", params={}).task_id
+    program = worker("--supervise", "--grace=0")
+    program.wait_for(
+        f"step 'match' of task frozen {task} has overrun its time, and the process has not reacted"
+    )
+    wait_until(lambda: store.get_task(task).state == "failed")
+    stop(program)
+    assert store.get_task(task).failure_reason["type"] == "PoisonRun"
+
+
+@on_linux
 @pytest.mark.crash
 def test_a_process_that_is_too_large_hands_back_a_task_after_its_step_at_no_cost(worker, store, ledger, path):
     task = store.spawn_task(name="report", params={}).task_id

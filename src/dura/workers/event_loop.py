@@ -37,6 +37,11 @@ class Observer(Protocol):
 
 observer: Final[ContextVar[Observer | None]] = ContextVar("dura_observer", default=None)
 
+started_programs: Final[ContextVar[list[asyncio.SubprocessTransport] | None]] = ContextVar(
+    "dura_programs", default=None
+)
+"""Collects the programs that the calling code starts on the loop."""
+
 
 class EventLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop for code without an observer, such as steps."""
@@ -64,6 +69,14 @@ class EventLoop(asyncio.SelectorEventLoop):
             watching.on_thread(result)
         return result
 
+    async def subprocess_exec(self, *args: Any, **options: Any) -> Any:
+        """Start a program."""
+        return _noted(await super().subprocess_exec(*args, **options))
+
+    async def subprocess_shell(self, *args: Any, **options: Any) -> Any:
+        """Start a shell."""
+        return _noted(await super().subprocess_shell(*args, **options))
+
     def call_soon(  # type: ignore[override]  # The base class has the types of the arguments.
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
@@ -81,6 +94,12 @@ class EventLoop(asyncio.SelectorEventLoop):
         if watching is None or watching.closed:
             return super().call_at(when, callback, *args, context=context)
         return watching.timer(when, callback, args, copy_context() if context is None else context)
+
+
+def _noted(started: tuple[asyncio.SubprocessTransport, object]) -> object:
+    if (programs := started_programs.get()) is not None:
+        programs.append(started[0])
+    return started
 
 
 def _resumes_step(callback: object) -> bool:

@@ -6,7 +6,7 @@ replaces those that end, and stops them all. A pipe connects it to each one:
 
     parent ──▶ child    DRAIN; `Replaced`: drain too; or a signal's number: give back the runs and exit, as after a second signal
     child ──▶ parent    READY when its engine is open, then BEAT while its workers are alive, and the list of its `Abandoned`
-                        whenever that changes; other text, or an `InvalidValue`: why it cannot start
+                        and its `NextTimeout` whenever they change; other text, or an `InvalidValue`: why it cannot start
 
 The parent also replaces a process that has gone bad (`supervision.py`). It judges from outside, since such a process may not run
 Python any more. The successor starts while the old process drains.
@@ -52,7 +52,7 @@ from dura.workers.gil_backoff import GilBackoff
 from dura.workers.log_setup import LogSetup
 from dura.workers.programs import Programs, end_own_programs, mark_programs
 from dura.workers.signals import SignalCounter, catch
-from dura.workers.supervision import Abandoned, Supervision
+from dura.workers.supervision import Abandoned, NextTimeout, Supervision
 from dura.workers.takeover import PATIENCE
 from dura.workers.threads import give_back, names_of_runs, run_threads
 from dura.workers.worker import WorkerOptions, process_prefix, workers_of_pool
@@ -281,6 +281,8 @@ class _Parent:
             for message in slot.receive():
                 if isinstance(message, list):
                     slot.abandoned = message
+                elif isinstance(message, NextTimeout):
+                    slot.timed = message.call
                 elif isinstance(message, InvalidValue):
                     self._failure = message
                 elif message == READY:
@@ -316,6 +318,8 @@ class _Parent:
                 why = excess
             elif slot.abandoned and now >= slot.abandoned[0].since + self._grace:
                 why = f"{slot.abandoned[0]} has overrun its time, and still executes after the grace of {self._grace:g} s"
+            elif slot.timed is not None and now >= slot.timed.since + self._grace:
+                why = f"{slot.timed} has overrun its time, and the process has not reacted within the grace of {self._grace:g} s"
             else:
                 continue
             logger.warning("%s is replaced: %s", slot, why)
@@ -410,6 +414,7 @@ class ProcessSlot:
         self.kill_at = math.inf
         """When a process that is replaced has to have ended. Both times are by `time.monotonic`."""
         self.abandoned: list[Abandoned] = []
+        self.timed: Abandoned | None = None
         self.problem = ""
         """Why the process cannot start."""
         self.failed_starts = 0
@@ -465,7 +470,7 @@ class ProcessSlot:
             with suppress(OSError):
                 self.connection.send(message)
 
-    def receive(self) -> list[str | list[Abandoned] | InvalidValue]:
+    def receive(self) -> list[str | list[Abandoned] | NextTimeout | InvalidValue]:
         """Return the messages that have arrived since the last call."""
         messages = []
         try:
@@ -516,7 +521,7 @@ class ProcessSlot:
         if self.process is not None:
             with suppress(ValueError):
                 self.process.close()
-        self.process, self.ready, self.abandoned = None, False, []
+        self.process, self.ready, self.abandoned, self.timed = None, False, [], None
         return pause
 
     def _end_programs(self) -> None:
@@ -570,7 +575,9 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         poll_interval=own.poll_interval,
         queues=own.queues,
         backoff=None if own.is_alone else GilBackoff(),
-        supervision=Supervision(2 * (own.grace + _EXIT_SECONDS), partial(_report, connection)),
+        supervision=Supervision(
+            2 * (own.grace + _EXIT_SECONDS), report := partial(_report, connection), report
+        ),
         concurrency=own.concurrency,
         schedules=own.schedules,
     )

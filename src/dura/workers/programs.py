@@ -16,6 +16,7 @@ import select
 import signal
 import sys
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -88,6 +89,33 @@ def end_own_programs() -> None:
 def own_programs_were_killed() -> bool:
     """Whether `end_own_programs` was called."""
     return _Own.were_killed
+
+
+def end_with_descendants(programs: Collection[int]) -> None:
+    """Kill some children of this process and their descendants, unless they are detached, and wait for their end."""
+    found = {pid for pid in programs if _is_attached(pid)}
+    others = _marked(os.getpid(), os.getsid(0)) if found else []
+    parents = {pid: _parent_of(pid) for pid in others}
+    while more := {pid for pid, parent in parents.items() if parent in found} - found:
+        found |= more
+    for pid in sorted(found):
+        with suppress(OSError):
+            os.kill(pid, signal.SIGKILL)
+    deadline = time.monotonic() + _END_SECONDS
+    while any(map(_is_running, found)) and time.monotonic() < deadline:
+        time.sleep(0.002)
+
+
+def _is_attached(pid: int) -> bool:
+    with suppress(OSError):
+        return os.getsid(pid) == os.getsid(0)
+    return False
+
+
+def _parent_of(pid: int) -> int | None:
+    with suppress(OSError, IndexError):
+        return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()[1])
+    return None
 
 
 def _kill_marked(process: int, session: int) -> set[int]:

@@ -1,7 +1,8 @@
 """What a supervised process knows of its own state, and tells its supervisor (`processes.py`).
 
 Nothing can end a thread but the end of its process. So a process is replaced if a thread that it has abandoned outlives the grace
-period, and also if it has grown too large.
+period, and also if it has grown too large. A call that keeps the interpreter lock, or blocks the event loop, cannot even be abandoned. So
+the supervisor is told of a timeout before the call begins.
 """
 
 from __future__ import annotations
@@ -9,10 +10,14 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import NamedTuple
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from dura.locks import Lock
 from dura.records import ClaimedTask
+
+_NOTICE_SECONDS: Final = 1.0
+"""How long a sound process may take to notice a timeout."""
 
 
 class Abandoned(NamedTuple):
@@ -30,22 +35,36 @@ class Abandoned(NamedTuple):
         return f"{what} of task {self.name} {self.task_id}"
 
 
+class NextTimeout(NamedTuple):
+    """The executing call whose timeout comes first. It counts as abandoned from its `since` on, unless other news come."""
+
+    call: Abandoned | None
+
+
 class Supervision:
     """The state of a supervised process. Any thread may use it.
 
     Args:
         seconds_to_end: How long the process can live at most after it has abandoned a thread that never returns.
         report: Is given all that is abandoned, the oldest first, whenever that changes.
+        announce: Is given the next timeout, whenever that changes.
     """
 
-    def __init__(self, seconds_to_end: float, report: Callable[[list[Abandoned]], None]) -> None:
+    def __init__(
+        self,
+        seconds_to_end: float,
+        report: Callable[[list[Abandoned]], None],
+        announce: Callable[[NextTimeout], object] = bool,
+    ) -> None:
         self.seconds_to_end = seconds_to_end
         self.is_too_large = False
         """Whether the process is being replaced because of its memory."""
         self.begun: Counter[str] = Counter()
         """How many runs have begun in it, by the names of their tasks."""
         self.abandoned: dict[Hashable, Abandoned] = {}
-        self._report = report
+        self._timed: dict[Hashable, Abandoned] = {}
+        self._first: Abandoned | None = None
+        self._report, self._announce = report, announce
         self._lock = Lock()
 
     def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
@@ -59,3 +78,15 @@ class Supervision:
         with self._lock:
             if self.abandoned.pop(key, None) is not None:
                 self._report(list(self.abandoned.values()))
+
+    def note_timeout(self, key: Hashable, task: ClaimedTask, step: str, seconds: float | None) -> None:
+        """Note that a call with a timeout of so many seconds begins, or with None that it has ended."""
+        with self._lock:
+            if seconds is None:
+                self._timed.pop(key, None)
+            else:
+                since = time.monotonic() + seconds + _NOTICE_SECONDS
+                self._timed[key] = Abandoned(task.name, task.task_id, step, since)
+            if (first := min(self._timed.values(), key=attrgetter("since"), default=None)) is not self._first:
+                self._first = first
+                self._announce(NextTimeout(first))

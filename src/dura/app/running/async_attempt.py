@@ -22,7 +22,9 @@ from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait
 from dura.workers import django_connections
 from dura.workers.async_runs import Call
+from dura.workers.event_loop import started_programs
 from dura.workers.hosting import cancel_step, exposed
+from dura.workers.programs import end_with_descendants
 
 R = TypeVar("R")
 
@@ -108,10 +110,12 @@ class AsyncAttempt(Attempt):
     async def _await(self, result: Awaitable[Any], began: float) -> Stored | None:
         current_attempt.set(self)
         seconds = self.step.timeout
-        outcome, limit = (
-            None,
-            None if seconds is None else asyncio.timeout(seconds - (time.monotonic() - began)),
-        )
+        outcome, limit = None, None
+        programs: list[asyncio.SubprocessTransport] = []
+        if seconds is not None:
+            limit = asyncio.timeout(seconds - (time.monotonic() - began))
+            if self.run.store.supervision is not None:
+                started_programs.set(programs)
         try:
             if self._interrupted and iscoroutine(result):
                 result.close()
@@ -128,6 +132,9 @@ class AsyncAttempt(Attempt):
                     self._awaiting = self.async_task = None
         except TimeoutError:
             if seconds is not None and limit is not None and limit.expired():
+                # Only the function was interrupted. Its programs would run beside the next attempt.
+                if running := [each.get_pid() for each in programs if each.get_returncode() is None]:
+                    await self._store(end_with_descendants, running)
                 raise self.too_slow(seconds) from None
             raise
         finally:

@@ -176,6 +176,8 @@ class Attempt:
         self.async_task = None
         self.is_poll = step.poll is not None
         run.claim.steps[step.name] = self
+        if step.timeout is not None:
+            self._announce(step.timeout)
         reset = current_attempt.set(self)
         try:
             if hooks := run.definition.app.hooks.stepping:
@@ -281,6 +283,8 @@ class Attempt:
             Stop: It was abandoned, so nobody wants its result.
         """
         self.has_returned = True
+        if self.step.timeout is not None:
+            self._announce(None)
         if self._locks:
             with self._locks[0]:
                 pass  # An `abandon` that has not seen the return has to finish first.
@@ -292,6 +296,10 @@ class Attempt:
             raise Stop
         if self._spawns:
             self.run.decide(self._spawns[0])
+
+    def _announce(self, seconds: float | None) -> None:
+        if (supervision := self.run.store.supervision) is not None:
+            supervision.note_timeout(id(self), self.run.claim.task, self.step.first_name, seconds)
 
     def _wait_for_abandoned(self) -> None:
         """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""
