@@ -89,3 +89,14 @@ async def clip(ctx: AsyncContext) -> None:
 @app.task(crashes=1)
 def frozen(ctx: Context) -> None:
     ctx.step(Step("match", timeout=2.0), lambda: ctypes.PyDLL(None).sleep(600))
+
+
+@app.task
+def spill() -> None:
+    leak()
+
+
+@app.task(crashes=1)
+def patient(ctx: Context) -> None:
+    spill.spawn()
+    ctx.step("wait", wait_to_go)

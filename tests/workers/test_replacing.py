@@ -109,6 +109,19 @@ def test_a_task_that_never_lets_its_large_process_drain_has_crashed(worker, stor
     assert f"for which that is a crash: huge {task}" in program.log
 
 
+@on_linux
+@pytest.mark.crash
+@pytest.mark.session
+def test_a_task_is_not_blamed_for_the_leak_of_one_that_has_ended_beside_it(worker, store, ledger):
+    task = store.spawn_task(name="patient", params={}).task_id
+    program = worker("--max-memory=110M", "--grace=1s")
+    program.wait_for(f"for which that is a crash: patient {task}")
+    ledger.go()
+    wait_until(lambda: store.get_task(task).state in ("completed", "failed"))
+    stop(program)
+    assert store.get_task(task).state == "completed"
+
+
 @pytest.mark.sqlite
 def test_a_limit_below_the_size_at_start_is_refused_before_any_task_runs(worker, store):
     task = store.spawn_task(name="report", params={}).task_id

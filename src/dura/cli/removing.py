@@ -58,7 +58,7 @@ def _check_filter(conditions: Sequence[Condition]) -> None:
     for each in conditions:
         if each.field == "text":
             raise CommandFailed(
-                f"{to_line([each])} is no field with a value, and cleanup does not search for text: nothing was removed. "
+                "the filter has a word that is no field with a value, and cleanup does not search for text: nothing was removed. "
                 "Write for example meta:user=7, name:heartbeat or id:7f3a9c12.",
                 Exit.USAGE,
             )

@@ -25,6 +25,7 @@ from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
+from dura.store.lifecycle.deaths import note_shared
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
@@ -198,7 +199,7 @@ def _drain(
                 and (own := workers[0].supervision) is not None
                 and own.is_too_large
             ):
-                _die(workers)
+                _die(workers, has_had_others=own.begun.total() > 1)
             why = "a second signal came" if signals.count > 1 else f"the grace of {grace:g} s is over"
             logger.warning("%s; %d unfinished runs are given back when the process ends", why, len(tasks))
             if signals.count > 1:
@@ -220,12 +221,16 @@ def _drain(
     return True
 
 
-def _die(workers: list[Worker]) -> None:
+def _die(workers: list[Worker], *, has_had_others: bool) -> None:
     """Exit without giving back the runs. One of them may outgrow every process, and only a crash is counted and has a limit."""
     logger.error(
         "the process is too large, and exits with unfinished runs, for which that is a crash: %s",
         names_of_runs(workers),
     )
+    if has_had_others:  # One of those may have leaked, and ended since.
+        held, database = [task.run_id for task in _held_by(workers)], workers[0].engine.database
+        with suppress(StoreError):
+            database.write(lambda tx: note_shared(tx, held), patience=GIVE_BACK_SECONDS)
     os._exit(1)
 
 

@@ -105,7 +105,9 @@ def cleanup(args: Namespace) -> Exit:
         say(f"nothing to remove: no task {'without a longer retention ' if longer else ''}ended {age}")
     if longer and not args.json:
         names = ", ".join(longer[:_NAMED]) + (f" and {len(longer) - _NAMED} more" if longer[_NAMED:] else "")
-        note(f"note: tasks stay until their own retention is over, which is longer for {printable(names)}")
+        note(
+            f"note: a task stays until its own retention or its failure_retention is over. One of the two is longer for {printable(names)}"
+        )
     return Exit.DONE
 
 

@@ -59,6 +59,15 @@ def note_deaths(tx: Transaction, run_ids: Sequence[str]) -> None:
         _write(tx, run_id, Deaths(before.in_a_row + 1, before.blamed + is_blamed, before.position))
 
 
+def note_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
+    """Note that the process of these running runs has had others too, so that they are not blamed as if they had been alone."""
+    busy = tx.lock_free_runs(run_ids)
+    tx.executemany(
+        "UPDATE runs SET shared_claim = claim_token WHERE run_id = ?",
+        [(run_id,) for run_id in run_ids if run_id not in busy],
+    )
+
+
 def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
     """Mark all runs of the processes that held these and others. Their leases end at different times, and the last would seem alone."""
     running = tx.execute(
@@ -72,11 +81,7 @@ def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
         by_process[pool_number(worker) or worker.rpartition(":")[0]][run_id] = bool(is_marked)
     shared = [runs for runs in by_process.values() if len(runs) > 1 and not runs.keys().isdisjoint(run_ids)]
     if unmarked := [run_id for runs in shared for run_id, is_marked in runs.items() if not is_marked]:
-        busy = tx.lock_free_runs(unmarked)
-        tx.executemany(
-            "UPDATE runs SET shared_claim = claim_token WHERE run_id = ?",
-            [(run_id,) for run_id in unmarked if run_id not in busy],
-        )
+        note_shared(tx, unmarked)
 
 
 def _read(connection: Connection, run_id: str) -> tuple[Deaths, bool]:
