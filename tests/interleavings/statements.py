@@ -83,7 +83,7 @@ def yield_at_statements(patch: pytest.MonkeyPatch, scheduler: Scheduler, observe
     # The scheduler only controls its own threads, so they commit themselves, as the workers of a pool do.
     patch.setattr(database.Shield, "run", lambda _, work: work())
     # No play depends on how fast the machine is.
-    patch.setattr(database.ServerDatabase, "_wait_for_followers", lambda *_: None)
+    patch.setattr(database.WriteQueue, "wait_for_followers", lambda *_: None)
     patch.setattr(connection_pool, "sleep", lambda _: scheduler.give_way("backs off"))
     for module in (database, connection_pool):
         patch.setattr(module, "LOCK_SECONDS", 60)
