@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from dura import Context, Dura, Step
+from dura import Context, Dura, Step, TaskFailed
+from dura.current import current
 from dura.testing import Sandbox
 from support.stores import rows
 
@@ -92,6 +93,34 @@ def test_a_sleeping_task_goes_on_with_changed_steps_and_repeats_none(
     assert app.tasks["job"].handle(handle.task_id).result() == result
     assert done == effects
     assert rows(app.engine.db_path, "SELECT unreached FROM runs") == [(unreached,)]
+
+
+def test_a_task_that_has_crashed_after_a_removed_step_is_undone_once_the_step_is_back(app, sandbox):
+    def before(ctx: Context) -> None:
+        ctx.on_failure("release", effect, "release")
+        ctx.step("charge", effect, "charge")
+        ctx.on_failure("refund", effect, "refund")
+        if done == ["charge"]:
+            current.get().ended = True  # The run writes nothing more, as if its worker had been killed.
+        ctx.sleep("night", 60)
+
+    def after(ctx: Context) -> None:
+        ctx.on_failure("release", effect, "release")
+        ctx.sleep("night", 60)
+
+    deploy(app, job=before)
+    handle = app.tasks["job"].spawn()
+    sandbox.drain()
+    deploy(app, job=after)
+    handle.cancel()
+    sandbox.advance(hours=1)
+    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it came to 'charge'"):
+        handle.result()
+    assert done == ["charge", "release"]
+    deploy(app, job=before)
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["charge", "release", "refund"])
 
 
 def test_a_renamed_task_says_what_it_was_called(app: Dura, sandbox: Sandbox) -> None:

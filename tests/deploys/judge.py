@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from pathlib import Path
 from typing import Final
 
@@ -60,6 +61,8 @@ class _Past:
 
     finished: frozenset[Place]
     owed: frozenset[Place]
+    may_owe_more: bool
+    """Whether it has crashed after a call that is now removed, so that no record says what it had registered there."""
 
 
 def judge(case: Case, address: Address, folder: Path) -> Verdict:
@@ -129,7 +132,9 @@ class _Trial:
         for life in production.lives:
             report = self._reports[life.who] = self._dry_run(life)
             verdict.story.append(f"{life.who} is predicted: {_words(report)}")
-            self._pasts[life.who] = _Past(frozenset(life.finished), frozenset(life.owed))
+            has_crashed = life.run is not None and life.run.has_crashed
+            may_owe_more = has_crashed and ends_with_removed(self._world.program, life.finished)
+            self._pasts[life.who] = _Past(frozenset(life.finished), frozenset(life.owed), may_owe_more)
             life.called.clear()
             if report.replayed != (live := sum(row.state not in TERMINAL for row in production.rows(life))):
                 verdict.faults.append(f"{report.replayed} of the {live} tasks of {life.who} were replayed")
@@ -199,8 +204,15 @@ class _Trial:
         for finding in report.findings:
             if finding.kind in _WOULD_RUN and _STEP_NAME.search(finding.step or ""):
                 verdict.seen["steps that would run"] += 1
-                if finding.step not in life.called:
+                if finding.step not in life.called and not self._fails_before(life, finding.step):
                     verdict.faults.append(f"{life.who} never runs {finding.step}: {finding.message}")
+
+    def _fails_before(self, life: Life, step: str) -> bool:
+        """Whether a doomed task ends before it comes to a step. No dry run knows that."""
+        program, name = self._world.program, step.rpartition("/")[2].partition(" ")[0]
+        later = dropwhile(lambda node: node.kind != "last straw" or node.is_removed, program.body)
+        node = next(each for each in program.nodes.values() if each.name == name)
+        return life.is_doomed and [*program.around(node.id), node][0] in later
 
     def _early_steps(self, life: Life) -> Iterator[tuple[str, str]]:
         """Steps that the latest deploy has added, and that have run although the task had been beyond them."""
@@ -228,10 +240,13 @@ class _Trial:
             )
         if rows[0].state in ("failed", "cancelled"):
             reason = production.engine.get_task(life.task_id).failure_reason or {}
-            lost = [each for each in self._pasts[life.who].owed if str(each) not in life.effects]
-            if lost or reason.get("type") == "UndoFailed":
+            past, has_failed_to_undo = self._pasts[life.who], reason.get("type") == "UndoFailed"
+            lost = [each for each in past.owed if str(each) not in life.effects]
+            # Such a task cannot know that it has undone everything. It must say so, and the report must have warned.
+            is_unsure = has_failed_to_undo and past.may_owe_more and not self._reports[life.who].is_safe
+            if lost or (has_failed_to_undo and not is_unsure):
                 yield "lost undo step", f"{_listed(lost)} ({reason.get('message')})"
-            elif rows[0].state == "failed" and "declined" not in reason["message"]:
+            elif rows[0].state == "failed" and not is_unsure and "declined" not in reason["message"]:
                 yield "broken task", f"({reason['type']}: {reason['message']})"
 
 

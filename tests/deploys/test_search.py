@@ -29,9 +29,11 @@ from support.stores import Address
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-QUICK_SEEDS: Final = (*range(90), 148, 300, 369, 1198, 1332, 1512)
+QUICK_SEEDS: Final = (*range(90), 148, 300, 369, 1198, 1332, 1512, 674179, 868818)
 """The last ones have rare histories."""
 SOAK_PROGRAMS: Final = 1_000
+FIRST_NEW_SEED: Final = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6)
+"""Drawn once, so that all tests of a soak judge the same programs."""
 SERVER_PROGRAMS: Final = 200 if os.environ.get("DURA_TEST_SOAK") else 4
 PARTS: Final = 100 if os.environ.get("DURA_TEST_SOAK") else 10
 
@@ -47,8 +49,7 @@ def seeds(server: LocalServer | None) -> Sequence[int]:
         return range(int(low), int(high or low) + 1)
     chosen: Sequence[int] = QUICK_SEEDS
     if os.environ.get("DURA_TEST_SOAK"):
-        first = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6)
-        chosen = range(first, first + SOAK_PROGRAMS)
+        chosen = range(FIRST_NEW_SEED, FIRST_NEW_SEED + SOAK_PROGRAMS)
     return chosen if server is None else chosen[:SERVER_PROGRAMS]
 
 
