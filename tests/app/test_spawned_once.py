@@ -76,6 +76,29 @@ def test_ambiguous_spawns_stop_with_advice_that_works(app, sandbox, done, mail):
     assert (handle.status(), done) == ("completed", ["a", "b", "c"])
 
 
+@pytest.mark.parametrize(("repair", "mails"), [("the same arguments", 2), ("keys", 4)])
+def test_the_advice_says_which_repair_fits_changed_arguments(app, sandbox, done, mail, repair, mails):
+    domain, with_keys = ["old"], []
+
+    @app.task
+    def job(ctx: Context) -> None:
+        for user in "ab":
+            (mail.options(key=user) if with_keys else mail).spawn(f"{user}@{domain[0]}")
+        ctx.sleep("pause", 1)
+
+    handle = job.spawn()
+    sandbox.drain()
+    domain[0] = "new"
+    sandbox.advance(seconds=1)
+    assert "Keys do not help if a call's own arguments have changed" in unfit(app)
+    if repair == "keys":
+        with_keys.append(True)
+    else:
+        domain[0] = "old"
+    sandbox.advance(minutes=1)
+    assert (handle.status(), len(done)) == ("completed", mails)
+
+
 def through_transaction(app, mail):
     with app.transaction() as tx:
         tx.spawn(mail, "a")

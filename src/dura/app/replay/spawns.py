@@ -66,7 +66,8 @@ class _Series:
     def ambiguous(self) -> Unfit:
         return Unfit(
             f"{self.name!r} is spawned with other arguments than in an earlier run, so it is unclear which tasks exist already, and these calls spawn nothing. Pass the "
-            "same arguments in each run, or give each task a key: task.options(key=...).spawn(...)."
+            "same arguments in each run. If calls were only added or dropped, give each task a key instead: task.options(key=...).spawn(...). "
+            "Keys do not help if a call's own arguments have changed: that call would spawn a second task."
         )
 
 
