@@ -28,6 +28,7 @@ from dura.store.core.write_queue import WriteQueue, WriteRequest
 from dura.store.operations import claim
 from dura.store.sqlite import database
 from dura.store.sqlite.database import Database
+from dura.store.sqlite.wal import WriteAheadLog
 from dura.store.upkeep import invariants
 from interleavings.scheduler import Gate, Scheduler
 from support import contents
@@ -215,6 +216,8 @@ class Stage:
         patch.setattr(database, "monotonic", self._monotonic)
         patch.setattr(write_queue, "monotonic", lambda: self._waited)
         patch.setattr(claim, "monotonic", lambda: 0.0)
+        # When the log is looked at depends on the machine's clock, and its size on earlier plays.
+        patch.setattr(WriteAheadLog, "is_full", lambda _: self.scheduler.chance.random() < 0.005)
         rest: Callable[[float], None] = lambda _: self.scheduler.give_way("rests")  # noqa: E731
         patch.setattr(cleaning, "sleep", rest)
 
