@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from app.stored import stored
-from dura import AsyncContext, Context, Dura, Step, TaskFailed, Transaction, TransactionError
+from dura import AsyncContext, Context, Dura, Step, StoreError, TaskFailed, Transaction, TransactionError
 from dura.address import is_server
 from dura.app.task import Task
 from dura.testing import Sandbox
@@ -186,6 +186,41 @@ def test_a_worker_that_has_lost_its_run_writes_nothing(
     sandbox.drain()
     assert handle.status() == ("cancelled" if loss == "cancelled" else "running")
     assert (orders(app), stored(app, "SELECT 1 FROM checkpoints")) == (0, [])
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize("call", ["spawn", "emit", "set_state"])
+def test_a_call_in_a_transaction_reports_a_full_disk_as_it_does_elsewhere(app, call):
+    large, note = "x" * 100_000, app.task(name="note")(lambda text: None)
+    calls = {
+        "spawn": lambda tx: tx.spawn(note, large),
+        "emit": lambda tx: tx.emit("go", large),
+        "set_state": lambda _: app.engine.set_state(namespace="n", key="k", value=large),
+    }
+
+    def place() -> None:
+        with app.transaction() as tx:
+            insert(tx)
+            tx.execute("PRAGMA max_page_count = 1")
+            calls[call](tx)
+
+    with pytest.raises(StoreError, match=r"the disk that holds .* is full"):
+        place()
+    assert orders(app) == 0
+
+
+@pytest.mark.sqlite
+def test_a_disk_that_is_too_full_for_a_result_costs_a_transaction_no_attempt(app, sandbox, task_with):
+    pages = [1, 1_000_000]
+
+    def book(tx: Transaction) -> str:
+        insert(tx)
+        tx.execute(f"PRAGMA max_page_count = {pages.pop(0)}")
+        return "x" * 100_000
+
+    handle = task_with(book, Step("book", attempts=1)).spawn()
+    sandbox.advance(hours=1)
+    assert (handle.status(), orders(app), pages) == ("completed", 1, [])
 
 
 def test_a_step_in_a_transaction_has_no_timeout(task_with: MakeTask) -> None:

@@ -290,10 +290,14 @@ class Database(Backend):
         try:
             _run(transaction, [request])
             transaction.write_counters()
-        except BaseException:
+        except BaseException as error:
             if outer.connection.in_transaction:
                 outer.execute("ROLLBACK TO joined")
                 outer.execute("RELEASE joined")
+            # An operation that runs alone calls the application's code, whose errors stay as they are.
+            of_store = raised_by_dura(sqlite3.Error, *(() if request.alone else UNREADABLE))
+            if isinstance(error, of_store) and (meant := translate_error(error, self.path)) is not error:
+                raise meant from error
             raise
         outer.execute("RELEASE joined")
         outer.workers_to_wake += transaction.workers_to_wake
