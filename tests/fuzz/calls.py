@@ -11,7 +11,7 @@ import inspect
 import re
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -45,6 +45,7 @@ _SPOKEN: Final = {
     "payload": "payload",
     "fn": "fn|the result of step|the value of",
     "edit": "edit|params",
+    "idempotency_key": "idempotency.key",
     "tasks": r"tasks|task \d+ of the list",
     "owner_run_id": "owner_run_id|claim_token",
     "want": "want|limit|sort|state|page|condition|search text|field|group|cannot be compared",
@@ -60,6 +61,8 @@ class Facts:
     """The latest run of each task."""
     running: tuple[str, ...] = ()
     """Of these, those that run."""
+    open_steps: Mapping[str, str] = field(default_factory=dict)
+    """By task: the question that it asks, or its step that is between two attempts."""
     tokens: tuple[int, ...] = (1, 1, 2)
     steps: tuple[str, ...] = ("load", "approval", "nap", "fresh")
     events: tuple[str, ...] = ("approved:ord_1", "catalog.ready", "new")
@@ -75,7 +78,7 @@ def plausible(name: str, facts: Facts) -> Values:
     seconds = st.one_of(st.integers(0, 100), st.floats(0, 1e9))
     running = [task_id for task_id, run_id in facts.runs.items() if run_id in facts.running]
     some_id = {
-        "task": st.sampled_from([*facts.runs, *running * 2, "no-such-task"]),
+        "task": st.sampled_from([*facts.runs, *[*running, *facts.open_steps] * 2, "no-such-task"]),
         "run": st.sampled_from([*facts.runs.values(), *facts.running * 8, "no-such-run"]),
     }
     optional_run = st.none() | some_id["run"]
@@ -182,7 +185,10 @@ def _together(given: Mapping[str, Any], facts: Facts, but: set[str]) -> dict[str
     if not isinstance(task_id, str) or task_id not in facts.runs:
         return {}
     runs = {"run_id", "owner_run_id", "seen_run_id"} & set(given)
-    return dict.fromkeys(runs - but, facts.runs[task_id])
+    together = dict.fromkeys(runs - but, facts.runs[task_id])
+    if task_id in facts.open_steps and "step" in given.keys() - but:
+        together["step"] = facts.open_steps[task_id]
+    return together
 
 
 def digest(path: Path) -> str:

@@ -9,9 +9,10 @@ from typing import Any, Final
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from dura import DurableEngine, WorkflowSuspended
+from dura import Context, DurableEngine, RetryStrategy, Step, WorkflowSuspended
 from fuzz.calls import Facts
 from fuzz.values import returning
+from support import stalled
 from support.claims import claim
 from support.scheduling import scheduled
 from support.stores import rows
@@ -38,6 +39,14 @@ def fill(engine: DurableEngine) -> Facts:
         engine.spawn_task(**{"name": "job", "params": {"a": 1}, **options})
         return claim(engine, timeout_secs=1e9)
 
+    def ask(ctx: Context) -> None:
+        ctx.ask("idea", "What next?", Any)
+
+    def pay(ctx: Context) -> None:
+        step = Step("pay", retry=RetryStrategy(kind="fixed", base_seconds=50))
+        ctx.step(step, lambda: stalled.throw(OSError()))  # Without a type, so that any result fits.
+
+    open_steps = {stalled.begin(engine, ask)[0]: "idea", stalled.begin(engine, pay)[0]: "pay"}
     done = started()
     engine.complete_run(run_id=done.run_id, result=[1])
     failed = started(max_attempts=1)
@@ -60,4 +69,4 @@ def fill(engine: DurableEngine) -> Facts:
     path = engine.db_path
     latest = rows(path, "SELECT task_id, last_attempt_run FROM tasks ORDER BY rowid")
     running = rows(path, "SELECT run_id FROM runs WHERE state = 'running'")
-    return Facts(dict(latest), tuple(run_id for (run_id,) in running))
+    return Facts(dict(latest), tuple(run_id for (run_id,) in running), open_steps)
