@@ -134,5 +134,6 @@ def judge(line: list[str], ended: Ended, *, codes: dict[int, str], path: Path, n
             if not character.isprintable() and character != "\n" and unicodedata.category(character) != "Zs"
         }
         demand(not odd, f"the {name} holds what a terminal would obey: {odd!r}")
-    if "--json" in line and not {"--help", "-h", "--version", "--print-config"} & {*line} and ended.out:
+    options = set(line[: line.index("--")] if "--" in line else line)
+    if "--json" in options and not {"--help", "-h", "--version", "--print-config"} & options and ended.out:
         json.loads(ended.out)
