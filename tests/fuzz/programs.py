@@ -16,7 +16,10 @@ from fuzz.calls import LawBrokenError
 Lines = st.SearchStrategy[list[str]]
 
 _ODD: Final = st.one_of(
-    st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=8),
+    # `--backup` writes the file that a word names, which has to be in the test's folder.
+    st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=8).filter(
+        lambda word: not word.startswith(("/", "\\", "~")) and ".." not in word
+    ),
     st.sampled_from(
         [
             "", "-", "--", "-1", "0", "1e999", "nan", "١٢", "99999999999999999999", "0x10", "1_0", "5m", "-5m", "1e3s", "10000000000d",
@@ -123,7 +126,7 @@ def judge(line: list[str], ended: Ended, *, codes: dict[int, str], path: Path, n
     demand(
         ended.code != no_store
         or line[:1] != [str(path)]
-        or any(word in ended.err for word in line if not word.startswith("--")),
+        or any(value in ended.err for value in _values(line)),
         "the file is not named",
     )
     for name, text in (("output", ended.out), ("complaint", ended.err)):
@@ -137,3 +140,12 @@ def judge(line: list[str], ended: Ended, *, codes: dict[int, str], path: Path, n
     options = set(line[: line.index("--")] if "--" in line else line)
     if "--json" in options and not {"--help", "-h", "--version", "--print-config"} & options and ended.out:
         json.loads(ended.out)
+
+
+def _values(line: list[str]) -> list[str]:
+    """The words that are no options, and the values of those like `--backup=FILE`."""
+    return [
+        word.partition("=")[2] if word.startswith("--") else word
+        for word in line
+        if "=" in word or not word.startswith("--")
+    ]

@@ -105,7 +105,8 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
             assert trace(folder) == before, f"{name} {line} left a trace"
         elif ended.code == 2:
             assert digest(path) == content, f"{name} {line} was a wrong command line, and wrote something"
-        for leftover in folder.glob("store.db-*"):
+        makes_a_copy = any(word.startswith("--backup") for word in line)
+        for leftover in set(folder.glob("*" if makes_a_copy else "store.db-*")) - {path}:
             leftover.unlink()
         ends[ended.code] += 1
 
