@@ -126,7 +126,9 @@ def judge(line: list[str], ended: Ended, *, codes: dict[int, str], path: Path, n
     demand(
         ended.code != no_store
         or line[:1] != [str(path)]
-        or any(value in ended.err for value in _values(line)),
+        or any(
+            value in ended.err or not value.isprintable() for value in _values(line)
+        ),  # It is escaped then.
         "the file is not named",
     )
     for name, text in (("output", ended.out), ("complaint", ended.err)):
