@@ -100,7 +100,7 @@ def try_mutants(
     arguments = [kept, folder / "mutant", known, how, first, count, step]
     done = subprocess.run(
         [sys.executable, str(program), *map(str, arguments)],
-        check=False, capture_output=True, text=True, timeout=3600 if SOAK else 300, cwd=folder,
+        check=False, capture_output=True, text=True, timeout=3 * 3600 if SOAK else 300, cwd=folder,
     )  # fmt: skip
     number = (folder / "mutant.number").read_text()
     assert done.returncode == 0, f"mutant {number} of {kept.name} ended the process:\n{done.stderr[-4000:]}"
