@@ -76,11 +76,14 @@ def wait(
     The deadline is set once, when the step first waits. An event that was emitted before that is found, whatever the
     timeout. Later, an event emitted at or before the deadline wins, one emitted after it loses, whoever looks when. A
     deadline that has passed by more than a year is not believed: the clock was set, and the step waits anew.
+    A wait that returns renews the lease, also if its outcome was stored before.
     """
     task, run = held(store, run_id, token)
     if task.task_id != task_id:
         raise InvalidValue(task_id)
     if step in task.checkpoints:
+        if token is not None:
+            renew(run, now)
         return task.checkpoints[step].value
     known = task.waits.get(step)
     if known is not None and known.event != event:
