@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import shutil
 import sqlite3
 import tempfile
 import time
@@ -169,6 +170,22 @@ def test_an_empty_file_becomes_a_store_only_if_one_may_be_made(path: Path) -> No
     assert path.stat().st_size == 0
     DurableEngine(path).close()
     assert path.stat().st_size > 0
+
+
+@pytest.mark.parametrize("size", [0, 1])
+@pytest.mark.parametrize("opener", ["monitor", "engine"])
+def test_the_log_of_a_file_that_was_cut_off_is_kept(path: Path, size: int, opener: str) -> None:
+    """SQLite deletes the log of an empty file, although that may be all that is left of the tasks."""
+    whole, log = path.with_name("whole.db"), Path(f"{path}-wal")
+    with closing(DurableEngine(whole)) as engine:
+        engine.spawn_task(name="job", params=None)
+        for suffix in ("-wal", "-shm"):
+            shutil.copy(f"{whole}{suffix}", f"{path}{suffix}")
+    path.write_bytes(whole.read_bytes()[:size])
+    before = log.read_bytes()
+    with Monitor(path) as monitor, pytest.raises(NotADuraStore):
+        monitor.snapshot() if opener == "monitor" else DurableEngine(path, create=False)
+    assert log.read_bytes() == before != b""
 
 
 def test_a_missing_file_is_made_only_if_it_may_be(path: Path) -> None:

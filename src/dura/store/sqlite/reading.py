@@ -144,6 +144,9 @@ class Reader:
         return self._files == files and not self._files.fresh
 
     def _open(self, files: StoreFiles) -> tuple[str, sqlite3.Connection]:
+        # SQLite takes a file of one byte for an empty one, and deletes the log of an empty file, even with `mode=ro`.
+        if files.database.size <= 1:
+            return "still", self._connect(files.path, "mode=ro&immutable=1")
         if (files.log and files.has_index) or files.journal:
             try:
                 return "live", self._connect(files.path, "mode=ro")

@@ -65,9 +65,7 @@ def prepare(
         finally:
             connection.execute("ROLLBACK")
         if empty and not create:
-            raise NotADuraStore(
-                f"{path}: the file is empty, so it is not a dura store. Check the path.", path=path
-            )
+            raise _is_empty(path)
         # With a log, readers such as Litestream are not in the way.
         if empty and existed and connection.execute("PRAGMA journal_mode").fetchone()[0] != "wal":
             _refuse_open_transaction(path)
@@ -207,11 +205,17 @@ def _check_path(path: str, *, create: bool) -> None:
             raise NotADuraStore(
                 f"{path} is not a dura store: it has only one byte. Check the path.", path=path
             )
+        if found.st_size == 0 and not create:
+            raise _is_empty(path)  # SQLite would delete a log that lies beside it.
     elif not create:
         raise StoreNotFound(f"{path}: there is no such file. Check the path.", path=path)
     folder = folder_of(path)
     if not os.path.isdir(folder):
         raise StoreNotFound(f"{path}: the folder {folder} does not exist. Create it first.", path=path)
+
+
+def _is_empty(path: str) -> NotADuraStore:
+    return NotADuraStore(f"{path}: the file is empty, so it is not a dura store. Check the path.", path=path)
 
 
 def _make_file(path: str, mode: int | None) -> None:
