@@ -138,6 +138,22 @@ def test_a_step_kept_after_expiry_renews_the_lease_if_nobody_took_the_run(
     assert engine.claim_task(worker_id="other") is None
 
 
+def test_a_renewal_that_was_rolled_back_is_made_by_the_next_step(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    def step_and_fail(_: object) -> None:
+        by_token(engine, task, "a")
+        raise ConnectionError
+
+    task = started(engine, lease=LEASE)
+    clock.advance(0.9 * LEASE)
+    with pytest.raises(ConnectionError):
+        engine.update_state(namespace="n", key="k", fn=step_and_fail)
+    by_token(engine, task, "b")
+    clock.advance(0.5 * LEASE)
+    assert engine.claim_task(worker_id="other") is None
+
+
 def test_a_stale_holder_renews_nobodys_lease(
     engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:

@@ -71,7 +71,9 @@ class ClaimSteps:
             raise
         if isinstance(kept, LeaseLost):
             raise kept
-        notes.renew_at = kept.renew_at or notes.renew_at
+        # A renewal in the thread's open transaction may still be rolled back.
+        if kept.renew_at and kept.renew_at != notes.renew_at and not self._database.in_transaction():
+            notes.renew_at = kept.renew_at
         if self._cached:
             notes.add_step(step, version=version)
         note_stored(self._database, notes, (step,))
