@@ -133,14 +133,14 @@ class _Trial:
             report = self._reports[life.who] = self._dry_run(life)
             verdict.story.append(f"{life.who} is predicted: {_words(report)}")
             has_crashed = life.run is not None and life.run.has_crashed
-            may_owe_more = has_crashed and ends_with_removed(self._world.program, life.finished)
+            may_owe_more = has_crashed and self._ends_with_removed(life.finished)
             self._pasts[life.who] = _Past(frozenset(life.finished), frozenset(life.owed), may_owe_more)
             life.called.clear()
             if report.replayed != (live := sum(row.state not in TERMINAL for row in production.rows(life))):
                 verdict.faults.append(f"{report.replayed} of the {live} tasks of {life.who} were replayed")
             if self._world.has_only_safe_edits and not report.is_safe:
                 # Such a history is also that of a task whose latest step was renamed.
-                if ends_with_removed(self._world.program, life.finished | life.waited):
+                if self._ends_with_removed(life.finished | life.waited):
                     undecidable = True
                 else:
                     verdict.faults.append(
@@ -155,6 +155,12 @@ class _Trial:
             verdict.seen["deploys: undecided"] += 1
         else:
             verdict.seen["deploys: unsafe"] += 1
+
+    def _ends_with_removed(self, past: set[Place]) -> bool:
+        """An `emit` does not count, since it has no place in the order of a task's outcomes."""
+        program = self._world.program
+        emits = {number for number, node in program.nodes.items() if node.kind == "emit"}
+        return ends_with_removed(program, {each for each in past if each.node not in emits})
 
     def _note_situation(self, life: Life) -> None:
         row, nodes = self._production.rows(life)[0], self._world.program.nodes
@@ -242,8 +248,8 @@ class _Trial:
             reason = production.engine.get_task(life.task_id).failure_reason or {}
             past, has_failed_to_undo = self._pasts[life.who], reason.get("type") == "UndoFailed"
             lost = [each for each in past.owed if str(each) not in life.effects]
-            # Such a task cannot know that it has undone everything. It must say so, and the report must have warned.
-            is_unsure = has_failed_to_undo and past.may_owe_more and not self._reports[life.who].is_safe
+            # Such a task cannot know that it has undone everything, and says so.
+            is_unsure = has_failed_to_undo and past.may_owe_more and life.is_cancelled
             if lost or (has_failed_to_undo and not is_unsure):
                 yield "lost undo step", f"{_listed(lost)} ({reason.get('message')})"
             elif rows[0].state == "failed" and not is_unsure and "declined" not in reason["message"]:
