@@ -54,6 +54,12 @@ def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) 
             scene.path.unlink()
 
 
+def test_a_run_without_a_queue_is_listed_among_the_queues(path: Path) -> None:
+    scene = stock(path, ManualClock())
+    assert spoil(path, "runs", "queue", "nothing", of_victims(scene, "runs"))
+    assert once(path, scene.sound[0]) == "exit 0"
+
+
 def test_a_damaged_message_or_item_stops_no_other_task(path: Path, clock: ManualClock, count: Count) -> None:
     with closing(DurableEngine(path, clock=clock, synchronous="NORMAL")) as engine:
         victim, sound = (conversations.begin(engine).task_id for _ in range(2))
@@ -88,7 +94,8 @@ def test_a_damaged_failed_call_stops_no_task(path: Path, clock: ManualClock, cou
     for table, column, damage in dict.fromkeys(own[::EVERY] + positions):
         where = f"{damage} in {table}.{column}"
         copy = Path(shutil.copy(path, path.with_name(f"{where}.db")))
-        spoil(copy, table, column, damage, "true")
+        if not spoil(copy, table, column, damage, "true"):
+            continue
         with closing(DurableEngine(copy, clock=clock, synchronous="NORMAL")) as engine:
             if damage in ("no UTF-8", "a BLOB"):
                 told = [breach for finding in engine.check() for breach in finding.breaches]
@@ -124,7 +131,7 @@ def survives(scene: Scene, column: str, damage: str, number: int = 0) -> None:
     clock = ManualClock()
     engine = DurableEngine(scene.path, clock=clock, synchronous="NORMAL")
     told = [breach for finding in engine.check() for breach in finding.breaches]
-    if is_wrong(column, damage):
+    if is_wrong(scene.path, column, damage):
         assert any(breach.startswith(f"{column} ") for breach in told), told
     look(scene, number)
     clock.advance(61)
@@ -213,25 +220,15 @@ def test_an_error_does_not_keep_the_store_as_it_was(engine: DurableEngine, path:
     assert "\\xff" not in "".join(traceback.format_exception(kept.value))
 
 
-def is_wrong(column: str, damage: str) -> bool:
+def is_wrong(path: Path, column: str, damage: str) -> bool:
     """Whether the schema's page forbids the value there; only what is sure."""
-    numbers = (
-        "attempts",
-        "attempt",
-        "max_attempts",
-        "priority",
-        "claim_token",
-        "reclaims",
-        "deferrals",
-        "max_reclaims",
-        "undoes",
-    )
-    name = column.partition(".")[2]
+    table, _, name = column.partition(".")
     if damage in ("no UTF-8", "a BLOB"):
         return True
     if name.endswith("_at"):
         return damage != "nothing"
-    return damage == "a large number" or (damage == "a number" and name not in numbers)
+    [(declared,)] = rows(path, f"SELECT type FROM pragma_table_info('{table}') WHERE name = '{name}'")
+    return damage == "a large number" or (damage == "a number" and declared != "INTEGER")
 
 
 def test_a_task_whose_name_is_not_utf_8_is_counted_by_what_can_be_read_of_it(

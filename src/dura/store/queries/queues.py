@@ -26,6 +26,7 @@ from dura.store.queries.read_transaction import (
     distinct,
     json_of,
     moment_of,
+    name_of,
 )
 from dura.store.queries.recent import RATE_SECONDS, rate_period, tasks_ended_by
 
@@ -118,7 +119,7 @@ def _oldest_pending(tx: ReadTransaction) -> list[tuple[str, datetime | None]]:
         """,
         below[: _MOST_PRIORITIES - len(oldest)],
     ):
-        oldest += [(row["queue"], moment_of(row["available_at"])) for row in rows]
+        oldest += [(name_of(row["queue"]), moment_of(row["available_at"])) for row in rows]
         below = [(row["queue"], row["priority"]) for row in rows]
     return oldest
 
@@ -130,7 +131,7 @@ def _due_sleepers(tx: ReadTransaction, limit: int) -> list[tuple[str, datetime |
         "ORDER BY available_at LIMIT ?",
         (tx.now, limit),
     )
-    return [(row["queue"], moment_of(row["available_at"])) for row in rows]
+    return [(name_of(row["queue"]), moment_of(row["available_at"])) for row in rows]
 
 
 def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, ...]:

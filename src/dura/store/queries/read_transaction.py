@@ -191,13 +191,18 @@ def _conversions(kind: type) -> dict[str, Callable[[Any], Any]]:
     by_type: dict[Any, Callable[[Any], Any]] = {
         datetime | None: moment_of,
         bool: bool,
-        str: lambda value: "(missing)" if value is None else str(value),
+        str: name_of,
         str | None: lambda value: None if value is None else str(value),
         int: lambda value: value if isinstance(value, int) else 0,
         int | None: lambda value: value if isinstance(value, int) else None,
     }
     hints = get_type_hints(kind)
     return {field.name: by_type.get(hints[field.name], lambda value: value) for field in fields(kind)}
+
+
+def name_of(value: object) -> str:
+    """Return a value that has to be text, also if the store is damaged."""
+    return "(missing)" if value is None else str(value)
 
 
 def moment_of(text: str | None) -> datetime | None:
