@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 import dura
@@ -63,6 +63,7 @@ def test_opening_succeeds_or_refuses_by_name_and_makes_no_file(tmp_path: Path, c
     number = 0
 
     @SETTINGS
+    @example({})
     @given(OPTIONS)
     def fuzz(options: dict[str, Any]) -> None:
         nonlocal number
@@ -199,6 +200,7 @@ def test_pools_refuse_wrong_arguments_by_name(engine: DurableEngine, path: Path,
     }
 
     @SETTINGS
+    @example({})
     @given(
         some(
             **common,

@@ -26,7 +26,7 @@ from dura_tui.command.arguments import make_parser as tui_parser
 from dura_tui.settings import config
 from fuzz.calls import digest
 from fuzz.programs import Ended, command_lines, judge
-from fuzz.scene import SETTINGS
+from fuzz.scene import SETTINGS, SOAK
 from hostile.mutations import trace
 from support.counts import Count
 
@@ -92,6 +92,8 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
     ends: Counter[int] = Counter()
 
     @SETTINGS
+    @example(["--help"])
+    @example([str(path), "--no-such-option"])
     @given(command_lines(COMMANDS[name].parser(), str(path), ids(shop), without=NOT_DRAWN))
     def fuzz(line: list[str]) -> None:
         shutil.copy(shop.path, path)
@@ -110,10 +112,11 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
             leftover.unlink()
         ends[ended.code] += 1
 
-    # No random word is the name of an application, so all other lines of these commands are wrong.
-    (example(["--help"])(fuzz) if name in ("worker", "replay") else fuzz)()
+    fuzz()
     count("command lines of dura", ends.total())
-    assert set(ends) > {2}, ends
+    assert set(ends) >= {0, 2}, ends
+    # A few draws may all be wrong, but not the soak's. No random word is the name of an application, though.
+    assert ends.total() - ends[2] > 1 or not SOAK or name in ("worker", "replay"), ends
 
 
 def test_one_look_of_the_monitor_ends_as_documented(shop: Shop, folder: Path, count: Count) -> None:
@@ -122,6 +125,8 @@ def test_one_look_of_the_monitor_ends_as_documented(shop: Shop, folder: Path, co
     ends: Counter[int] = Counter()
 
     @settings(SETTINGS, max_examples=SETTINGS.max_examples * 3)
+    @example([str(path), "--once"])
+    @example([str(path), "--no-such-option"])
     @given(command_lines(tui_parser(), str(path), ids(shop), without={"--demo", "--watch"}))
     def fuzz(line: list[str]) -> None:
         ended = run(tui_main, line)
