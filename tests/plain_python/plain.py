@@ -29,7 +29,8 @@ from plain_python.vocabulary import (
     load,
 )
 
-_NOT_RETRIED: Final = (StepFailed, TaskFailed, EventTimeout, GiveUp, Hopeless)
+_FINAL: Final = (StepFailed, TaskFailed, GiveUp, Hopeless)
+_NOT_RETRIED: Final = (*_FINAL, EventTimeout)
 
 
 class _Cancelled(BaseException):
@@ -78,7 +79,8 @@ async def _run(main: Callable[..., Any], ctx: _AsyncContext) -> str:
 
 def _kind(error: BaseException) -> str:
     """`Rule.FAILURES_NAME_THEIR_ROOT`"""
-    root = leaves(error)[0]
+    members = leaves(error)
+    root = next((each for each in members if isinstance(each, _FINAL)), members[0])
     return root.kind if isinstance(root, StepFailed) else type(root).__name__
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import os
 from collections import Counter
+from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -22,13 +23,13 @@ from support.counts import Count
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-QUICK_SEEDS: Final = range(100)
+QUICK_SEEDS: Final = (*range(100), 636270)
 SOAK_PROGRAMS: Final = 4_000
 SERVER_PROGRAMS: Final = 6
 PARTS: Final = 40 if os.environ.get("DURA_TEST_SOAK") else 4
 
 
-def seeds() -> range:
+def seeds() -> Sequence[int]:
     if given := os.environ.get("DURA_TEST_PROGRAMS"):
         low, _, high = given.partition("-")
         return range(int(low), int(high or low) + 1)
