@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
-from dura import AsyncContext, Context, GiveUp, RetryAfter, Step, TaskFailed
+from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, TaskFailed
+from dura.current import current
 from support.kinds import both_kinds, task_of
+from support.waiting import wait_until
 
 
 @both_kinds
@@ -141,6 +143,31 @@ def test_a_task_is_undone_on_the_way_that_it_has_taken(sandbox, app, done, kind)
         handle.cancel()
         sandbox.drain()
     assert done == [("old", "old"), ("new", "new")]
+
+
+@both_kinds
+def test_it_is_false_before_an_undo_step_that_a_drained_task_has_registered(path, done, kind):
+    app, deployed = Dura(path), False
+
+    def charge() -> None:
+        done.append("charge")
+        wait_until(current.get().pool.is_stopping)
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[bool]:
+        await ctx.step("charge", charge)
+        before = deployed and ctx.patched("before")
+        ctx.on_failure("refund", int)
+        after = deployed and ctx.patched("after")
+        await ctx.step("ship", int)
+        return [before, after]
+
+    handle = job.spawn()
+    with app.workers(1, grace=60):
+        wait_until(lambda: done)
+    deployed = True
+    with app.workers(1):
+        assert handle.result(60) == [False, True]
 
 
 @both_kinds

@@ -97,6 +97,11 @@ class Production:
         life.wants_stop.clear()
         life.note_end_of_run()
         self._note_waits(life)
+        if stop.kind == "drained":
+            program = self.world.program
+            life.drained_in_branches.update(
+                each for each in life.open_calls() if program.is_in_branch(each.node)
+            )
         if stop.kind == "cancelled":
             self.cancel(life)
         if stop.kind == "woken":

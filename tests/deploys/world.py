@@ -77,6 +77,7 @@ class Life:
     """The calls at which it was parked: waits, and steps between their attempts."""
     owed: set[Place] = field(default_factory=set)
     """The undo steps of its latest run that did not crash."""
+    drained_in_branches: set[Place] = field(default_factory=set)
     patches: dict[Place, bool] = field(default_factory=dict)
     run: Run | None = None
     interruption: str | None = None
@@ -186,7 +187,9 @@ class Run:
         # Where the task is depends on the order of its branches, or on a call that the program no longer has.
         beside = [each for each in past if not program.precedes(each, patch)]
         later_patches = [each for each in life.patches if not program.precedes(each, patch)]
-        if beside or later_patches or life.is_cancelled or ends_with_removed(program, past):
+        # A drain leaves a record of the undo steps, and of the waits that branches have begun.
+        begun = [each for each in life.owed | life.drained_in_branches if program.precedes(patch, each)]
+        if beside or later_patches or begun or life.is_cancelled or ends_with_removed(program, past):
             return None
         return True
 

@@ -269,6 +269,10 @@ class Replay:
             # An async function may have called those that it has not got yet.
             if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
                 return False
+        # A drain has stopped the last run at a call that is yet to come, behind an undo step that is yet to come too.
+        stopped_at = () if finished else self._owed_before().open
+        if stopped_at and self._asked.isdisjoint(stopped_at) and self.unregistered():
+            return False
         waits = (step for step in self.waits() if not history.waits[step])
         known = (*(() if finished else history.last_writes), *waits)
         return all(map(self.has_reached, known)) and all(map(self.has_reached, retrying()))
