@@ -29,7 +29,21 @@ from support.stores import Address
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-QUICK_SEEDS: Final = (*range(90), 148, 300, 369, 1198, 1332, 1512, 674179, 734536, 734708, 734817, 735021, 868818)
+QUICK_SEEDS: Final = (
+    *range(90),
+    148,
+    300,
+    369,
+    1198,
+    1332,
+    1512,
+    674179,
+    734536,
+    734708,
+    734817,
+    735021,
+    868818,
+)
 """The last ones have rare histories."""
 SOAK_PROGRAMS: Final = 1_000
 FIRST_NEW_SEED: Final = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6)

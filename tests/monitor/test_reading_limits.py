@@ -208,13 +208,25 @@ def test_more_long_runs_than_are_read_say_so(site):
     assert truncated(site) == ("holdups",)
 
 
-def test_a_rare_long_task_is_judged_by_its_series_when_its_predecessors_are_not_read(site):
+@pytest.mark.parametrize(
+    ("earlier", "healthy", "hung"),
+    [
+        ([1200] * 7, 3000, 4500),
+        ([1200], 12_000, 16_000),
+        ([100, 200, 300, 400, 600, 800, 1200], 6000, 16_000),
+    ],
+    ids=["steady", "too few to tell", "varying widely"],
+)
+def test_a_rare_long_task_is_judged_by_its_series_when_its_predecessors_are_not_read(
+    site, earlier, healthy, hung
+):
     now, ran = site.clock().timestamp(), Durations()
-    ran.add(1200)
-    yesterday = Period(now - 86_460, now - 86_400, completed=1, ran=ran)
+    for seconds in earlier:
+        ran.add(seconds)
+    yesterday = Period(now - 86_460, now - 86_400, completed=len(earlier), ran=ran)
     site.engine.database.write(lambda tx: replace_periods(tx, "backup", [], [yesterday]))
     task_id = site.engine.spawn_task(name="backup", params=None).task_id
-    claim(site, 9000)
-    for seconds, cause in ((1500, "running"), (3000, "hung")):
+    claim(site, 20_000)
+    for seconds, cause in ((healthy, "running"), (hung - healthy, "hung")):
         site.clock.advance(seconds)
         assert site.page(task_id).why[-1].cause == cause

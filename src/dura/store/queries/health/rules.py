@@ -291,6 +291,8 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
                 durations.add_all(sampled := getattr(latest[count], field))
                 count, minutes = count + 1, minutes + bool(sampled)
             is_known = usual.completed * (TIMES if field == "ran" else each.times) >= each.tasks
+            # The slowest tasks can only be compared with enough earlier ones that were slow too.
+            is_known &= each.part <= PARTS[0] or usual.completed * (1 - each.usual_part) >= ENOUGH
             if not is_known or minutes < each.minutes or durations.total() < each.tasks:
                 continue
             limit = each.times * (_SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[field])

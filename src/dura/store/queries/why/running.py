@@ -124,7 +124,7 @@ class RunningTasks:
         if times:
             longest = max(_patience(tuple(times)), SLOW_SECONDS)
         else:
-            longest = max(_TIMES_THE_USUAL * self._task_seconds(lease.name), _WITHOUT_HISTORY_SECONDS)
+            longest = max(self._patience_for_task(lease.name), _WITHOUT_HISTORY_SECONDS)
         if self._age(max(filter(None, signs))) >= longest:
             signs += self._stored_signs(lease.task_id, in_step=bool(name))
         quiet_since = max(filter(None, signs))
@@ -149,14 +149,17 @@ class RunningTasks:
             return [self._tx.moment]  # The time for reading is over, and nothing is guessed.
         return [moment_of(at) for at in (row[:2] if in_step else row)]
 
-    def _task_seconds(self, name: str) -> float:
-        """How long nine tenths of the tasks of a name ran at most; 0 if that is not known.
+    def _patience_for_task(self, name: str) -> float:
+        """How long a whole task of a name may run; 0 if that is not known.
 
         The series also knows rare tasks, which are not among the latest that have completed.
         """
         if name not in self._ran:
             periods = series.periods_of(self._tx.rows(series.LATEST, (name, "", _LATEST_PERIODS)))
-            self._ran[name] = (series.merged(periods).ran.percentile(0.9) if periods else None) or 0.0
+            ran = series.merged(periods).ran if periods else series.Durations()
+            count = min(ran.total(), _TASKS_PER_NAME)
+            times = tuple(ran.percentile((place + 0.5) / count) or 0.0 for place in range(count))
+            self._ran[name] = _patience(times) if times else 0.0
         return self._ran[name]
 
     def _times_of(self, name: str) -> dict[str, list[float]]:
