@@ -60,6 +60,22 @@ def test_a_run_without_a_queue_is_listed_among_the_queues(path: Path) -> None:
     assert once(path, scene.sound[0]) == "exit 0"
 
 
+def test_a_column_whose_name_has_got_a_capital_letter_is_read(path: Path) -> None:
+    scene = stock(path, ManualClock())
+    with plain(path) as connection:
+        connection.execute("PRAGMA writable_schema = ON")
+        connection.execute(
+            "UPDATE sqlite_schema SET sql = replace(sql, 'run_id', 'Run_id') WHERE name = 'runs'"
+        )
+    assert once(path, scene.sound[0]) == "exit 0"
+
+
+def test_a_run_that_waits_for_a_number_instead_of_an_event_is_listed(path: Path) -> None:
+    scene = stock(path, ManualClock())
+    assert spoil(path, "runs", "wake_event", "a number", "state = 'sleeping'")
+    assert once(path, scene.sound[0]) == "exit 0"
+
+
 def test_a_damaged_message_or_item_stops_no_other_task(path: Path, clock: ManualClock, count: Count) -> None:
     with closing(DurableEngine(path, clock=clock, synchronous="NORMAL")) as engine:
         victim, sound = (conversations.begin(engine).task_id for _ in range(2))

@@ -173,7 +173,8 @@ def record(kind: type[R], row: Row, **others: Any) -> R:
     Each value gets the type of its field, also if the store is damaged. `others` are fields that are not columns, or that replace
     one.
     """
-    columns = dict(zip(row.keys(), row, strict=True))
+    # One flipped bit in the schema turns `run_id` into `Run_id`, which SQLite takes for the same name.
+    columns = dict(zip(map(str.lower, row.keys()), row, strict=True))
     record_type: type = kind
     found = {
         name: convert(columns[name]) for name, convert in _conversions(record_type).items() if name in columns

@@ -207,8 +207,8 @@ def deferred_ids(tx: ReadTransaction, name: str, limit: int) -> tuple[str, ...]:
 
 def awaited_event(row: Row) -> str | None:
     """Return the event that a run sleeps on; None for a durable sleep, whose reserved event nobody can emit."""
-    name: str | None = row["wake_event"]
-    return None if name == SLEEP_EVENT else name
+    name = row["wake_event"]
+    return None if name in (None, SLEEP_EVENT) else str(name)
 
 
 def lost_runs(tx: ReadTransaction, since: str, limit: int) -> tuple[LostRun, ...]:
