@@ -164,6 +164,8 @@ def interrupts(
         interrupted = Interrupted(lambda: call(number), *points, error=error)  # noqa: B023 - called at once
         unreached = 0 if len(interrupted.points_left) < len(points) else unreached + 1
         yield number, interrupted
+        # Its traceback is in a cycle with it, and keeps a connection that was being opened. A hundred of those fill a server.
+        interrupted.error = None
 
 
 class Alarm(Exception):  # noqa: N818 - as an application names it

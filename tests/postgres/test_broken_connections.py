@@ -12,6 +12,7 @@ from functools import partial
 import pytest
 
 from dura import ClaimedTask, CommitUnknown, Context, Dura, DurableEngine, StoreBusy, StoreError, Transaction
+from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.server import Server
 from postgres.pools import HOUR, pool, reaches, spawn
 from postgres.proxy import Proxy, When
@@ -209,6 +210,22 @@ def test_a_pool_stops_while_the_server_is_down(proxy: Proxy, engine: DurableEngi
         reaches(engine, spawn(engine))
         proxy.is_down = True
         wait_until(lambda: vars(patient.database)["_pool"].broken_at > 0)
+
+
+def test_ctrl_c_while_a_connection_is_set_up_closes_it(
+    engine: DurableEngine, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opened = []
+
+    def interrupt(connection: ServerConnection) -> None:
+        opened.append(connection)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ServerConnection, "send", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            Server(path).connect()
+    assert [each.driver.closed for each in opened] == [True]
 
 
 @pytest.mark.parametrize("text", [b"take_turns", b"READ ONLY"])

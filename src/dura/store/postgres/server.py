@@ -159,22 +159,29 @@ class Server:
         connection = ServerConnection(driver, self.path)
         _connections.add(connection)
         weakref.finalize(connection, driver.close).atexit = False
+        connection.stopped = stopped
+        try:
+            self._set_up(connection)
+        except BaseException:
+            connection.close()  # With unsent statements it is in a cycle, and would wait for the garbage collector.
+            raise
+        return connection
+
+    def _set_up(self, connection: ServerConnection) -> None:
+        info = connection.driver.info
         if (
-            driver.info.server_version < _OLDEST_SERVER * 10_000
-            or driver.info.parameter_status("server_encoding") != "UTF8"
+            info.server_version < _OLDEST_SERVER * 10_000
+            or info.parameter_status("server_encoding") != "UTF8"
         ):
-            connection.close()
             raise StoreError(
                 f"{self.path}: dura needs PostgreSQL {_OLDEST_SERVER} or later, and a database in UTF8.",
                 path=self.path,
             )
-        connection.stopped = stopped
-        kept_alive = connection.execute(_KEEPALIVES, self._options | {"process": driver.info.backend_pid})
+        kept_alive = connection.execute(_KEEPALIVES, self._options | {"process": info.backend_pid})
         self.identity = identity = connection.execute(IDENTITY).fetchone()
         self._identities.add(identity)
         connection.keeps_session = kept_alive.fetchone() is not None
         connection.has_seen_all = connection.keeps_session and len(self._identities) == 1
-        return connection
 
 
 def _values(options: list[pq.ConninfoOption]) -> dict[str, Any]:
