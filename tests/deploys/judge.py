@@ -14,7 +14,7 @@ from typing import Final
 from deploys.case import Case
 from deploys.edits import SAFE
 from deploys.production import Production
-from deploys.program import STEPS, Place
+from deploys.program import STEPS, Place, Program
 from deploys.source import source_of
 from deploys.world import Life, ends_with_removed
 from dura.app.dry_run.survey import replay_tasks
@@ -133,7 +133,8 @@ class _Trial:
             report = self._reports[life.who] = self._dry_run(life)
             verdict.story.append(f"{life.who} is predicted: {_words(report)}")
             has_crashed = life.run is not None and life.run.has_crashed
-            may_owe_more = has_crashed and self._ends_with_removed(life.finished)
+            # The task has made its calls in the old order, which the deploy may have changed.
+            may_owe_more = has_crashed and self._ends_with_removed(life.finished, self._old)
             self._pasts[life.who] = _Past(frozenset(life.finished), frozenset(life.owed), may_owe_more)
             life.called.clear()
             if report.replayed != (live := sum(row.state not in TERMINAL for row in production.rows(life))):
@@ -156,11 +157,11 @@ class _Trial:
         else:
             verdict.seen["deploys: unsafe"] += 1
 
-    def _ends_with_removed(self, past: set[Place]) -> bool:
+    def _ends_with_removed(self, past: set[Place], order: Program | None = None) -> bool:
         """An `emit` does not count, since it has no place in the order of a task's outcomes."""
         program = self._world.program
         emits = {number for number, node in program.nodes.items() if node.kind == "emit"}
-        return ends_with_removed(program, {each for each in past if each.node not in emits})
+        return ends_with_removed(program, {each for each in past if each.node not in emits}, order)
 
     def _note_situation(self, life: Life) -> None:
         row, nodes = self._production.rows(life)[0], self._world.program.nodes

@@ -204,11 +204,14 @@ class Run:
             raise CrashError
 
 
-def ends_with_removed(program: Program, past: set[Place]) -> bool:
-    """Whether a task has made a call that is now removed, and none after it that the program still has."""
+def ends_with_removed(program: Program, past: set[Place], order: Program | None = None) -> bool:
+    """Whether a task has made a call that is now removed, and none after it that the program still has.
+
+    `order` is the program that says what "after" means, if it is another one.
+    """
     kept = [each for each in past if each.node in program.nodes]
     return any(
-        not any(program.precedes(each, later) for later in kept)
+        not any((order or program).precedes(each, later) for later in kept)
         for each in past
         if each.node not in program.nodes
     )

@@ -181,6 +181,8 @@ class Stage:
             from interleavings.statements import yield_at_statements
 
             yield_at_statements(patch, scheduler, self.other)
+            # When a connection drops its plans depends on all earlier plays, and would add a yield point to one of them.
+            patch.setattr("dura.store.postgres.prepared.Prepared.has_expired", lambda _: False)
             return
 
         commit_batch, lock = Database._commit_batch, self._lock

@@ -188,7 +188,8 @@ class Play:
         self.facts = group.prepare(stage)
         self.kept = stage.keep()
         self.before, self.moment = read(stage.other), stage.clock.moment
-        self.before.births = 1000
+        # A server's sequences go on from one play to the next.
+        self.before.births = 1000 + max((run.born for _, run in self.before.runs()), default=0)
         self.notes = dict(claim._notes)
         for _, run in self.before.runs():
             run.lease_seconds = claim.claim_notes(run.run_id, run.token).lease_seconds

@@ -81,6 +81,7 @@ class KeptSessions:
             and len(driver.idle) < _MOST
             and os.getpid() == self._process
             and session.transaction_status == pq.TransactionStatus.IDLE
+            and not session.pipeline_status
             and session.exec_(_RESET).status == pq.ExecStatus.TUPLES_OK
         ):
             driver.pgconn = connection._libpq = _CLOSED
