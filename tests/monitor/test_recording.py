@@ -214,6 +214,92 @@ def test_a_batch_that_drains_has_no_symptom(site):
         assert site.symptoms() == []
 
 
+@pytest.mark.sqlite
+def test_a_batch_may_stand_still_twice_as_long_as_other_work(site):
+    site.spawn(100)
+    for _ in range(5):
+        site.complete(3)
+        site.minute()
+    shown = []
+    for _ in range(25):
+        site.minute()
+        shown.append(site.symptoms())
+    assert (shown[:20], shown[-1]) == ([[]] * 20, ["stuck"])
+
+
+@pytest.mark.sqlite
+def test_two_bursts_after_an_idle_time_are_no_growing_line(site):
+    for minute in range(25):
+        site.spawn({0: 20, 3: 30, 8: 10}.get(minute, 0))
+        site.complete(2)
+        site.minute()
+        assert site.symptoms() == []
+
+
+@pytest.mark.sqlite
+def test_a_line_that_is_one_usual_burst_above_its_peak_is_not_long(site):
+    def burst():
+        site.spawn(20)
+        site.complete(20)
+        site.minute(600)
+
+    for _ in range(12):
+        burst()
+    shown = []
+    for _ in range(60):
+        site.spawn(2)
+        site.complete()
+        site.minute()
+        shown.append(site.symptoms())
+    assert ("growing" in shown[30], "growing" in shown[-1]) == (False, True)
+
+
+@pytest.mark.sqlite
+def test_a_retry_that_waited_at_the_back_of_a_line_has_not_failed_for_that_long(site):
+    [task_id] = site.spawn(retry=RetryStrategy(kind="fixed", base_seconds=1, jitter_factor=0), max_attempts=9)
+    assert site.fail() == task_id
+    site.spawn(40)
+    for _ in range(20):
+        site.complete(2)
+        site.minute()
+    assert site.fail() == task_id
+    site.minute()
+    assert site.symptoms() == []
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    ("earlier", "later", "is_slower"),
+    [
+        ([2, 2], [12] * 30, False),
+        ([2, 4, 6, 8, 30] * 6, [35] * 12, False),
+        ([6] * 30, [35] * 12, True),
+        ([2, 4, 6, 8, 30] * 6, [35] * 45, True),
+    ],
+    ids=["two earlier tasks", "varied", "even", "varied, but for long"],
+)
+def test_durations_that_chance_explains_are_not_slower(site, earlier, later, is_slower):
+    shown = []
+    for seconds in [*earlier, *[None] * 60, *later]:
+        if seconds:
+            site.spawn()
+            site.complete(seconds=seconds)
+        site.minute()
+        shown += site.symptoms()
+    assert ("slower" in shown) == is_slower
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(("later", "symptoms"), [(100, []), (400, ["slower"])])
+def test_a_task_that_waits_for_long_anyway_is_only_slower_by_minutes(site, later, symptoms):
+    for seconds in [2] * 30 + [later] * 10:
+        site.spawn(available_after=timedelta(minutes=15))
+        site.minute(900)
+        site.complete(seconds=seconds)
+        site.minute()
+    assert site.symptoms() == symptoms
+
+
 def test_a_name_is_compared_with_its_own_usual(site):
     for seconds in [2] * 60 + [30] * 20:
         site.spawn()

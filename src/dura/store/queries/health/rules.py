@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import pairwise, takewhile
+from statistics import NormalDist
 from typing import Any, Final, NamedTuple
 
 from dura.records import Symptom
@@ -42,7 +43,12 @@ _FAILED_SHARE: Final = 0.05
 """A share of failed tasks that is never a symptom."""
 
 _UNLIKELY: Final = 1e-4
-"""Failures in a row are a symptom if chance explains them less often."""
+"""Failures in a row, and long durations, are a symptom if chance explains them less often."""
+
+_NORMAL: Final = NormalDist()
+
+_WIDEST_SPREAD: Final = 2.0
+"""Of the logarithms of durations. A wider one comes from two kinds of tasks, such as the hits and misses of a cache."""
 
 _FIRST_FAILURE_SECONDS: Final = 45.0
 """How long a name that has never completed may fail. With the wait for the next recording, that is under two minutes."""
@@ -166,12 +172,20 @@ def _failing(evidence: Evidence) -> Iterator[_Scored]:
         surprise = sum(each.failed_attempts for each in in_a_row) * math.log(odds / (odds + 1), _UNLIKELY)
         usual_seconds = TIMES * max(usual.failing, *usual.ran, *usual.took[:1], 0.0)
         yield min(surprise, failing.seconds / (MINUTE + usual_seconds)), facts
-        yield failing.seconds / (evidence.window + usual_seconds), facts
+        in_line = TIMES * _wait_in_line(evidence.since(lasted), failing.tasks)
+        yield failing.seconds / (evidence.window + usual_seconds + in_line), facts
     yield from _retried(evidence)
     shares = {"completed": completed, "seconds": evidence.window}
     share = min(_FAILED_SHARE + TIMES * usual.failed, 0.5) if usual.completed >= SAMPLE else 0.5
     allowed = _beyond_chance(share * (present.absorbed + completed), TIMES)
     yield present.absorbed / allowed, shares | {"failed": present.absorbed, "for_good": True}
+
+
+def _wait_in_line(periods: Sequence[Period], failing: int) -> float:
+    """How long a retry has to wait behind the tasks that do not fail, by Little's law; 0 if none has completed."""
+    completed = sum(each.completed for each in periods)
+    waited = sum(max(each.owed - failing, 0) * (each.ended - each.began) for each in periods)
+    return waited / completed if completed else 0.0
 
 
 def _retried(evidence: Evidence) -> Iterator[_Scored]:
@@ -205,17 +219,15 @@ def _stuck(evidence: Evidence) -> Iterator[_Scored]:
     line = [*takewhile(lambda each: each.owed, evidence.since(present.waited))]
     quiet = [*takewhile(lambda each: not (each.completed or each.running), line)]
     completed = sum(each.completed for each in line)
+    # A batch may have to let other work pass.
+    is_batch = _has_batch(takewhile(lambda each: each.owed, reversed(evidence.periods)), usual)
     if len(quiet) == len(line):
-        # A batch may have to let an earlier one pass.
-        whole_line = takewhile(lambda each: each.owed, reversed(evidence.periods))
-        is_stuck = not _has_batch(whole_line, usual) or (
-            not evidence.store_drains and present.waited >= 2 * patience
-        )
+        is_stuck = not is_batch or (not evidence.store_drains and present.waited >= 2 * patience)
     else:
         stood = evidence.now - line[len(quiet)].ended
         pace = (line[len(quiet)].ended - line[-1].began) / max(completed, 1)
         is_overtaken = completed > TIMES * max(each.owed for each in line) + ENOUGH
-        is_stuck = stood >= patience + TIMES * pace or (
+        is_stuck = stood >= (2 if is_batch else 1) * patience + TIMES * pace or (
             is_overtaken and evidence.now - line[-1].began >= patience
         )
     score = present.waited / patience
@@ -241,7 +253,15 @@ def _growing(evidence: Evidence) -> Iterator[_Scored]:
         facts |= {"seconds": 3 * width, "growth": min(max(owed - first, 0), facts["tasks"])}
         score = 0.0 if shrinks else min(third, owed) / long_line
         is_fed = any(each.arrived for each in evidence.since(width)) or facts["behind"] == "message"
-        yield score if first < second < third and is_fed else min(score, _KEEPS), facts
+        # An idle minute has no period, so the second window may lack those in which the line was empty.
+        has_risen = first < second < third and _has_lasted(evidence, 2 * width)
+        yield score if has_risen and is_fed else min(score, _KEEPS), facts
+
+
+def _has_lasted(evidence: Evidence, seconds: float) -> bool:
+    """Whether there are periods for all of the last seconds, but for less than a minute."""
+    recorded = sum(each.ended - max(each.began, evidence.now - seconds) for each in evidence.since(seconds))
+    return recorded > seconds - MINUTE
 
 
 def _lengths(evidence: Evidence, width: float, count: int) -> list[list[int]]:
@@ -271,7 +291,7 @@ def _is_catching_up(periods: Sequence[Period], usual: Usual) -> bool:
 
 
 def _long_line(usual: Usual) -> float:
-    return TIMES / 2 * usual.owed + LINE
+    return max(TIMES / 2 * usual.owed, usual.owed + usual.most_arrived) + LINE
 
 
 def _slower(evidence: Evidence) -> Iterator[_Scored]:
@@ -290,14 +310,15 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
             ):
                 durations.add_all(sampled := getattr(latest[count], field))
                 count, minutes = count + 1, minutes + bool(sampled)
-            is_known = usual.completed * (TIMES if field == "ran" else each.times) >= each.tasks
+            is_known = usual.completed * (TIMES if field == "ran" else 1) >= each.tasks
             # The slowest tasks can only be compared with enough earlier ones that were slow too.
             is_known &= each.part <= PARTS[0] or usual.completed * (1 - each.usual_part) >= ENOUGH
             if not is_known or minutes < each.minutes or durations.total() < each.tasks:
                 continue
             limit = each.times * (_SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[field])
             # Nobody feels some more seconds in a task that waits for minutes anyway.
-            limit = max(limit, min(usual.least_life / 2, MINUTE))
+            limit = max(limit, min(usual.least_life, WINDOW) / 2)
+            limit = max(limit, _by_chance(limits, durations.total(), usual.completed))
             # Half of the limit is hardly slower than usual, so the symptom has to end before that.
             score = 2 * (durations.percentile(each.part) or 0.0) / limit - 1
             shown = PARTS[0] if each.part <= PARTS[0] else each.usual_part
@@ -309,6 +330,16 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
             if score >= _CLEARED and not _is_catching_up(in_line, usual):
                 # Waits are only named if the time to run does not explain it.
                 yield min(score, 1.0), facts | {"behind": "worker"}
+
+
+def _by_chance(percentiles: Sequence[float], latest: int, earlier: int) -> float:
+    """How high the median of some latest durations can be by chance, if the logarithms of all are normally distributed."""
+    median, slow = percentiles[0], percentiles[PARTS.index(0.9)]
+    spread = math.log(slow / median) / _NORMAL.inv_cdf(0.9) if 0 < median < slow else 0.0
+    # A few durations may be alike by chance too.
+    spread = min(spread + 1 / (earlier - 1), _WIDEST_SPREAD)
+    error = spread * math.sqrt(math.pi / 2 * (1 / latest + 1 / earlier))
+    return median * math.exp(-_NORMAL.inv_cdf(_UNLIKELY) * error)
 
 
 def _overdue(evidence: Evidence) -> Iterator[_Scored]:
