@@ -300,6 +300,24 @@ def test_a_task_that_waits_for_long_anyway_is_only_slower_by_minutes(site, later
     assert site.symptoms() == symptoms
 
 
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    ("earlier", "is_slower"),
+    [([0] * 12, False), ([0] * 40, True), ([10, 10, 10, 20, 100] * 8, False)],
+    ids=["few", "enough", "varied"],
+)
+def test_waits_are_only_compared_with_enough_earlier_ones(site, earlier, is_slower):
+    shown = []
+    for waited in [*earlier, *[None] * 120, *[400] * 10]:
+        if waited is not None:
+            site.spawn()
+            site.clock.advance(waited)
+            site.complete(seconds=2)
+        site.minute()
+        shown += site.symptoms()
+    assert ("slower" in shown) == is_slower
+
+
 def test_a_name_is_compared_with_its_own_usual(site):
     for seconds in [2] * 60 + [30] * 20:
         site.spawn()

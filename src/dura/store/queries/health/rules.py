@@ -310,7 +310,8 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
             ):
                 durations.add_all(sampled := getattr(latest[count], field))
                 count, minutes = count + 1, minutes + bool(sampled)
-            is_known = usual.completed * (TIMES if field == "ran" else 1) >= each.tasks
+            # A few earlier tasks show how long they run, but not how long they may have to wait.
+            is_known = usual.completed >= (each.tasks / TIMES if field == "ran" else max(each.tasks, SAMPLE))
             # The slowest tasks can only be compared with enough earlier ones that were slow too.
             is_known &= each.part <= PARTS[0] or usual.completed * (1 - each.usual_part) >= ENOUGH
             if not is_known or minutes < each.minutes or durations.total() < each.tasks:
@@ -318,7 +319,9 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
             limit = each.times * (_SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[field])
             # Nobody feels some more seconds in a task that waits for minutes anyway.
             limit = max(limit, min(usual.least_life, WINDOW) / 2)
-            limit = max(limit, _by_chance(limits, durations.total(), usual.completed))
+            # Tasks wait together, so that their waits are less evidence than their number.
+            independent = durations.total() / (1 if field == "ran" else TIMES)
+            limit = max(limit, _by_chance(limits, independent, usual.completed))
             # Half of the limit is hardly slower than usual, so the symptom has to end before that.
             score = 2 * (durations.percentile(each.part) or 0.0) / limit - 1
             shown = PARTS[0] if each.part <= PARTS[0] else each.usual_part
@@ -332,7 +335,7 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
                 yield min(score, 1.0), facts | {"behind": "worker"}
 
 
-def _by_chance(percentiles: Sequence[float], latest: int, earlier: int) -> float:
+def _by_chance(percentiles: Sequence[float], latest: float, earlier: int) -> float:
     """How high the median of some latest durations can be by chance, if the logarithms of all are normally distributed."""
     median, slow = percentiles[0], percentiles[PARTS.index(0.9)]
     spread = math.log(slow / median) / _NORMAL.inv_cdf(0.9) if 0 < median < slow else 0.0
