@@ -26,7 +26,7 @@ from model import outside, steps, tasks
 from model.choices import VALUES, WANTED, callers, events, waits
 from model.outside import Operator
 from model.reading import read
-from model.rows import TIMED_OUT
+from model.rows import TIMED_OUT, Store
 from model.side_by_side import move
 from model.task_moves import TaskMoves, as_returned, terms
 from support.stores import queueing
@@ -82,7 +82,7 @@ class CrowdMoves(TaskMoves):
                 break
         else:
             self.store = before
-            said = "\n".join(f"{part.what}: {outcome!r}" for part, outcome in zip(parts, got, strict=True))
+            said = "\n".join(f"{part}: {outcome!r}" for part, outcome in zip(parts, got, strict=True))
             raise AssertionError(f"no order of the calls explains what they returned or left behind:\n{said}")
         for outcome in got:
             if isinstance(outcome, tuple) and isinstance(outcome[1], ClaimedTask):
@@ -160,7 +160,8 @@ class CrowdMoves(TaskMoves):
         except AssertionError:
             return False
         with self.reading() as connection:
-            return read(connection) == self.store
+            found = read(connection)
+        return found == self.store and _emitted(found) == _emitted(self.store)
 
     def ruled(self, call: Callable[[], Any]) -> Any:
         try:
@@ -219,6 +220,11 @@ def _orders(parts: list[Part]) -> Iterator[list[tuple[int, str]]]:
             if half == "claim"
         ):
             yield list(order)
+
+
+def _emitted(store: Store) -> list[str]:
+    """The events in their order, which a comparison of stores leaves out."""
+    return sorted(store.events, key=lambda name: store.events[name].born)
 
 
 def _decoded(outcome: str) -> Any:
