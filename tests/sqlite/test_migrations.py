@@ -70,6 +70,7 @@ ADDED = {
         ("tasks", "limit_only_running"),
         ("step_attempts", "abandoned_until"),
     ),
+    16: (("tasks", "cancellation"), ("tasks", "keeps_children"), ("waits", "payload_form")),
 }
 """Columns by the version that has added them."""
 

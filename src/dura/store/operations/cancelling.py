@@ -2,6 +2,9 @@
 
 The first tasks of a family are cancelled in the transaction that cancels the parent. If there are more, or if these have spawned others,
 a row in the state namespace `dura.cancels` names the parents, and further transactions go on. If the process dies, the next claims do.
+
+All tasks that one call cancels get the same id in `tasks.cancellation`. That is how a requeue tells the children that were cancelled with
+their parent from those that somebody has dropped on purpose.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dura.errors import ActionRefused, TaskNotFound
+from dura.ids import new_id
 from dura.reserved import StateNamespace
 from dura.states import TERMINAL, State
 from dura.store.core.audit import Actor, record
@@ -102,7 +106,7 @@ def cancel(
     task = find_task(tx, task_id)
     task.check(seen, "cancel")
     if task.state not in TERMINAL:
-        after = _cancel(tx, task, undo=undo)
+        after = _cancel(tx, task, new_id(), undo=undo, children=children)
         had_children = children and _cancel_children(tx, task_id, undo=undo)
         if had_children:
             after += ", with the tasks that it has spawned"
@@ -115,8 +119,12 @@ def cancel(
     return False
 
 
-def _cancel(tx: Transaction, task: Task, *, undo: bool) -> str:
+def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool, children: bool) -> str:
     """Cancel a live task, or let it undo its steps first. Returns what becomes of it."""
+    tx.execute(
+        "UPDATE tasks SET cancellation = COALESCE(cancellation, ?), keeps_children = NULLIF(?, 0) WHERE task_id = ?",
+        (cancellation, int(not children), task.run.task_id),
+    )
     if not undo or not _may_undo(tx, task):
         cancel_run(tx, task.run, task.state)
         return "cancelled"
@@ -141,8 +149,9 @@ def _live_children(tx: Transaction, parent_id: str, most: int, *, undo: bool) ->
 def _cancel_children(tx: Transaction, parent_id: str, *, undo: bool) -> bool:
     """Cancel the first tasks that a task has spawned, and note if more are to follow. Returns whether there were any."""
     live = _live_children(tx, parent_id, _BATCH, undo=undo)
+    parent = tx.execute("SELECT cancellation FROM tasks WHERE task_id = ?", (parent_id,)).fetchone()
     for task_id in live:
-        _cancel(tx, find_task(tx, task_id), undo=undo)
+        _cancel(tx, find_task(tx, task_id), parent[0] if parent else None, undo=undo, children=True)
         if _live_children(tx, task_id, 1, undo=undo):
             _note(tx, task_id, undo=undo)
     if len(live) == _BATCH:

@@ -113,7 +113,10 @@ def requeue(
     if task.ending is None:
         streams.withdraw_after_last_step(tx, task_id)
         follow_replacements(tx, task_id)
-        tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
+        tx.execute(
+            "UPDATE tasks SET owed = NULL, cancellation = NULL, keeps_children = NULL WHERE task_id = ?",
+            (task_id,),
+        )
     tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))
     attempts.reset(tx, task_id)
     attempt = task.run.attempt + 1

@@ -42,6 +42,7 @@ _ADDED_COLUMNS: Final = {
     ("checkpoints", "unused_at"): 13,
     ("checkpoints", "given_by"): 14,
     ("waits", "gathered"): 15,
+    ("tasks", "cancellation"): 16,
 }
 """A column of each version that has added no table."""
 

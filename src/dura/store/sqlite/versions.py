@@ -90,6 +90,7 @@ _ADDED: Final = {
     12: ("checkpoints", "unused_at"),
     13: ("checkpoints", "given_by"),
     14: ("waits", "gathered"),
+    15: ("tasks", "cancellation"),
 }
 """By version: a table and a column of it that the next version has added."""
 

@@ -1,0 +1,6 @@
+-- Version 16. The migration of the same number in sqlite/migrations has the comments.
+
+ALTER TABLE tasks ADD COLUMN cancellation text COLLATE "C";
+ALTER TABLE tasks ADD COLUMN keeps_children bigint;
+
+ALTER TABLE waits ADD COLUMN payload_form text COLLATE "C";
