@@ -73,6 +73,8 @@ class Outcome:
     status: Status = Status.DONE
     detail: str = ""
     """Continues `text`, where there is room for it."""
+    warning: str = ""
+    """What the operator must not overlook, although the action was carried out. Commands print it on standard error."""
     task: TaskRef | None = None
     """The task and its latest run after the action, if the engine returns them."""
     family: tuple[str, ...] = ()

@@ -94,6 +94,8 @@ def act_on_tasks(
                     outcome = Outcome(f"{found.task.name} {part} is already {refusal.present}")
                 results.append(_result(action.name, part, found, outcome))
                 _report(results[-1], json=args.json)
+                if outcome.warning:
+                    note(f"warning: {outcome.warning}")
 
             requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
             about = f"{plural(len(targets), 'task')} {matching.about if matching else 'named on the command line'}"
