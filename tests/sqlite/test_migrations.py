@@ -70,7 +70,12 @@ ADDED = {
         ("tasks", "limit_only_running"),
         ("step_attempts", "abandoned_until"),
     ),
-    16: (("tasks", "cancellation"), ("tasks", "keeps_children"), ("waits", "payload_form")),
+    16: (
+        ("tasks", "cancellation"),
+        ("tasks", "keeps_children"),
+        ("waits", "payload_form"),
+        ("runs", "unfit_payload"),
+    ),
 }
 """Columns by the version that has added them."""
 

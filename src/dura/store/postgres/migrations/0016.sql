@@ -4,3 +4,5 @@ ALTER TABLE tasks ADD COLUMN cancellation text COLLATE "C";
 ALTER TABLE tasks ADD COLUMN keeps_children bigint;
 
 ALTER TABLE waits ADD COLUMN payload_form text COLLATE "C";
+
+ALTER TABLE runs ADD COLUMN unfit_payload text COLLATE "C";
