@@ -168,7 +168,7 @@ counts: $(STAMP) ## Update the table in docs/reliability.md
 compat: $(STAMP) ## Run the tests of dura 1.3.0 against this engine
 	$(TEST_FILES) $(BIN)/python tests/compat/run.py
 
-test-released: $(STAMP) ## Run the public tests of the last release against this code (needs the git history)
+test-released: $(STAMP) ## Run the public tests of the last releases against this code (needs the git history)
 	$(TEST_FILES) PYTHONPATH=tests $(BIN)/python -m released.old_suite.run -n $(TEST_PROCESSES) --report-unused
 	$(PYTEST) tests/released/test_readme_upgrade.py
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import pytest
 
 from released import history
 from released.old_suite import excepting
-from released.old_suite.pruning import ADDRESS, PRIVATE, prune
+from released.old_suite.pruning import ADDRESS, PRIVATE, fingerprints, prune
 
 HELPERS = """
 from dura import Dura, internal
@@ -60,14 +61,32 @@ def test_a_test_is_removed_if_it_needs_a_private_name_or_an_address(
 
 
 @pytest.mark.parametrize(
+    ("old", "new", "is_same"),
+    [
+        ("OTHER = 2", "OTHER = 3", True),
+        ("SIZE = 1", "SIZE = 2", False),
+        ("== 1", "== 2", False),
+        ("= 4", "= 5", False),
+    ],
+)
+def test_a_test_is_repeated_only_if_nothing_that_it_uses_has_changed(
+    old: str, new: str, is_same: bool
+) -> None:
+    source = (
+        "SIZE = 1\nOTHER = 2\npytestmark = 4\ndef size(): return SIZE\ndef test_it(size): assert size == 1"
+    )
+    assert (fingerprints(source) == fingerprints(source.replace(old, new))) is is_same
+
+
+@pytest.mark.parametrize(
     ("excepted", "code"), [(["fails"], 0), ([], 1), (["fails", "passes"], 1), (["fails", "gone"], 1)]
 )
 def test_the_exceptions_must_be_exactly_the_tests_that_fail(
     excepted: list[str], code: int, tmp_path: Path
 ) -> None:
     shutil.copy(excepting.__file__, tmp_path)
-    (tmp_path / "exceptions.toml").write_text(
-        "".join(f'"test_a.py::test_{name}" = "Why."\n' for name in excepted)
+    (tmp_path / "exceptions.json").write_text(
+        json.dumps({f"test_a.py::test_{name}": "Why." for name in excepted})
     )
     (tmp_path / "test_a.py").write_text("def test_fails(): assert False\ndef test_passes(): ...")
     (tmp_path / "pytest.ini").touch()

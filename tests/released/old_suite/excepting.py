@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import tomllib
+import json
 from pathlib import Path
 
 import pytest
-
-EXCEPTIONS: dict[str, str] = tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text("utf-8"))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -15,9 +13,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    exceptions = _exceptions()
     for item in items:
-        for name in EXCEPTIONS.keys() & _names_of(item.nodeid):
-            item.add_marker(pytest.mark.xfail(reason=EXCEPTIONS[name], strict=False))
+        for name in exceptions.keys() & _names_of(item.nodeid):
+            item.add_marker(pytest.mark.xfail(reason=exceptions[name], strict=False))
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
@@ -25,9 +24,14 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         return
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     needed = {name for report in reporter.stats.get("xfailed", ()) for name in _names_of(report.nodeid)}
-    for name in sorted(EXCEPTIONS.keys() - needed):
+    for name in sorted(_exceptions().keys() - needed):
         reporter.write_line(f"\nNo test that fails matches {name}. Remove it from exceptions.toml.", red=True)
         session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
+
+
+def _exceptions() -> dict[str, str]:
+    """The table of one release in exceptions.toml, which run.py puts beside its copy of this file."""
+    return json.loads(Path(__file__).with_name("exceptions.json").read_text("utf-8"))
 
 
 def _names_of(test: str) -> set[str]:

@@ -53,6 +53,22 @@ def prune(tests: Path, public: set[str]) -> dict[str, str | None]:
     }
 
 
+def fingerprints(source: str) -> dict[str, str]:
+    """For each test of a module, its code and that of the module's fixtures, helpers and constants that it uses."""
+    body = [node for node in ast.parse(source).body if not isinstance(node, ast.Import | ast.ImportFrom)]
+    defined = {node: _defined(node) for node in body}
+    used = {node: set(re.findall(r"\w+", ast.unparse(node))) for node in body}
+    found = {}
+    for test in filter(_is_test, body):
+        needed, added = [], [test]
+        while added:
+            needed += added
+            names = {"autouse"}.union(*(used[node] for node in added))
+            added = [node for node in body if node not in needed and defined[node] & names]
+        found[test.name] = "\n".join(map(ast.unparse, needed))
+    return found
+
+
 def _read(file: Path, tests: Path, public: set[str]) -> Iterator[_Statement]:
     scopes = [file, *(folder / "conftest.py" for folder in file.parents if folder.is_relative_to(tests))]
     for node in _with_single_imports(ast.parse(file.read_text("utf-8")).body):

@@ -1,23 +1,28 @@
-"""Runs the tests of a release that use only public names against today's code, on SQLite. Arguments go to pytest."""
+"""Runs the tests of releases that use only public names against today's code, on SQLite. Other arguments go to pytest."""
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from released import history
-from released.old_suite.pruning import prune
+from released.old_suite.pruning import fingerprints, prune
 from released.world import FIXTURES
 
-RELEASE = "d42fff8"
-SURFACE = "80f67b9"
-"""The commit at which the interface of the release was recorded."""
+RELEASES = {"3d700cba": "ce679442", "d42fff8": "80f67b9"}
+"""The newest first, each with the commit at which its interface was recorded."""
+
+REPEATED = "a later release has the same test"
 
 FOLDERS = ("actions", "app", "cli", "contrib", "engine", "input", "metrics", "monitor", "redaction", "values", "workers")  # fmt: skip
 """The others need a server, search for faults, or test screens, the file's layout, or the project itself."""
@@ -35,6 +40,19 @@ EDITS = {
     "from dura.address import is_server\n": "from stand_ins import is_server\n",
     "from dura.clock import system_clock\n": "from stand_ins import system_clock\n",
     "ReadTransaction.__init__.__defaults__ = (60.0,)": "import stand_ins; stand_ins.let_reads_take_long()",
+    'pytest.MonkeyPatch().setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 86_400.0)': (
+        "stand_ins.let_locks_last_long()"
+    ),
+    "    cache_newest_schema()\n": "\n",
+    'monkeypatch.setattr(threads, "_TAKEOVER_SECONDS", 0.01)\n    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.01)': (
+        "import stand_ins\n    stand_ins.hurry(monkeypatch)"
+    ),
+    'Monitor(engine.database.address, clock=engine.database.options["clock"])': (
+        '__import__("stand_ins").monitor_of(engine)'
+    ),
+    # Helpers for processes have branches for Windows, which are never taken here.
+    "from dura.system.windows_stopping import request_stop": "raise NotImplementedError",
+    "from dura.system.windows import process_presence": "raise NotImplementedError",
     "for apps in sandbox._apps.values():\n            assert apps[0].engine.check() == ()": (
         "import stand_ins\n        stand_ins.check_stores(sandbox)"
     ),
@@ -46,16 +64,31 @@ EDITS = {
 
 
 def main() -> int:
-    if problem := history.missing(RELEASE):
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("--release", choices=RELEASES, help="run only the tests of this release")
+    options, arguments = parser.parse_known_args()
+    chosen = [options.release] if options.release else list(RELEASES)
+    if problem := next(filter(None, map(history.missing, chosen)), None):
         sys.exit(problem)
+    known: set[str] = set()
+    codes = {run_release(release, known, arguments) for release in chosen}
+    # `-k` may select tests of only one release.
+    return max(codes - {pytest.ExitCode.NO_TESTS_COLLECTED} or codes, key=abs)
+
+
+def run_release(release: str, known: set[str], arguments: list[str]) -> int:
+    """Run the tests whose fingerprints are not yet in `known`, and add those. Returns pytest's exit code."""
     with tempfile.TemporaryDirectory(prefix="dura-released-") as folder:
         tree = Path(folder).resolve()
-        tests = prepare(tree, RELEASE, SURFACE)
-        taken = {name: reason for name, reason in tests.items() if name.split("/")[1] in FOLDERS}
-        for reason, count in Counter(taken.values()).most_common():
-            print(f"{count} tests of {RELEASE}: {f'left out, {reason}' if reason else 'taken'}", flush=True)  # noqa: T201
-        files = sorted({name.partition("::")[0] for name, reason in taken.items() if reason is None})
-        return run_pytest(tree, files, sys.argv[1:])
+        tests = prepare(tree, release, RELEASES[release])
+        reasons = {name: reason for name, reason in tests.items() if name.split("/")[1] in FOLDERS}
+        for file in {name.partition("::")[0] for name in reasons}:
+            found = fingerprints((tree / file).read_text("utf-8"))
+            reasons |= {f"{file}::{name}": REPEATED for name in found if f"{file} {found[name]}" in known}
+            known.update(f"{file} {each}" for each in found.values())
+        for reason, count in Counter(reasons.values()).most_common():
+            print(f"{count} tests of {release}: {f'left out, {reason}' if reason else 'taken'}", flush=True)  # noqa: T201
+        return run_pytest(tree, [name for name, reason in reasons.items() if reason is None], arguments)
 
 
 def prepare(tree: Path, release: str, surface: str) -> dict[str, str | None]:
@@ -70,12 +103,14 @@ def prepare(tree: Path, release: str, surface: str) -> dict[str, str | None]:
         file.write_text(text, "utf-8")
     names = json.loads((FIXTURES / f"surface-{surface}.json").read_text("utf-8"))["names"]
     tests = prune(tree / "tests", {*names, *ALSO_PUBLIC})
-    for name in ("stand_ins.py", "excepting.py", "exceptions.toml"):
+    for name in ("stand_ins.py", "excepting.py"):
         shutil.copy(Path(__file__).with_name(name), tree / "tests")
+    exceptions = tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text("utf-8"))[release]
+    (tree / "tests/exceptions.json").write_text(json.dumps(exceptions), "utf-8")
     return tests
 
 
-def run_pytest(tree: Path, files: list[str], arguments: list[str]) -> int:
+def run_pytest(tree: Path, tests: list[str], arguments: list[str]) -> int:
     # No variable may lead a test to a server or a store of the person who runs it.
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PG", "DURA_"))}
     environment["PYTHONPATH"] = f"{history.ROOT / 'src'}{os.pathsep}{tree / 'tests'}"
@@ -88,7 +123,7 @@ def run_pytest(tree: Path, files: list[str], arguments: list[str]) -> int:
         "excepting",
         "-p",
         "no:cacheprovider",
-        *files,
+        *tests,
         *arguments,
     ]
     return subprocess.run(command, cwd=tree, env=environment, check=False).returncode

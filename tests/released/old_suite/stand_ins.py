@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+import pytest
+
+from dura import DurableEngine, Monitor
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.testing import Sandbox
 
@@ -21,6 +24,19 @@ def system_clock() -> datetime:
 
 def let_reads_take_long() -> None:
     ReadTransaction.__init__.__defaults__ = (60.0,)
+
+
+def let_locks_last_long() -> None:
+    pytest.MonkeyPatch().setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 86_400.0)
+
+
+def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dura.workers.threads._TAKEOVER_SECONDS", 0.01)
+    monkeypatch.setattr("dura.workers.threads._STOP_CHECK_SECONDS", 0.01)
+
+
+def monitor_of(engine: DurableEngine) -> Monitor:
+    return Monitor(engine.database.address, clock=engine.database.options["clock"])
 
 
 def check_stores(sandbox: Sandbox) -> None:
