@@ -19,32 +19,11 @@ TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
 PYTEST = $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_count=1 --cpu-time=$@
 SOAK := DURA_TEST_SOAK=1 $(BIN)/pytest -rP
 
-SEARCHES := tests/health tests/programs tests/model tests/interleavings tests/crash tests/soak tests/fuzz tests/hostile \
-    tests/deploys tests/engine/test_interrupts.py tests/sqlite/test_damaged_rows.py tests/sqlite/test_read_only_proof.py \
-    $(wildcard tests/plain_python tests/contrib/test_pydantic_ai_generated.py)
-# Most of these start many programs. Each of their folders keeps other tests in `make test`.
-SLOW_FILES := tests/engine/test_restore.py tests/released/test_readme_upgrade.py \
-    $(patsubst %,tests/cli/test_%.py,debugger program systems) \
-    $(patsubst %,tests/project/test_%.py,benchmarks pytest_plugin) \
-    $(patsubst %,tests/sqlite/test_%.py,lock_files older_failed_calls permissions screens) \
-    $(patsubst %,tests/workers/test_%.py,exiting forking_handlers moved processes processes_forks processes_storms programs \
-        reloading replacing signals step_programs) \
-    $(patsubst %,tests/app/test_%.py,killed nightly_import once_killed poison rates staying turns workers) \
-    $(patsubst %,tests/docs/test_%.py,examples programs project_layout tutorial web_application) \
-    $(patsubst %,tests/contrib/test_%.py,django django_database django_tasks pydantic_ai_conformance sandbox_in_django) \
-    $(patsubst %,tests/monitor/test_%.py,incidents true_times)
-QUICK_SCREENS := $(patsubst %,tests/tui/test_%.py,actions every_view first_screen)
-LONG := $(SEARCHES) $(wildcard tests/examples) $(SLOW_FILES) $(filter-out $(QUICK_SCREENS),$(wildcard tests/tui/test_*.py))
-# These screens exercise a server's queries and actions. `make soak` runs the others there.
-SERVER_SCREENS := $(patsubst %,tests/tui/test_%.py,actions approvals audit failures families filter numbers once schedules \
-    state trouble under_fire)
-OTHER_SCREENS := $(filter-out $(SERVER_SCREENS),$(wildcard tests/tui/test_*.py))
-
 # Containers often set this. Each of the many programs that the tests start would then compile dura again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-long test-postgres test-hosted test-windows test-versions lowest postgres check suites suites-as-nobody static test-root fmt format lint type imports compat test-released site images pictures ceilings keys soak counts bench bench-quick clean
+.PHONY: help demo test test-long test-postgres test-hosted test-windows test-versions lowest postgres check check-all samples sample-searches suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released site images pictures ceilings keys soak counts bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -67,13 +46,13 @@ demo: $(STAMP) ## Show the monitor on a live demo store
 	@$(BIN)/dura-tui --demo
 
 test: $(STAMP) ## Run the quick tests, which touch every part
-	@$(PYTEST) $(addprefix --ignore=,$(LONG))
+	@$(PYTEST) --suite=quick
 
 test-long: $(STAMP) ## Run the others: searches for faults, slow programs, and the rest of the screens
-	@$(PYTEST) $(filter-out $(LEFT_OUT),$(LONG))
+	@$(PYTEST) --suite=long
 
 test-postgres: postgres ## Run those that depend on the database on PostgreSQL, with a server of their own
-	$(PYTEST) --postgres $(SAMPLE) $(addprefix --ignore=,tests/app $(OTHER_SCREENS))
+	$(PYTEST) --postgres $(SAMPLE) --suite=server
 
 test-hosted: postgres ## Run the application tests on a PostgreSQL that is set up like a hosted one
 	@command -v pgbouncer >/dev/null || test -x /usr/sbin/pgbouncer || { \
@@ -86,7 +65,6 @@ test-windows: postgres ## Run tests against the wheel in Windows' Python, under 
 	@PYTHONPATH=tests $(BIN)/python -m windows.run -n 2 @tests/windows/$(WINDOWS_TESTS).txt
 
 # Two environments, since the lowest versions have no wheels for the newest Python. Pydantic AI needs a later pydantic.
-# pytest ignores no file that is named on its command line, hence `LEFT_OUT`.
 test-versions: ## Run all tests on the newest Python, and on the oldest with the lowest version of each dependency
 	@for python in '$(NEWEST_PYTHON)' '$(OLDEST_PYTHON)'; do command -v "$$python" >/dev/null || { \
 	    echo "$$python was not found. Install it, for example with \`uv python install\`, pyenv or conda." >&2; \
@@ -95,8 +73,7 @@ test-versions: ## Run all tests on the newest Python, and on the oldest with the
 	}; done
 	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test test-long test-postgres test-hosted
 	PYTEST_ADDOPTS="--ignore-glob='*/test_pydantic_ai*' --ignore-glob='*/examples/test_chat.py' -k 'not agent and not test_names_and_parameters' $$PYTEST_ADDOPTS" \
-	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' LEFT_OUT='tests/contrib/test_pydantic_ai%' \
-	    lowest test test-long test-postgres test-hosted
+	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test test-long test-postgres test-hosted
 
 lowest: $(STAMP)
 	@$(BIN)/python tests/support/lowest_versions.py >$(VENV)/lowest.txt
@@ -107,13 +84,18 @@ postgres: $(STAMP)
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null || \
 	    $(INSTALL) --group postgres-server
 
+check: SUITES := samples
+check: ## Run the static checks, the quick tests, and a sample of PostgreSQL and of each search
+check-all: SUITES := suites
+check-all: ## Run everything that a change must pass, as CI does
+
 # For root, the two virtual environments are set up side by side.
-check: ## Run everything that a change must pass
+check check-all:
 ifeq ($(shell id -u),0)
-	$(MAKE) -j2 suites-as-nobody static test-root
+	$(MAKE) -j2 $(SUITES)-as-nobody static test-root
 else
 	$(MAKE) -j2 static
-	$(MAKE) suites
+	$(MAKE) $(SUITES)
 endif
 
 static: imports format lint type
@@ -125,8 +107,15 @@ suites: postgres
 	@$(BIN)/pytest --collect-only >/dev/null || true
 	$(MAKE) -j2 -o postgres test-postgres test test-long test-hosted compat TEST_PROCESSES=3
 
-suites-as-nobody:
-	tests/support/as_ordinary_user.sh suites
+samples: postgres
+	@$(BIN)/pytest --collect-only --suite=quick >/dev/null || true
+	$(MAKE) -j2 -o postgres test sample-searches test-postgres test-hosted TEST_PROCESSES=2 SAMPLE='--sample --suite=quick --one-in=10'
+
+sample-searches: $(STAMP)
+	$(PYTEST) --suite=searches --one-in=5
+
+samples-as-nobody suites-as-nobody:
+	tests/support/as_ordinary_user.sh $(@:-as-nobody=)
 
 # Collecting all tests would take as long as running these.
 test-root: $(STAMP)
@@ -153,16 +142,15 @@ imports: $(STAMP) ## Check imports
 
 # tests/soak runs alone: it kills programs for a fixed time, and would get less done beside other tests.
 soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
-	$(SOAK) -n $(SOAK_PROCESSES) $(filter-out tests/soak,$(SEARCHES)) tests/tui/test_any_task.py
+	$(SOAK) -n $(SOAK_PROCESSES) --suite=searches --ignore=tests/soak
 	$(SOAK) tests/soak
-	$(SOAK) -n $(SOAK_PROCESSES) --postgres tests/programs $(wildcard tests/plain_python) tests/model tests/interleavings tests/crash \
-	    tests/deploys tests/postgres tests/engine/test_interrupts.py tests/app $(OTHER_SCREENS)
+	$(SOAK) -n $(SOAK_PROCESSES) --postgres --ignore=tests/soak
 	$(SOAK) --postgres tests/soak
 	$(MAKE) SAMPLE= test-postgres test-hosted
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json
-	$(BIN)/pytest -n 2 --counts .pytest_cache/counts.json $(SEARCHES)
+	$(BIN)/pytest -n 2 --counts .pytest_cache/counts.json --suite=searches
 	$(BIN)/python docs/counts.py .pytest_cache/counts.json
 
 compat: $(STAMP) ## Run the tests of dura 1.3.0 against this engine

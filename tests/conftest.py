@@ -26,6 +26,7 @@ from support.cpu_time import CpuTime
 from support.distribution import Scheduler
 from support.schema_cache import cache_newest_schema
 from support.stores import Address, NewStore, rows
+from support.suites import SUITES, belongs, one_in
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -37,6 +38,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--sample", action="store_true", help="run only some cases of the tests marked `sampled`"
     )
+    parser.addoption(
+        "--suite",
+        action="append",
+        default=[],
+        choices=SUITES,
+        help="leave out the files that are not in this suite",
+    )
+    parser.addoption("--one-in", type=int, default=1, metavar="N", help="run every n-th test of each file")
     parser.addoption("--counts", metavar="FILE", help="add what the tests counted to what this file holds")
     parser.addoption("--cpu-time", metavar="TITLE", help="print the CPU time of each folder of tests")
 
@@ -77,9 +86,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """`tests/sqlite` is about files, and `tests/postgres` about servers. Integrations and examples name their files for servers."""
-    of_integration = collection_path.parent.name in ("contrib", "examples") and collection_path.match(
-        "test_*.py"
-    )
+    has_tests = collection_path.match("test_*.py")
+    if has_tests and not all(belongs(collection_path, suite) for suite in config.getoption("--suite")):
+        return True
+    of_integration = has_tests and collection_path.parent.name in ("contrib", "examples")
     if of_integration and config.getoption("--postgres"):
         return "postgres" not in collection_path.name or None
     other = "sqlite" if config.getoption("--postgres") else "postgres"
@@ -112,6 +122,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = [item for item in items if not item.get_closest_marker("hosted")]
     if config.getoption("--sample"):
         items[:] = _sample(items)
+    items[:] = one_in(config.getoption("--one-in"), items)
     if sys.platform == "win32":
         for item in items:
             if mark := item.get_closest_marker("posix"):

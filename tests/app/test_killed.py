@@ -11,6 +11,8 @@ import pytest
 from dura import DurableEngine
 from support.stores import Address
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("order.py")
 
 

@@ -13,6 +13,8 @@ from dura import DurableEngine
 from support.stores import Address, rows
 from support.waiting import ask_to_stop, can_be_told_to_end, wait_until
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("nightly.py")
 
 

@@ -13,6 +13,8 @@ from dura import DurableEngine
 from support.kinds import both_kinds
 from support.stores import Address
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).with_name("charge_once.py")
 
 EXPECTED = {

@@ -15,6 +15,8 @@ from dura.store.lifecycle.deaths import deaths_of
 from support.pools import hurry
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.crash
 @pytest.mark.session

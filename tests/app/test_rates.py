@@ -19,6 +19,8 @@ from dura import (
     Transaction,
 )
 
+pytestmark = pytest.mark.slow
+
 TEN_A_SECOND = Rate("api", 10, per=1)
 
 

@@ -25,7 +25,7 @@ from dura_tui.actions.requests import ActionRequest
 from dura_tui.actions.shell_commands import commands
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
 
 TEXT = "Zoë → 表 🚲"
 

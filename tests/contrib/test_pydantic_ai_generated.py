@@ -19,6 +19,8 @@ from dura import AsyncContext, Dura, RetryAfter, StepFailed
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 
+pytestmark = pytest.mark.search
+
 _CHOSEN: Final = os.environ.get("DURA_TEST_AGENTS") or (
     "0-1499" if os.environ.get("DURA_TEST_SOAK") else "0-29"
 )

@@ -11,6 +11,8 @@ from crash import transfer
 from dura import DurableEngine
 from support.stores import Address
 
+pytestmark = pytest.mark.search
+
 
 @pytest.mark.crash
 def test_a_transfer_is_ordered_and_booked_once_or_not_at_all(path: Address) -> None:

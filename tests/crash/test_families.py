@@ -11,7 +11,7 @@ import pytest
 from dura import DurableEngine
 from support.stores import Address, rows
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 PROGRAM = """
 import itertools, os, signal, sys

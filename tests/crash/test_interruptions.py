@@ -24,7 +24,7 @@ from support.counts import Count
 from support.stores import Address, plain
 from support.waiting import with_own_disks
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 

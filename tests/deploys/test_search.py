@@ -29,6 +29,8 @@ from support.stores import Address
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.search
+
 QUICK_SEEDS: Final = (
     *range(90),
     148,
@@ -101,8 +103,10 @@ def test_dry_runs_predict_what_workers_do(
 
 
 @pytest.mark.sqlite
-def test_at_most_one_deploy_in_ten_is_undecided(verdict_of: Callable[[int], Verdict], count: Count) -> None:
-    if len(chosen := seeds(None)) < len(QUICK_SEEDS):
+def test_at_most_one_deploy_in_ten_is_undecided(
+    verdict_of: Callable[[int], Verdict], count: Count, pytestconfig: pytest.Config
+) -> None:
+    if len(chosen := seeds(None)) < len(QUICK_SEEDS) or pytestconfig.getoption("--one-in") > 1:
         pytest.skip("too few seeds were chosen")
     seen = sum((verdict_of(seed).seen for seed in chosen), Counter())
     deploys = sum(seen[f"deploys: {judgement}"] for judgement in ("safe", "unsafe", "undecided"))

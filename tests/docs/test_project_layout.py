@@ -13,6 +13,8 @@ from docs.pages import DOCS, ENVIRONMENT, blocks
 from dura import DurableEngine
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 FILES = blocks(DOCS / "howto" / "project-layout.md", "python")
 LAYOUTS = {"modules": FILES[:3], "factory": FILES[3:]}
 

@@ -31,11 +31,14 @@ from support.waiting import wait_until
 
 # Python 3.13 complains of a connection that was being opened when the interrupt came, and that it closes by itself.
 # So does psycopg. And Python only reports an interrupt that comes while a connection of psycopg is freed.
-pytestmark = pytest.mark.filterwarnings(
-    "ignore:unclosed database:ResourceWarning",
-    "ignore:.*psycopg.*deleted while still open:ResourceWarning",
-    "ignore:Exception ignored.*(BaseConnection|WeakSet|finalize):pytest.PytestUnraisableExceptionWarning",
-)
+pytestmark = [
+    pytest.mark.search,
+    pytest.mark.filterwarnings(
+        "ignore:unclosed database:ResourceWarning",
+        "ignore:.*psycopg.*deleted while still open:ResourceWarning",
+        "ignore:Exception ignored.*(BaseConnection|WeakSet|finalize):pytest.PytestUnraisableExceptionWarning",
+    ),
+]
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 

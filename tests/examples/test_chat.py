@@ -24,6 +24,8 @@ from dura import DurableEngine
 from support.stores import Address
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ASKING = ["> refund order 7", "I will ask a colleague to approve that."]
 REFUNDED = "Order 7 is refunded. Is there anything else that I can do for you today?"
 

@@ -12,9 +12,13 @@ from contextlib import contextmanager
 from http.server import HTTPServer
 from pathlib import Path
 
+import pytest
+
 from dura import DurableEngine
 from support.stores import Address, rows
 from support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from fuzz.test_other_calls import some
 from fuzz.values import JSON, TEXTS, WILD
 from support import conversations, stalled
 from support.stores import Address, dump
+
+pytestmark = pytest.mark.search
 
 NAMES = st.sampled_from(["default", "a/b", "%"])
 

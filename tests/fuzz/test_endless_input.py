@@ -14,6 +14,8 @@ from dura.cli import input as reading
 from dura.cli import main
 from support.stores import rows
 
+pytestmark = pytest.mark.search
+
 DURA = [sys.executable, "-m", "dura"]
 
 

@@ -17,6 +17,8 @@ from fuzz.scene import SETTINGS, SOAK, fill
 from support.clocks import ManualClock
 from support.counts import Count
 
+pytestmark = pytest.mark.search
+
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Facts]:

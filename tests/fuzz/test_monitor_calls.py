@@ -30,6 +30,8 @@ from support.stores import Address, dump
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.search
+
 PUBLIC: Final = [
     name for name, _ in inspect.getmembers(Monitor, inspect.isfunction) if not name.startswith("_")
 ]

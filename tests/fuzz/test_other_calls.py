@@ -41,6 +41,8 @@ from support.clocks import ManualClock
 from support.counts import Count
 from support.stores import dump
 
+pytestmark = pytest.mark.search
+
 
 def some(**plausible: Values) -> Values:
     """Keyword arguments: each plausible, wild or left out."""

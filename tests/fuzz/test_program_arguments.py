@@ -30,6 +30,8 @@ from fuzz.scene import SETTINGS, SOAK
 from hostile.mutations import trace
 from support.counts import Count
 
+pytestmark = pytest.mark.search
+
 LOOKING: Final = {command.name for command in COMMANDS.values() if command.group is Group.SHOW}
 
 NOT_DRAWN: Final = {"--serve", "--rules", "--check", "--reload"}

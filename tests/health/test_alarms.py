@@ -12,16 +12,20 @@ import pytest
 
 from health.cases import Score, cases_of
 
+pytestmark = pytest.mark.search
+
 FIRST_SEED = 1000
 CASES = 400 if os.environ.get("DURA_TEST_SOAK") else 40
 """The least number of harmful cases, and of healthy ones."""
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulated pools show by their locks that they live")
-def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_alarms(tmp_path, count):
+def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_alarms(
+    tmp_path, count, pytestconfig
+):
     faulthandler.cancel_dump_traceback_later()  # It takes minutes without hanging.
     score, seeds = Score(), itertools.count(FIRST_SEED)
-    while min(score.harmful, score.healthy) < CASES:
+    while min(score.harmful, score.healthy) < CASES // pytestconfig.getoption("--one-in"):
         for case in cases_of(next(seeds), tmp_path):
             score.add(case)
     count("harmful changes", score.harmful)
@@ -29,5 +33,6 @@ def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_
     count("harmful changes with a flapping alarm", score.flapping)
     count("healthy stores", score.healthy)
     count("healthy stores with an alarm", score.false_alarms)
-    assert 20 * score.missed <= score.harmful, str(score)
-    assert 20 * score.false_alarms <= score.healthy, str(score)
+    # A sample is the beginning of the same cases, and may contain all of their mistakes.
+    assert 20 * score.missed <= max(score.harmful, CASES), str(score)
+    assert 20 * score.false_alarms <= max(score.healthy, CASES), str(score)

@@ -9,6 +9,8 @@ from health.judge import HARMFUL, HARMLESS, UNDECIDED, judge
 from health.simulation import Simulation, World
 from health.workloads import HOUR, Arrival, Job, generate
 
+pytestmark = pytest.mark.search
+
 
 def world_of_200_tasks():
     job = Job(name="job", seconds=10)

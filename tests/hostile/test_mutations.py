@@ -18,6 +18,8 @@ from dura import DurableEngine
 from support.claims import claim
 from support.counts import Count
 
+pytestmark = pytest.mark.search
+
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 
 SHAPES: Final = ("still", "killed", "killed", "1.3.0")

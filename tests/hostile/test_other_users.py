@@ -17,7 +17,7 @@ from dura import DurableEngine
 from hostile.mutations import age, trace
 from hostile.other_user import Visitor, shared_folder, visitor
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.search, pytest.mark.root]
 
 WRITER = """
 import os, sys

@@ -13,6 +13,8 @@ from interleavings.test_interleavings import seeds
 from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 from support.stores import Address
 
+pytestmark = pytest.mark.search
+
 
 @pytest.fixture
 def stage(path: Address, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:

@@ -33,6 +33,8 @@ from support import claims
 from support.counts import Count
 from support.scheduling import scheduled
 
+pytestmark = pytest.mark.search
+
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ONE: Final = os.environ.get("DURA_TEST_SEED")
 SEEDS: Final = int(os.environ.get("DURA_TEST_SEEDS", "3000" if SOAK else "20"))

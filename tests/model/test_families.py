@@ -16,6 +16,8 @@ from support.clocks import ManualClock
 from support.counts import Count
 from support.stores import rounds, rows
 
+pytestmark = pytest.mark.search
+
 _SEEDS: Final = 500 if os.environ.get("DURA_TEST_SOAK") else 4
 _MOVES: Final = 200
 

@@ -13,6 +13,8 @@ from support.clocks import ManualClock
 from support.counts import Count
 from support.stores import rounds
 
+pytestmark = pytest.mark.search
+
 CALLS = 200
 
 

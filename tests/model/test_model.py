@@ -21,6 +21,8 @@ from model.machine import Machine
 from support.counts import Count
 from support.stores import Address, NewStore, rounds
 
+pytestmark = pytest.mark.search
+
 _ENGINE: Final = "hypothesis.internal.conjecture.engine"
 _ANY: Final = settings(
     deadline=None,

@@ -12,6 +12,8 @@ from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address, NewStore, rounds, rows
 
+pytestmark = pytest.mark.search
+
 _MOVES = st.tuples(st.integers(0, 30), st.sampled_from(["look", "look", "restart", "pause", "resume"]))
 
 

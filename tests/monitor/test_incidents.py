@@ -18,6 +18,8 @@ from support.pools import hurry
 from support.stores import rows
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 10 if "DURA_TEST_SOAK" in os.environ else 2
 
 

@@ -17,6 +17,8 @@ from plain_python.generator import generate, source_of
 from plain_python.judge import judge, report
 from plain_python.rules import Rule
 
+pytestmark = pytest.mark.search
+
 
 def function(body: str, prefix: str = "") -> str:
     return f"{prefix}def main(ctx, s):\n" + textwrap.indent(textwrap.dedent(body).strip(), "    ")

@@ -23,6 +23,8 @@ from support.counts import Count
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.search
+
 QUICK_SEEDS: Final = (*range(100), 636270)
 SOAK_PROGRAMS: Final = 4_000
 SERVER_PROGRAMS: Final = 6

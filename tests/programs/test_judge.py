@@ -14,6 +14,8 @@ from programs.generator import generate
 from programs.judge import judge
 from programs.ledger import Entry
 
+pytestmark = pytest.mark.search
+
 
 def rules_broken_by(story: str, job: str = "job") -> set[str]:
     """The story has entries as `kind name value`, with `-` for no name. `later` moves the clock. Calls are hooked, unless `bare`."""

@@ -26,7 +26,7 @@ from programs.judge import judge
 from support.counts import Count
 from support.stores import Address
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 BATCH: Final = 50
 """How many programs run at the same time."""

@@ -16,6 +16,8 @@ from dura import DurableEngine
 from released import history
 from support.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 CHARGE = '    paid = ctx.step("charge"'
 ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 """Under 11dd368 this step stored None. Today `emit` returns a bool."""

@@ -31,6 +31,7 @@ from support.stores import Address
 from support.waiting import can_be_told_to_end, wait_until
 
 pytestmark = [
+    pytest.mark.search,
     pytest.mark.crash,
     pytest.mark.skipif(not os.environ.get("DURA_TEST_SOAK"), reason="takes two minutes: make soak"),
 ]

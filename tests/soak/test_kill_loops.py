@@ -23,7 +23,7 @@ from support.counts import Count
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ORDERS: Final = int(os.environ.get("DURA_TEST_ORDERS", "10000" if SOAK else "400"))

@@ -15,7 +15,7 @@ from soak.limited import LIMIT, make_app
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 KILLS, MAILS_BETWEEN_KILLS = (11, 250) if os.environ.get("DURA_TEST_SOAK") else (2, 50)
 MAILS: Final = (KILLS + 1) * MAILS_BETWEEN_KILLS

@@ -18,7 +18,7 @@ from soak.orders import make_app
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 SECONDS: Final = 60.0 if os.environ.get("DURA_TEST_SOAK") else 5.0
 """How long they are killed."""

@@ -29,6 +29,8 @@ from support.old_store import RELEASE_1_3_0
 from support.stores import plain, rows
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.search
+
 # Fixtures of the shared tests.
 either = test_counts.either
 

@@ -23,6 +23,8 @@ from support.clocks import ManualClock
 from support.counts import Count
 from tui.harness import fill, monitor, running, says
 
+pytestmark = pytest.mark.search
+
 SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 
 DRIVEN: Final = VIEWS if SOAK else ("4",)

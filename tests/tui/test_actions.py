@@ -35,6 +35,8 @@ from tui.harness import (
 )
 from tui.settling import LONGEST
 
+pytestmark = [pytest.mark.quick_screen, pytest.mark.server_screen]
+
 
 @pytest.fixture
 def shop(engine: DurableEngine) -> Shop:

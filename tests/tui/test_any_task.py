@@ -58,7 +58,7 @@ from support.clocks import ManualClock
 from support.stores import Address, plain
 from tui.harness import go_to, monitor, running, table, text, until
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.search, pytest.mark.sqlite]
 
 SOAK: Final = "DURA_TEST_SOAK" in os.environ
 

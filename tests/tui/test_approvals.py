@@ -18,6 +18,8 @@ from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.harness import Screen, go_to, header, monitor, rows_shown, running, says, table, text, tick, until
 
+pytestmark = pytest.mark.server_screen
+
 
 def wait(engine: DurableEngine, event: str, seconds: float | None = 600.0, **spawn: object) -> str:
     """A task that waits for the event; its run's id."""

@@ -14,6 +14,8 @@ from support.clocks import ManualClock
 from support.stores import Address, plain
 from tui.harness import gone, monitor, rows_shown, running, says, table, until
 
+pytestmark = pytest.mark.server_screen
+
 
 @pytest.fixture
 def acted(engine: DurableEngine, clock: ManualClock) -> list[str]:

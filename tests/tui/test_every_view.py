@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from textual.widgets import Input
 
 from dura import DurableEngine
@@ -11,6 +12,8 @@ from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address
 from tui.harness import Screen, fill, gone, monitor, running, says, table, text, until, view
+
+pytestmark = pytest.mark.quick_screen
 
 
 async def opened(pilot: Screen, key: ViewSpec) -> None:

@@ -41,6 +41,8 @@ from tui.harness import (
     view,
 )
 
+pytestmark = pytest.mark.server_screen
+
 
 def fail(
     engine: DurableEngine,

@@ -21,6 +21,8 @@ from tui.harness import Screen, caught_up, go_to, rows_shown, running, says, tab
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.server_screen
+
 app = Dura("families.db")
 
 

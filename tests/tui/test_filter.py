@@ -16,6 +16,8 @@ from dura_tui.settings.view_filters import complete, known_words, total
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 from support.stores import Address
 
+pytestmark = pytest.mark.server_screen
+
 WORDS = {
     "name": ["import_a", "import_b", "two words", "reimport"],
     "queue": ["default", "mail"],

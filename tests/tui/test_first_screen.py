@@ -24,6 +24,8 @@ from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running
 
+pytestmark = pytest.mark.quick_screen
+
 PROGRAM = """
 import json, sys
 from collections import Counter

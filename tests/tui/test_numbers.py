@@ -20,6 +20,8 @@ from tui.harness import Screen, running, says, text, until, view
 from tui.in_sql import FAILED, Lines, Store
 from tui.storm import make_storm
 
+pytestmark = pytest.mark.server_screen
+
 SIZES: Final = (1_000, 1_000_000) if os.environ.get("DURA_TEST_SOAK") else (1_000, 20_000)
 
 SCREEN: Final = (159, 50)

@@ -19,6 +19,8 @@ from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import EVENT, Shop, fill
 
+pytestmark = pytest.mark.server_screen
+
 NO_TEXTUAL = """
 import sys
 from dura_tui.cli import main

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from dura import Dura, DurableEngine, Monitor
 from dura.records import Want
 from dura_tui.views.tabs import tabs, used
@@ -9,6 +11,8 @@ from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address
 from tui.harness import go_to, running, says, table, until
+
+pytestmark = pytest.mark.server_screen
 
 
 def test_only_a_store_with_schedules_is_offered_their_view(path: Address, engine: DurableEngine) -> None:

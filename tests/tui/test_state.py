@@ -15,6 +15,8 @@ from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import gone, monitor, running, says, table, text, tick, until
 
+pytestmark = pytest.mark.server_screen
+
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 

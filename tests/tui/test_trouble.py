@@ -16,6 +16,8 @@ from dura_tui.reading.messages import ActionDone
 from support.clocks import ManualClock
 from tui.harness import Shop, fill, monitor, running, says, until
 
+pytestmark = pytest.mark.server_screen
+
 
 @pytest.fixture
 def still(path: Path, clock: ManualClock) -> Path:

@@ -9,6 +9,8 @@ import pytest
 
 from support.stores import Address, rows
 
+pytestmark = pytest.mark.slow
+
 _PROGRAM = """
 import os, sys
 from dura import DurableEngine, process_task

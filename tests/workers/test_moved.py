@@ -12,6 +12,8 @@ from dura import AsyncContext, Context, Dura, StoreMoved, run_worker
 from dura.store.core.marks import Mark, mark_of, set_mark
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import sys
 from dura import Dura

@@ -25,6 +25,8 @@ from support.waiting import (
     wait_until,
 )
 
+pytestmark = pytest.mark.slow
+
 not_on_macos = pytest.mark.skipif(sys.platform == "darwin", reason="macOS has neither /proc nor jobs")
 
 AT_ONCE = RetryStrategy(kind="fixed", base_seconds=0)
