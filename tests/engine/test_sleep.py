@@ -65,14 +65,14 @@ def test_a_sleep_goes_on_through_a_restart(engine: DurableEngine, clock: ManualC
     reopened.close()
 
 
-def test_a_requeue_sleeps_afresh_unless_the_step_has_slept(engine: DurableEngine, clock: ManualClock) -> None:
+def test_a_requeue_keeps_the_end_of_a_sleep(engine: DurableEngine, clock: ManualClock) -> None:
     task = started(engine)
     assert not slept(engine, task)
     engine.cancel_task(task.task_id)
-    clock.advance(1000)
+    clock.advance(40)
     engine.requeue_task(task.task_id)
     assert not slept(engine, claim(engine))
-    clock.advance(60)
+    clock.advance(20)
     assert slept(engine, claim(engine))
     engine.cancel_task(task.task_id)
     engine.requeue_task(task.task_id)

@@ -80,7 +80,10 @@ def cancel_duplicates(store: Store, now: datetime, name: str) -> tuple[str | Non
 def requeue(
     store: Store, now: datetime, task_id: str, by: Operator, *, keep: bool, from_step: str | None
 ) -> Run:
-    """One more attempt, due now, of a failed or cancelled task. Steps and their deadlines begin anew as asked."""
+    """One more attempt of a failed or cancelled task. Steps begin anew as asked, and timeouts always.
+
+    Its delay and its sleeps keep their ends, unless they began later than now.
+    """
     task = store.task(task_id)
     _same(task, by)
     if task.state not in ("failed", "cancelled") or (
@@ -93,11 +96,17 @@ def requeue(
     task.checkpoints = {step: task.checkpoints[step] for step in kept}
     task.waits.clear()
     task.ended_at = None
-    run = next_attempt(store, task, now, cause=None)
+    since, until = task.kept_delay or (now, now)
+    if since > now:
+        since, until = now, now + (until - since)
+    task.kept_delay = (since, until) if until > now else None
+    resumes = keep and from_step is None
+    task.kept_sleeps = {step: span for step, span in task.kept_sleeps.items() if resumes and span[0] <= now}
+    run = next_attempt(store, task, max(now, until), cause="delay" if until > now else None)
     if task.max_attempts is not None:
         task.max_attempts = max(task.max_attempts, run.attempt)
     how = f", from step {from_step!r}" if from_step is not None else "" if keep else ", from scratch"
-    _note(store, now, by, "requeue", task_id, run, before, f"pending{how}")
+    _note(store, now, by, "requeue", task_id, run, before, f"{run.state}{how}")
     return run
 
 
@@ -109,6 +118,7 @@ def wake(store: Store, now: datetime, task_id: str, by: Operator) -> Run:
     if run.state != "sleeping" or run.cause not in ("delay", "backoff", "deferred"):
         raise ActionRefused(task_id)
     run.state, run.cause, run.available_at = "pending", None, now
+    task.kept_delay = None
     _note(store, now, by, "wake", task_id, run.run_id, "sleeping", "pending")
     return run
 

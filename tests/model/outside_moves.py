@@ -88,7 +88,7 @@ class OutsideMoves(SideBySide):
     def requeued_by(self, by: Operator, task_id: str, *, keep: bool, from_step: str | None) -> None:
         def model() -> Run:
             run = outside.requeue(self.store, self.now, task_id, by, keep=keep, from_step=from_step)
-            self.due_between[task_id, run.attempt] = (self.now, self.now)
+            self.due_between[task_id, run.attempt] = (run.available_at, run.available_at)
             self.requeued.add(task_id)
             if task_id in self.granted:
                 self.granted[task_id] = max(self.granted[task_id], run.attempt)

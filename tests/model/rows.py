@@ -68,6 +68,7 @@ class Wait:
     event: str
     deadline: datetime | None
     born: int = field(compare=False)
+    since: datetime = field(default=NEVER, compare=False)
 
 
 @dataclass
@@ -93,6 +94,9 @@ class Task:
     """By step, in the order in which the steps finished."""
     waits: dict[str, Wait] = field(default_factory=dict)
     """By step. They are the latest run's."""
+    kept_delay: tuple[datetime, datetime] | None = field(default=None, compare=False)
+    kept_sleeps: dict[str, tuple[datetime, datetime]] = field(default_factory=dict, compare=False)
+    """The beginnings and ends that a requeue keeps."""
 
     @property
     def latest(self) -> Run:

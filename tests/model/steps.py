@@ -93,13 +93,16 @@ def wait(
         del task.waits[step]
         known = None
     deadline = known.deadline if known else None if timeout is None else now + timedelta(seconds=timeout)
+    kept = task.kept_sleeps.pop(step, None) if known is None and event == SLEEP else None
+    if kept is not None and now - kept[1] <= YEAR:
+        deadline = kept[1]
     outcome = None
     if emitted is not None and (known is None or deadline is None or emitted.at <= deadline):
         outcome = emitted.payload
     elif deadline is not None and (deadline <= now or emitted is not None):
         outcome = "null" if event == SLEEP else TIMED_OUT
     if outcome is None:
-        task.waits.setdefault(step, Wait(event, deadline, store.birth()))
+        task.waits.setdefault(step, Wait(event, deadline, store.birth(), now))
         park(run, event, deadline)
     else:
         if token is not None:

@@ -254,7 +254,12 @@ def park(run: Run, event: str, deadline: datetime | None) -> None:
 
 
 def end(task: Task, state: str, now: datetime) -> None:
-    """The task is over, and so are its latest run and its waits."""
+    """The task is over, and so are its latest run and its waits. A requeue may want the ends of its delay and sleeps."""
+    if task.latest.cause == "delay" and task.kept_delay is None:
+        task.kept_delay = task.spawned_at, task.latest.available_at
+    for step, wait in task.waits.items():
+        if wait.event == SLEEP and wait.deadline is not None:
+            task.kept_sleeps[step] = wait.since, wait.deadline
     _stop(task.latest, state, now)
     task.ended_at = now
     task.waits.clear()

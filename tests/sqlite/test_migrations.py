@@ -75,6 +75,9 @@ ADDED = {
         ("tasks", "keeps_children"),
         ("waits", "payload_form"),
         ("runs", "unfit_payload"),
+        ("tasks", "kept_times"),
+        ("checkpoints", "slept_since"),
+        ("checkpoints", "slept_until"),
     ),
 }
 """Columns by the version that has added them."""

@@ -194,9 +194,10 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_run_id: str | None = None,
     ) -> TaskRef:
-        """Give a failed or cancelled task one more attempt, due now.
+        """Give a failed or cancelled task one more attempt.
 
-        At least that one attempt is granted, whatever `max_attempts` was. Waits get fresh deadlines.
+        At least that one attempt is granted, whatever `max_attempts` was. It is due now, or when the task's delay ends. Sleeps keep
+        their ends too, unless the task repeats steps. Waits get fresh deadlines.
 
         A task whose steps were undone is replaced by a new one with the same parameters and key: the result has `created=True`. If undoing
         has failed, it goes on. A task whose children have failed needs `requeue_children` first.

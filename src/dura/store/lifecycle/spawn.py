@@ -11,7 +11,7 @@ from dura.errors import KeyConflict
 from dura.records import TaskRef
 from dura.states import SleepCause, State
 from dura.store.core.transaction import Insert, Transaction
-from dura.store.lifecycle import debouncing
+from dura.store.lifecycle import debouncing, kept_times
 from dura.store.lifecycle.limits import take_place
 from dura.store.lifecycle.new_task import NewTask as NewTask
 
@@ -47,6 +47,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     tasks: list[object] = []
     runs: list[object] = []
     limited: list[str] = []
+    cut_delays: list[tuple[str, str]] = []
     rare: list[tuple[str | None, str | None, str]] = []
     refs: list[list[TaskRef]] = []
     for call in calls:
@@ -63,7 +64,9 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                 deadline_at = None
                 if new.deadline_seconds is not None:
                     deadline_at = add_seconds(tx.now, new.deadline_seconds)
-                    available_at = min(available_at, deadline_at)
+                    if available_at > deadline_at:
+                        cut_delays.append((new.task_id, available_at))
+                        available_at = deadline_at
                 state, cause = _PENDING if available_at <= tx.now else _DELAYED
                 run_id = new.last_attempt_run
                 tasks += (*new[: len(_COLUMNS)], state, tx.now, deadline_at)
@@ -82,6 +85,8 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     _RUNS.execute(tx, runs)
     if rare:
         tx.executemany("UPDATE tasks SET kept_for = ?, meta = ? WHERE task_id = ?", rare)
+    for task_id, until in cut_delays:
+        kept_times.note_delay(tx, task_id, until)
     for task_id in limited:
         take_place(tx, task_id)
     return refs

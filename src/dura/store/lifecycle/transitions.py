@@ -42,6 +42,7 @@ from dura.store.core.counts import count_failure
 from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import RetryIndividually, Transaction
+from dura.store.lifecycle.kept_times import note_sleeps
 from dura.store.lifecycle.limits import PLACE_TO_GIVE_UP, free_place, take_place
 from dura.store.lifecycle.notices import report_failure
 from dura.store.lifecycle.waking import (
@@ -310,6 +311,7 @@ def fail(
             "UPDATE tasks SET state = 'failed', terminal_at = ?, last_attempt_run = ? WHERE task_id = ?",
             (tx.now, run.run_id, run.task_id),
         )
+        note_sleeps(tx, run.task_id)
         end_waits(tx, run)
         tx.count_transition(run.queue, run.name, before, State.FAILED)
         report_failure(tx, run.task_id, run.name, reason)
@@ -343,7 +345,9 @@ def _pause(tx: Transaction, run: Run, seconds: float | None) -> None:
         put_to_sleep(tx, run, SleepCause.BACKOFF, until)
 
 
-def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> str:
+def add_attempt(
+    tx: Transaction, run: Run, before: str, available_at: str, cause: SleepCause = SleepCause.BACKOFF
+) -> str:
     """Add the attempt after `run`, which has ended. `before` is the task's state until now. Returns the new run's id."""
     run_id, sleeps = new_id(), available_at > tx.now
     state = State.SLEEPING if sleeps else State.PENDING
@@ -353,7 +357,7 @@ def add_attempt(tx: Transaction, run: Run, before: str, available_at: str) -> st
         VALUES (?, ?, ?, ?, ?, ?, ?, ?)
         """,
         (run_id, run.task_id, run.attempt + 1, state, available_at, run.priority, run.queue,
-         SleepCause.BACKOFF if sleeps else None),
+         cause if sleeps else None),
     )  # fmt: skip
     _update_task(
         tx,
@@ -443,6 +447,7 @@ def cancel(tx: Transaction, run: Run, before: str) -> None:
         "WHERE task_id = ? AND state IN ('pending', 'running', 'sleeping')",
         (run.task_id,),
     )
+    note_sleeps(tx, run.task_id)
     end_waits(tx, run)
     tx.count_transition(run.queue, run.name, before, State.CANCELLED)
 

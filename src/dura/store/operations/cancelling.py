@@ -19,6 +19,7 @@ from dura.states import TERMINAL, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import kept_times
 from dura.store.lifecycle.transitions import cancel as cancel_run
 from dura.store.lifecycle.transitions import undo_first
 from dura.store.lifecycle.waking import RUN_COLUMNS, Run
@@ -125,6 +126,7 @@ def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool
         "UPDATE tasks SET cancellation = COALESCE(cancellation, ?), keeps_children = NULLIF(?, 0) WHERE task_id = ?",
         (cancellation, int(not children), task.run.task_id),
     )
+    kept_times.note_cancellation(tx, task.run.task_id, task.sleep_cause, task.wake_event)
     if not undo or not _may_undo(tx, task):
         cancel_run(tx, task.run, task.state)
         return "cancelled"

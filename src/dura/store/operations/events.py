@@ -38,7 +38,7 @@ from dura.reserved import (
 from dura.states import OutcomeKind, SleepCause
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import mailbox
+from dura.store.lifecycle import kept_times, mailbox
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
 from dura.store.lifecycle.notices import report_question
 from dura.store.lifecycle.outcomes import forget, peek, write
@@ -47,7 +47,7 @@ from dura.store.lifecycle.transitions import (
     renew_lease,
     require_held,
 )
-from dura.store.lifecycle.waking import ALL_ROWS, IS_STEP_WAIT, LIMITED, SEVERAL_EVENTS, wake_waiting
+from dura.store.lifecycle.waking import ALL_ROWS, IS_STEP_WAIT, LIMITED, SEVERAL_EVENTS, Run, wake_waiting
 from dura.store.operations.asked import is_same_question
 from dura.store.operations.rates import waiting_turn
 
@@ -159,7 +159,7 @@ def look(
     for each in wanted:
         if run.task_id != each.task_id:
             raise InvalidValue(f"run {each.run_id} belongs to task {run.task_id}, not to {each.task_id}")
-        ending, event, deadline = _ending(tx, each, run.name)
+        ending, event, deadline = _ending(tx, each, run)
         if ending is None:
             events.add(event)
             deadlines.append(deadline or FOREVER)
@@ -262,7 +262,7 @@ def _count_waits(tx: Transaction, task_id: str) -> int:
     return int(found.fetchone()[0])
 
 
-def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | None, str, str | None]:
+def _ending(tx: Transaction, wanted: Wait, run: Run) -> tuple[_Ending | None, str, str | None]:
     """How the wait has ended, if it has; else it is noted that the step waits. Also the event that it waits for, and its deadline."""
     known = peek(tx.connection, wanted.task_id, wanted.step)
     if known is not None:
@@ -297,6 +297,12 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
         _forget(tx, wanted)
         registered = None
     deadline = _deadline(tx, wanted) if registered is None else registered[1]
+    is_sleep = wanted.kind is WaitKind.SLEEP and not wanted.is_timer
+    if is_sleep and registered is None and run.attempt > 1:
+        kept = kept_times.take_sleep(tx, wanted.task_id, wanted.step)
+        # A function that calls a sleep again which it has cancelled wants a new one.
+        if kept is not None and known is None and not _clock_was_set(kept, tx.now):
+            deadline = kept
     if event is not None and (registered is None or deadline is None or event.at <= deadline):
         return event._replace(deadline=deadline), event_name, None
     fired = wanted.is_timer and (wanted.timeout_seconds or 0) <= 0
@@ -313,7 +319,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             event_name,
             deadline,
             wanted.question,
-            wanted.question and tx.now,
+            tx.now if is_sleep or wanted.question else None,
         ),
     )
     if registered is not None and registered[3] and not wanted.is_gathered:
@@ -322,7 +328,7 @@ def _ending(tx: Transaction, wanted: Wait, task_name: str) -> tuple[_Ending | No
             (wanted.task_id, wanted.step),
         )
     if registered is None and wanted.question is not None:
-        report_question(tx, wanted.task_id, task_name, wanted.step, wanted.question)
+        report_question(tx, wanted.task_id, run.name, wanted.step, wanted.question)
     return None, event_name, deadline
 
 

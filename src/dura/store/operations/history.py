@@ -15,7 +15,7 @@ from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import mailbox
+from dura.store.lifecycle import kept_times, mailbox
 from dura.store.lifecycle.outcomes import forget, write
 from dura.store.lifecycle.transitions import cancel, fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
@@ -92,6 +92,7 @@ def append(
         ]
     stored = {}
     for step, outcome, was in entries:
+        sleep = kept_times.open_sleep(tx.connection, task_id, step) if outcome == CANCELLED else None
         if tx.changes("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)) and lost:
             _wake(tx, task_id)
         if outcome is not None:
@@ -103,6 +104,8 @@ def append(
                 elif known[step].kind != OutcomeKind.CANCELLED:
                     stored[step] = known[step]
             write(tx, task_id, step, stored[step], holder.run_id, was, (microseconds or {}).get(step))
+            if sleep is not None:
+                kept_times.note_cancelled_sleep(tx, task_id, step, sleep)
     tx.invalidates_claims |= bool(lost)
     return lost or stored
 

@@ -26,7 +26,7 @@ from dura.store.core.counts import count_failure, uncount_failure
 from dura.store.core.state import delete, lock_key, put
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import mailbox
+from dura.store.lifecycle import kept_times, mailbox
 from dura.store.lifecycle.lookup import replacement, task_info
 from dura.store.lifecycle.outcomes import has_kind, write
 from dura.store.lifecycle.spawn import NewTask, spawn
@@ -79,14 +79,16 @@ def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
 def requeue(
     tx: Transaction, task_id: str, seen: Seen, by: Actor, *, keep_checkpoints: bool, from_step: str | None
 ) -> TaskRef:
-    """Give a failed or cancelled task one more attempt, due now. A task whose steps were undone is replaced by a new one."""
+    """Give a failed or cancelled task one more attempt, due now or after its delay. A task whose steps were undone is replaced by a new one."""
     task = find_task(tx, task_id)
     task.check(seen, "requeue")
     if task.state not in (State.FAILED, State.CANCELLED):
         why = f"it is {task.state}, and only failed or cancelled tasks can be requeued"
         raise task.refused("requeue", why)
     tx.lock_siblings(task_id)
-    after: str = State.PENDING
+    anew = from_step is not None or not keep_checkpoints
+    delay_end = kept_times.resume(tx, task_id, anew=anew) if task.ending is None else None
+    after: str = State.PENDING if delay_end is None else State.SLEEPING
     if task.ending is not None:
         if from_step is not None:
             why = "its steps were undone, so it can only begin from scratch. Leave out the step"
@@ -125,7 +127,7 @@ def requeue(
         tx.execute("UPDATE tasks SET deadline_at = NULL WHERE task_id = ?", (task_id,))
     if task.state == State.FAILED:
         uncount_failure(tx, task.run.run_id)
-    run_id = add_attempt(tx, task.run, task.state, tx.now)
+    run_id = add_attempt(tx, task.run, task.state, delay_end or tx.now, SleepCause.DELAY)
     if task.state == State.FAILED:
         count_failure(tx, task.run.run_id)
     record(tx, by, "requeue", task_id, run_id=run_id, before=task.state, after=after, on_task=True)
@@ -258,6 +260,7 @@ def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
         raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
     run = task.run
     attempts.make_due(tx, task_id)
+    kept_times.forget_delay(tx, task_id)
     make_pending(tx, run, State.SLEEPING, available_at=tx.now)
     record(
         tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING, on_task=True

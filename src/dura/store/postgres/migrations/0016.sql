@@ -6,3 +6,7 @@ ALTER TABLE tasks ADD COLUMN keeps_children bigint;
 ALTER TABLE waits ADD COLUMN payload_form text COLLATE "C";
 
 ALTER TABLE runs ADD COLUMN unfit_payload text COLLATE "C";
+
+ALTER TABLE tasks ADD COLUMN kept_times text COLLATE "C";
+ALTER TABLE checkpoints ADD COLUMN slept_since text COLLATE "C";
+ALTER TABLE checkpoints ADD COLUMN slept_until text COLLATE "C";

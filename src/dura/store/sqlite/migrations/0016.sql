@@ -8,3 +8,8 @@ ALTER TABLE waits ADD COLUMN payload_form TEXT;  -- JSON: the form of the payloa
 
 -- JSON: the step whose event has brought a payload that the code refuses, if nothing has used that payload yet.
 ALTER TABLE runs ADD COLUMN unfit_payload TEXT;
+
+-- A requeue keeps the ends of a delay and of sleeps.
+ALTER TABLE tasks ADD COLUMN kept_times TEXT;  -- JSON: those that the task had when it failed or was cancelled
+ALTER TABLE checkpoints ADD COLUMN slept_since TEXT;  -- for a sleep that the function has cancelled: when it began
+ALTER TABLE checkpoints ADD COLUMN slept_until TEXT;  -- and when it would have ended
