@@ -3,9 +3,11 @@ PYTHON ?= python3
 OLDEST_PYTHON ?= python3.11
 NEWEST_PYTHON ?= python3.14
 TEST_PROCESSES ?= 4
+# How long `make soak` starts new tests.
+MINUTES ?= 60
 # One for each core.
 SOAK_PROCESSES ?= auto
-# On a server, tests with the mark `sampled` run only some of their cases. `SAMPLE=` runs all, as `make soak` does.
+# On a server, tests with the mark `sampled` run only some of their cases. `SAMPLE=` runs all.
 SAMPLE ?= --sample
 # A list in tests/windows: `all` or `quick`.
 WINDOWS_TESTS ?= all
@@ -17,7 +19,6 @@ INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no
 # In memory, if there is room. `make soak` uses the disk, and so does `TMPDIR=/tmp make test`.
 TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
 PYTEST = $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_count=1 --cpu-time=$@
-SOAK := DURA_TEST_SOAK=1 $(BIN)/pytest -rP
 
 # Containers often set this. Each of the many programs that the tests start would then compile dura again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -140,13 +141,8 @@ type: $(STAMP) ## Check types, and that Windows and macOS have the names that ar
 imports: $(STAMP) ## Check imports
 	$(BIN)/lint-imports
 
-# tests/soak runs alone: it kills programs for a fixed time, and would get less done beside other tests.
-soak: postgres ## Search for faults for a long time: random calls, thread orders, kills, damage
-	$(SOAK) -n $(SOAK_PROCESSES) --suite=searches --ignore=tests/soak
-	$(SOAK) tests/soak
-	$(SOAK) -n $(SOAK_PROCESSES) --postgres --ignore=tests/soak
-	$(SOAK) --postgres tests/soak
-	$(MAKE) SAMPLE= test-postgres test-hosted
+soak: postgres ## Search for faults with new seeds for MINUTES=60: random calls, thread orders, kills, damage
+	@PYTHONPATH=tests $(BIN)/python -m support.soaking $(MINUTES) --processes $(SOAK_PROCESSES)
 
 counts: $(STAMP) ## Update the table in docs/reliability.md
 	@rm -f .pytest_cache/counts.json

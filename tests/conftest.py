@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
+from random import Random
 from typing import TYPE_CHECKING, Any
 
 import hypothesis
@@ -25,6 +26,7 @@ from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime
 from support.distribution import Scheduler
 from support.schema_cache import cache_newest_schema
+from support.searching import SOAK, SOAK_SEED
 from support.stores import Address, NewStore, rows
 from support.suites import SUITES, belongs, one_in
 
@@ -46,6 +48,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="leave out the files that are not in this suite",
     )
     parser.addoption("--one-in", type=int, default=1, metavar="N", help="run every n-th test of each file")
+    parser.addoption(
+        "--until", type=float, metavar="TIME", help="skip the tests that have not begun by this Unix time"
+    )
     parser.addoption("--counts", metavar="FILE", help="add what the tests counted to what this file holds")
     parser.addoption("--cpu-time", metavar="TITLE", help="print the CPU time of each folder of tests")
 
@@ -70,11 +75,11 @@ def pytest_configure(config: pytest.Config) -> None:
     hypothesis.settings.register_profile(
         "steady",
         deadline=None,
-        derandomize="DURA_TEST_SOAK" not in os.environ,
+        derandomize=not SOAK,
         suppress_health_check=[hypothesis.HealthCheck.too_slow],
     )
     hypothesis.settings.load_profile("steady")
-    if "DURA_TEST_SOAK" not in os.environ:
+    if not SOAK:
         # It would parse all modules that this process happens to have loaded, and draw their constants too.
         pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda _: False)
     cache_newest_schema()
@@ -123,6 +128,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.getoption("--sample"):
         items[:] = _sample(items)
     items[:] = one_in(config.getoption("--one-in"), items)
+    if SOAK:
+        # The time may end in the middle of a round, so each round begins with other files.
+        items.sort(key=lambda item: Random(f"{SOAK_SEED} {item.nodeid.partition('::')[0]}").random())
     if sys.platform == "win32":
         for item in items:
             if mark := item.get_closest_marker("posix"):
@@ -131,6 +139,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for item in items:
             if item.get_closest_marker("root"):
                 item.add_marker(pytest.mark.skip(reason="only root can become another user"))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if (end := item.config.getoption("--until")) and time.time() >= end:  # noqa: TID251
+        pytest.skip("the time is over")
 
 
 @pytest.hookimpl(wrapper=True)

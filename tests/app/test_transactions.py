@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pickle
 import sqlite3
 from collections.abc import Callable
@@ -20,6 +19,7 @@ from dura.address import is_server
 from dura.app.task import Task
 from dura.testing import Sandbox
 from support.interrupting import Interrupted
+from support.searching import SOAK
 from support.stores import driver_of
 
 AnyTask = Task[..., ..., Any]
@@ -242,7 +242,7 @@ def test_ctrl_c_anywhere_leaves_neither_half_a_transaction_nor_the_lock(app: Dur
             tx.spawn(ship)
 
     place()
-    for point in count(1, 11 if is_server(app.engine.db_path) and "DURA_TEST_SOAK" not in os.environ else 1):
+    for point in count(1, 11 if is_server(app.engine.db_path) and not SOAK else 1):
         call = Interrupted(place, point)
         if call.points_left:
             break

@@ -18,14 +18,13 @@ from contrib.pydantic_ai_plans import SECRET, Plan, World, build, calls_of, new_
 from dura import AsyncContext, Dura, RetryAfter, StepFailed
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
+from support.searching import usual_or_new
 
 pytestmark = pytest.mark.search
 
-_CHOSEN: Final = os.environ.get("DURA_TEST_AGENTS") or (
-    "0-1499" if os.environ.get("DURA_TEST_SOAK") else "0-29"
-)
+_CHOSEN: Final = os.environ.get("DURA_TEST_AGENTS", "").split("-")
 
-SEEDS: Final = range(int(_CHOSEN.split("-")[0]), int(_CHOSEN.split("-")[-1]) + 1)
+SEEDS: Final = range(int(_CHOSEN[0]), int(_CHOSEN[-1]) + 1) if _CHOSEN[0] else usual_or_new(range(30))
 
 
 class Interruptions:

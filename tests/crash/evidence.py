@@ -22,6 +22,7 @@ from dura import DurableEngine
 from dura.address import is_server
 from support import contents
 from support.clocks import ManualClock
+from support.searching import SOAK_SEED
 from support.stores import TABLES, Address, plain
 from support.waiting import wait_until
 
@@ -192,8 +193,8 @@ class Scene:
         self.interruptions = 0
 
 
-def some(numbers: range, seed: str, *, count: int = 1, everywhere: bool) -> list[int]:
-    """Where to interrupt: everywhere, or at so many places, which differ from operation to operation."""
-    if everywhere or len(numbers) <= count:
+def some(numbers: range, seed: str, *, count: int = 1) -> list[int]:
+    """Where to interrupt: at so many places, which differ between operations, and between the rounds of a soak."""
+    if len(numbers) <= count:
         return list(numbers)
-    return Random(zlib.crc32(seed.encode())).sample(numbers, count)
+    return Random(zlib.crc32(seed.encode()) + SOAK_SEED).sample(numbers, count)

@@ -6,12 +6,11 @@ that survives continues as soon as the cause is gone.
 
 from __future__ import annotations
 
-import faulthandler
-import os
 import signal
 from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import pytest
@@ -21,20 +20,13 @@ from crash.operations import OPERATIONS
 from dura import DurableEngine
 from support.clocks import ManualClock
 from support.counts import Count
+from support.searching import SOAK, SOAK_SEED
 from support.stores import Address, plain
 from support.waiting import with_own_disks
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
-
 RELEASE_1_3_0: Final = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
-
-
-@pytest.fixture(autouse=SOAK)
-def patience() -> None:
-    """Let a test last longer than others may."""
-    faulthandler.cancel_dump_traceback_later()
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +49,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "scene" in metafunc.fixturenames:
         # On a server, each interruption takes several new sessions.
         quick = _A_HALF[1::4] if metafunc.config.getoption("--postgres") else _A_HALF
-        metafunc.parametrize("scene", _SCENES if SOAK else quick, ids=_named, indirect=True, scope="module")
+        scenes = Random(SOAK_SEED).sample(_SCENES, len(quick)) if SOAK else quick
+        metafunc.parametrize("scene", scenes, ids=_named, indirect=True, scope="module")
 
 
 @pytest.fixture(scope="module")
@@ -74,9 +67,7 @@ def test_operation_that_is_killed_at_a_statement_is_done_wholly_or_not_at_all(
     scene: Scene, count: Count
 ) -> None:
     on_server = isinstance(scene.path, str)
-    for number in some(
-        range(1, scene.statements + 1), scene.name, count=1 if on_server else 2, everywhere=SOAK
-    ):
+    for number in some(range(1, scene.statements + 1), scene.name, count=1 if on_server else 2):
         report = scene.interrupt(kill_at=number)
         assert report.ended_by(signal.SIGKILL, or_survived=scene.batched)
         scene.inspect(report)
@@ -94,7 +85,7 @@ def test_operation_that_is_killed_at_a_statement_is_done_wholly_or_not_at_all(
 def test_operation_that_is_killed_in_a_torn_write_is_done_wholly_or_not_at_all(
     scene: Scene, count: Count
 ) -> None:
-    for size in some(scene.sizes(), scene.name, everywhere=SOAK):
+    for size in some(scene.sizes(), scene.name):
         report = scene.interrupt(bytes=size, fatal=True)
         assert report.ended_by(signal.SIGXFSZ, or_survived=scene.batched)
         scene.inspect(report)
@@ -104,7 +95,7 @@ def test_operation_that_is_killed_in_a_torn_write_is_done_wholly_or_not_at_all(
 
 @pytest.mark.sqlite
 def test_operation_whose_writes_fail_is_refused_or_unknown(scene: Scene, count: Count) -> None:
-    for size in some(scene.sizes(), scene.name, everywhere=SOAK):
+    for size in some(scene.sizes(), scene.name):
         report = scene.interrupt(bytes=size, fatal=False)
         assert report.exit == 0
         assert report.told("later")
@@ -115,7 +106,7 @@ def test_operation_whose_writes_fail_is_refused_or_unknown(scene: Scene, count: 
 
 @pytest.mark.sqlite
 def test_operation_without_free_pages_is_refused(scene: Scene, count: Count) -> None:
-    for pages in some(range(40), scene.name, everywhere=SOAK):
+    for pages in some(range(40), scene.name):
         report = scene.interrupt(pages=pages)
         assert report.exit == 0
         assert report.said["operation"] in ("told", "error StoreError")
@@ -160,7 +151,7 @@ def test_opening_that_is_killed_on_its_way_leaves_a_store_that_opens(
 
     whole = open_on_the_way()
     after = picture(path)[0]
-    for number in some(range(1, int(whole["statements"]) + 1), "open", count=4, everywhere=SOAK):
+    for number in some(range(1, int(whole["statements"]) + 1), "open", count=4):
         assert "operation" not in open_on_the_way(kill_at=number)
         DurableEngine(path, clock=clock).close()
         assert picture(path)[0] == after

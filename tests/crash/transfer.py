@@ -19,6 +19,7 @@ from crash.victims import Trap
 from dura import Context, Dura, DurableEngine, Transaction, process_task
 from dura.address import is_server
 from support import contents
+from support.searching import SOAK
 from support.stores import plain
 
 app = Dura("bank.db")
@@ -70,7 +71,7 @@ def main(path: str) -> None:
         connection.execute("CREATE TABLE ledger (entry TEXT)")
         blank = contents.keep(connection) | {"ledger": []}
     app.handlers()  # Loads their modules once for all.
-    for number in count(1, 5 if is_server(path) and "DURA_TEST_SOAK" not in os.environ else 1):
+    for number in count(1, 5 if is_server(path) and not SOAK else 1):
         with plain(path) as connection:
             contents.restore(connection, blank)
         if os.fork() == 0:

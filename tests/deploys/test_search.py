@@ -1,6 +1,6 @@
 """A dry run predicts what workers do after a deploy.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds, and `DURA_TEST_SOAK=1` runs a thousand new ones.
+`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from random import Random
 from typing import TYPE_CHECKING, Final
 
 import pytest
@@ -24,6 +23,7 @@ from deploys.generator import KINDS
 from deploys.judge import HARMS, Verdict, judge
 from support.counts import Count
 from support.pools import hurry
+from support.searching import SOAK, usual_or_new
 from support.stores import Address
 
 if TYPE_CHECKING:
@@ -50,11 +50,8 @@ QUICK_SEEDS: Final = (
     868818,
 )
 """The last ones have rare histories."""
-SOAK_PROGRAMS: Final = 1_000
-FIRST_NEW_SEED: Final = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6)
-"""Drawn once, so that all tests of a soak judge the same programs."""
-SERVER_PROGRAMS: Final = 200 if os.environ.get("DURA_TEST_SOAK") else 4
-PARTS: Final = 100 if os.environ.get("DURA_TEST_SOAK") else 10
+SERVER_PROGRAMS: Final = 20 if SOAK else 4
+PARTS: Final = 10
 
 SITUATIONS: Final = (
     "not begun", "crashed", "drained", "between retries", "woken", "with an unread message", "to be undone", "undoing",
@@ -66,9 +63,7 @@ def seeds(server: LocalServer | None) -> Sequence[int]:
     if given := os.environ.get("DURA_TEST_PROGRAMS"):
         low, _, high = given.partition("-")
         return range(int(low), int(high or low) + 1)
-    chosen: Sequence[int] = QUICK_SEEDS
-    if os.environ.get("DURA_TEST_SOAK"):
-        chosen = range(FIRST_NEW_SEED, FIRST_NEW_SEED + SOAK_PROGRAMS)
+    chosen = usual_or_new(QUICK_SEEDS)
     return chosen if server is None else chosen[:SERVER_PROGRAMS]
 
 
@@ -108,6 +103,8 @@ def test_at_most_one_deploy_in_ten_is_undecided(
 ) -> None:
     if len(chosen := seeds(None)) < len(QUICK_SEEDS) or pytestconfig.getoption("--one-in") > 1:
         pytest.skip("too few seeds were chosen")
+    if SOAK:
+        pytest.skip("the few new seeds of one round could exceed this share by chance")
     seen = sum((verdict_of(seed).seen for seed in chosen), Counter())
     deploys = sum(seen[f"deploys: {judgement}"] for judgement in ("safe", "unsafe", "undecided"))
     assert seen["deploys: undecided"] <= deploys / 10

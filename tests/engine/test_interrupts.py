@@ -26,6 +26,7 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura.workers import run_worker
 from support.interrupting import Interrupted
+from support.searching import SOAK_SEED
 from support.stores import Address, rounds, rows
 from support.waiting import wait_until
 
@@ -40,7 +41,6 @@ pytestmark = [
     ),
 ]
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 
 _UNREACHED: Final = 8
 """So many calls in a row must have ended before their point: how many points there are depends on what others do meanwhile."""
@@ -154,10 +154,10 @@ def interrupts(
         call: Given its number.
         error: What the handler of the signal raises. Each is tried at other points.
         twice: Whether every other call is interrupted again soon after.
-        stride: At every how many of the points where a signal can arrive one is sent; in a soak at each.
+        stride: At every how many of the points where a signal can arrive one is sent.
     """
     stride *= 5 if is_server(engine.db_path) else 1
-    chance, stride = random.Random(error.__name__), 1 if SOAK else stride
+    chance = random.Random(SOAK_SEED or error.__name__)
     number, unreached = 0, 0
     while unreached < _UNREACHED:
         number += 1
@@ -354,7 +354,7 @@ def test_calls_survive_signals_that_come_at_any_time(
     sender = threading.Thread(target=interrupt)
     sender.start()
     try:
-        for number in range(20_000 if SOAK else rounds(path, 1_000)):
+        for number in range(rounds(path, 1_000)):
             # Connections that were being opened wait for the garbage collector, and a server allows only so many.
             gc.collect(1)
             call = (spawn, spawn_many, spawn_in_an_update, close_and_spawn)[number % 4]

@@ -15,12 +15,14 @@ from fuzz.values import returning
 from support import stalled
 from support.claims import claim
 from support.scheduling import scheduled
+from support.searching import SOAK
 from support.stores import rows
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
-
-EXAMPLES: Final = int(os.environ.get("DURA_TEST_EXAMPLES", "500")) if SOAK else 10
+EXAMPLES: Final = int(os.environ.get("DURA_TEST_EXAMPLES", "100" if SOAK else "10"))
 """Of each call."""
+
+THOROUGH: Final = EXAMPLES >= 500
+"""Whether there are so many examples that some of each call must succeed."""
 
 SETTINGS: Final = settings(
     max_examples=EXAMPLES,

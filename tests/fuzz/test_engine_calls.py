@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from dura import DurableEngine
 from fuzz.calls import FOR_POOLS, PUBLIC, Facts, arguments, digest, obey, plausible
-from fuzz.scene import SETTINGS, SOAK, fill
+from fuzz.scene import SETTINGS, THOROUGH, fill
 from support.clocks import ManualClock
 from support.counts import Count
 
@@ -69,5 +69,5 @@ def test_call_succeeds_or_refuses_by_name_and_writes_nothing(
 
     fuzz()
     count("engine calls with random arguments", ends.total())
-    # So few draws may miss what makes the one or other call succeed; the soak's may not.
-    assert ends["done"] or not SOAK, ends
+    # So few draws may miss what makes the one or other call succeed; a thorough search may not.
+    assert ends["done"] or not THOROUGH, ends

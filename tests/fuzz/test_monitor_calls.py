@@ -21,7 +21,7 @@ from dura import DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import FailureKey, TaskQuery, Want
 from fuzz.calls import Facts, obey
-from fuzz.scene import SETTINGS, SOAK, fill
+from fuzz.scene import SETTINGS, THOROUGH, fill
 from fuzz.values import WILD, Values
 from support.clocks import ManualClock
 from support.counts import Count
@@ -197,7 +197,7 @@ def test_look_answers_or_refuses_by_name_and_changes_nothing(
     assert set(PUBLIC) == {"snapshot", "changed", "find_tasks", "close"}, "a new call: fuzz it here"
     assert untouched(path) == before
     count("monitor calls with random arguments", ends.total())
-    assert ends["done"] > ends.total() / 10 or not SOAK, ends
+    assert ends["done"] > ends.total() / 10 or not THOROUGH, ends
 
 
 def untouched(path: Address) -> object:

@@ -26,7 +26,7 @@ from dura_tui.command.arguments import make_parser as tui_parser
 from dura_tui.settings import config
 from fuzz.calls import digest
 from fuzz.programs import Ended, command_lines, judge
-from fuzz.scene import SETTINGS, SOAK
+from fuzz.scene import SETTINGS, THOROUGH
 from hostile.mutations import trace
 from support.counts import Count
 
@@ -117,8 +117,8 @@ def test_command_ends_as_documented_and_a_wrong_line_changes_nothing(
     fuzz()
     count("command lines of dura", ends.total())
     assert set(ends) >= {0, 2}, ends
-    # A few draws may all be wrong, but not the soak's. No random word is the name of an application, though.
-    assert ends.total() - ends[2] > 1 or not SOAK or name in ("worker", "replay"), ends
+    # A few draws may all be wrong, but not those of a thorough search. No random word is the name of an application, though.
+    assert ends.total() - ends[2] > 1 or not THOROUGH or name in ("worker", "replay"), ends
 
 
 def test_one_look_of_the_monitor_ends_as_documented(shop: Shop, folder: Path, count: Count) -> None:

@@ -11,14 +11,16 @@ import sys
 import pytest
 
 from health.cases import Score, cases_of
+from support.searching import SOAK
 
 pytestmark = pytest.mark.search
 
 FIRST_SEED = 1000
-CASES = 400 if os.environ.get("DURA_TEST_SOAK") else 40
+CASES = int(os.environ.get("DURA_TEST_EXAMPLES", "40"))
 """The least number of harmful cases, and of healthy ones."""
 
 
+@pytest.mark.skipif(SOAK, reason="it measures the same seeds each time")
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulated pools show by their locks that they live")
 def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_alarms(
     tmp_path, count, pytestconfig

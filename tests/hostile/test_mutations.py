@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -17,17 +16,16 @@ from cli.shop import stock
 from dura import DurableEngine
 from support.claims import claim
 from support.counts import Count
+from support.searching import SOAK, SOAK_SEED
 
 pytestmark = pytest.mark.search
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
-
 SHAPES: Final = ("still", "killed", "killed", "1.3.0")
 
-COUNT: Final = 10_000 if SOAK else 20
+COUNT: Final = 20
 """Mutants of each share."""
 
-CELLS: Final = 1 if SOAK else 60
+CELLS: Final = 60
 """Every how many-th cell is spoilt."""
 
 RELEASE_1_3_0: Final = Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db"
@@ -79,7 +77,9 @@ def test_a_store_with_damaged_bytes_is_read_or_reported(
     tmp_path: Path,
     count: Count,
 ) -> None:
-    count_all(try_mutants(*kept[SHAPES[share]], tmp_path, "bytes", share * 1_000_000, COUNT, 1), count)
+    count_all(
+        try_mutants(*kept[SHAPES[share]], tmp_path, "bytes", SOAK_SEED + share * 1_000_000, COUNT, 1), count
+    )
 
 
 @pytest.mark.parametrize("share", range(2))
@@ -89,8 +89,8 @@ def test_a_store_with_forbidden_values_is_read_or_reported(
     tmp_path: Path,
     count: Count,
 ) -> None:
-    first, step = (share, 2) if SOAK else (share * (CELLS // 2), CELLS)
-    count_all(try_mutants(*kept["still"], tmp_path, "cells", first, 10_000, step), count)
+    first = (SOAK_SEED + share * (CELLS // 2)) % CELLS
+    count_all(try_mutants(*kept["still"], tmp_path, "cells", first, 10_000, CELLS), count)
 
 
 def try_mutants(
@@ -102,7 +102,7 @@ def try_mutants(
     arguments = [kept, folder / "mutant", known, how, first, count, step]
     done = subprocess.run(
         [sys.executable, str(program), *map(str, arguments)],
-        check=False, capture_output=True, text=True, timeout=3 * 3600 if SOAK else 300, cwd=folder,
+        check=False, capture_output=True, text=True, timeout=900 if SOAK else 300, cwd=folder,
     )  # fmt: skip
     number = (folder / "mutant.number").read_text()
     assert done.returncode == 0, f"mutant {number} of {kept.name} ended the process:\n{done.stderr[-4000:]}"

@@ -2,7 +2,7 @@
 
 KEPT is the folder of the store to damage, FOLDER an empty one to do it in, KNOWN the id of a task in it, HOW `bytes` or
 `cells`; the mutants are COUNT from number FIRST on, every STEP-th. Each is taken to one entry point, every other time to one that
-looks; with DURA_TEST_SOAK to all. A process of its own: a mutant that ends it, or keeps it busy, is a finding and not the end
+looks; in a soak to all. A process of its own: a mutant that ends it, or keeps it busy, is a finding and not the end
 of the tests.
 """
 
@@ -23,8 +23,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from hostile.damaged_cells import VALUES, cells, spoil
 from hostile.entry_points import readers, writer
 from hostile.mutations import age, draw, mutate, renew, trace
-
-EVERYWHERE: Final = bool(os.environ.get("DURA_TEST_SOAK"))
+from support.searching import SOAK
 
 _PATIENCE: Final = 60.0
 """Seconds that one mutant may take, with everything."""
@@ -66,10 +65,10 @@ def _visit(folder: Path, known: str, place: int, ends: Counter[str]) -> None:
     path = folder / "store.db"
     turn, acts = divmod(place, 2)
     before = trace(folder)
-    for entry in readers(turn)[: None if EVERYWHERE else 1 - acts]:
+    for entry in readers(turn)[: None if SOAK else 1 - acts]:
         ends[f"{entry.__name__}: {entry(path, known).partition(':')[0]}"] += 1
         assert trace(folder) == before, f"{entry.__name__} left a trace: {sorted(os.listdir(folder))}"
-    if EVERYWHERE or acts:
+    if SOAK or acts:
         entry = writer(turn)
         ends[f"{entry.__name__}: {entry(path, known).partition(':')[0]}"] += 1
 

@@ -1,7 +1,7 @@
 """Concurrent calls have the same result as if they had been made one after the other, in whatever order their steps are interleaved.
 
-Each seed stands for one order, which the test's own scheduler chooses. `make soak` (DURA_TEST_SOAK=1) tries very many, and different ones
-each time. A failing seed is printed with its schedule; DURA_TEST_SEED runs it alone.
+Each seed stands for one order, which the test's own scheduler chooses. `make soak` tries new ones.
+A failing seed is printed with its schedule; DURA_TEST_SEED runs it alone.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise, permutations
-from random import Random, SystemRandom
+from random import Random
 from typing import Any, Final
 
 import pytest
@@ -32,12 +32,12 @@ from model.reading import read
 from support import claims
 from support.counts import Count
 from support.scheduling import scheduled
+from support.searching import SOAK, usual_or_new
 
 pytestmark = pytest.mark.search
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ONE: Final = os.environ.get("DURA_TEST_SEED")
-SEEDS: Final = int(os.environ.get("DURA_TEST_SEEDS", "3000" if SOAK else "20"))
+SEEDS: Final = int(os.environ.get("DURA_TEST_SEEDS", "20"))
 """On a server, where a play takes much longer, a tenth of them."""
 
 
@@ -63,8 +63,7 @@ def stage(
 def seeds(stage: Stage) -> list[int]:
     if ONE is not None:
         return [int(ONE)]
-    first = SystemRandom().randrange(10**9) if SOAK else 0
-    return list(range(first, first + SEEDS // (10 if stage.on_server else 1)))
+    return list(usual_or_new(range(SEEDS // (10 if stage.on_server else 1))))
 
 
 @pytest.mark.parametrize("name", GROUPS)

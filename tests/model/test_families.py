@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from datetime import timedelta
 from random import Random
 from typing import Final
@@ -14,11 +13,11 @@ from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 from support.claims import claim
 from support.clocks import ManualClock
 from support.counts import Count
+from support.searching import usual_or_new
 from support.stores import rounds, rows
 
 pytestmark = pytest.mark.search
 
-_SEEDS: Final = 500 if os.environ.get("DURA_TEST_SOAK") else 4
 _MOVES: Final = 200
 
 
@@ -136,7 +135,7 @@ class Model:
             self.engine.cleanup(timedelta(seconds=1))
 
 
-@pytest.mark.parametrize("seed", range(_SEEDS))
+@pytest.mark.parametrize("seed", usual_or_new(range(4)))
 def test_a_family_and_its_model_agree(
     seed: int, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch, count: Count
 ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from random import Random
 
 import pytest
@@ -11,6 +10,7 @@ from dura import ClaimedTask, DurableEngine
 from model.limits import COUNTS, Limits, spawn_limited
 from support.clocks import ManualClock
 from support.counts import Count
+from support.searching import usual_or_new
 from support.stores import rounds
 
 pytestmark = pytest.mark.search
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.search
 CALLS = 200
 
 
-@pytest.mark.parametrize("seed", range(500 if os.environ.get("DURA_TEST_SOAK") else 5))
+@pytest.mark.parametrize("seed", usual_or_new(range(5)))
 def test_engine_and_model_agree_on_which_tasks_may_run(
     engine: DurableEngine, clock: ManualClock, seed: int, count: Count
 ) -> None:

@@ -1,7 +1,6 @@
 """The engine and the reference model agree after any sequence of calls.
 
-`make soak` (DURA_TEST_SOAK=1) tries many more, different each time, and keeps failing examples in .hypothesis to try them first the next
-time. A failing example is printed as the calls that reproduce it.
+`make soak` tries new and longer sequences. A failing example is printed as the calls that reproduce it.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from model.machine import Machine
 from support.counts import Count
+from support.searching import SOAK
 from support.stores import Address, NewStore, rounds
 
 pytestmark = pytest.mark.search
@@ -33,7 +33,7 @@ _ANY: Final = settings(
 )
 _QUICK: Final = settings(_ANY, max_examples=25, stateful_step_count=40, derandomize=True, database=None)
 _SOAK: Final = settings(
-    _ANY, max_examples=int(os.environ.get("DURA_TEST_EXAMPLES", "5000")), stateful_step_count=60
+    _ANY, max_examples=int(os.environ.get("DURA_TEST_EXAMPLES", "100")), stateful_step_count=60
 )
 
 
@@ -53,7 +53,7 @@ def test_engine_and_model_agree(
     monkeypatch.setattr("dura.store.operations.events._WAKE_BATCH", 2)
     monkeypatch.setattr("dura.store.operations.claim.token_step", lambda: 1)
     done: Counter[str] = Counter()
-    profile = _SOAK if os.environ.get("DURA_TEST_SOAK") else _QUICK
+    profile = _SOAK if SOAK else _QUICK
     profile = settings(profile, max_examples=rounds(path, profile.max_examples))
     # Hypothesis documents that any function that makes a machine will do.
     run_state_machine_as_test(lambda: Machine(path, new_store, done), settings=profile)  # type: ignore[arg-type]

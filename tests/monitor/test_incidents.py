@@ -1,7 +1,6 @@
 """Among any healthy work, the first line of the verdict names the incident that was planted; without one, there is no alarm."""
 
 import json
-import os
 import re
 from contextlib import closing
 from random import Random
@@ -15,12 +14,13 @@ from dura.presentation.why import sentence
 from monitor import incidents
 from monitor.incidents import HEALTHY, INCIDENTS, Shop
 from support.pools import hurry
+from support.searching import SOAK
 from support.stores import rows
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-ROUNDS = 10 if "DURA_TEST_SOAK" in os.environ else 2
+ROUNDS = 10 if SOAK else 2
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """Generated functions do on dura what they do as plain Python.
 
-`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds, and `DURA_TEST_SOAK=1` runs thousands of new ones.
+`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Sequence
-from random import Random
 from typing import TYPE_CHECKING, Final
 
 import pytest
@@ -19,6 +18,7 @@ from plain_python.generator import generate, nodes_of, source_of
 from plain_python.judge import judge, report
 from plain_python.statements import STATEMENTS
 from support.counts import Count
+from support.searching import usual_or_new
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -26,19 +26,15 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.search
 
 QUICK_SEEDS: Final = (*range(100), 636270)
-SOAK_PROGRAMS: Final = 4_000
 SERVER_PROGRAMS: Final = 6
-PARTS: Final = 40 if os.environ.get("DURA_TEST_SOAK") else 4
+PARTS: Final = 4
 
 
 def seeds() -> Sequence[int]:
     if given := os.environ.get("DURA_TEST_PROGRAMS"):
         low, _, high = given.partition("-")
         return range(int(low), int(high or low) + 1)
-    if os.environ.get("DURA_TEST_SOAK"):
-        first = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6)
-        return range(first, first + SOAK_PROGRAMS)
-    return QUICK_SEEDS
+    return usual_or_new(QUICK_SEEDS)
 
 
 def modes(seed: int) -> list[Mode]:

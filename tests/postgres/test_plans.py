@@ -1,6 +1,6 @@
 """No statement reads more as the store grows, whatever the planner believes about the tables.
 
-The server logs what each statement has read, also inside functions (auto_explain). With DURA_TEST_SOAK there are a million tasks.
+The server logs what each statement has read, also inside functions (auto_explain). In a soak there are a million tasks.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from support.claims import started
 from support.clocks import ManualClock
 from support.every_call import converse, everything
 from support.every_view import BEFORE_ACTING, COMMON_LISTS, OTHER_LISTS, OVERVIEW
+from support.searching import SOAK
 from support.stores import TABLES, plain
 
-SOAK: Final = "DURA_TEST_SOAK" in os.environ
 EACH: Final = 250_000 if SOAK else 1_500
 LARGE: Final = dict.fromkeys(("completed", "failed", "sleeping", "pending"), EACH)
 

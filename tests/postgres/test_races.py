@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -27,13 +26,14 @@ from postgres.pools import HOUR, spawn
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.scheduling import scheduled
+from support.searching import SOAK
 from support.stores import rows
 from support.threads import together
 from support.waiting import wait_until
 
 R = TypeVar("R")
 
-ROUNDS: Final = 300 if os.environ.get("DURA_TEST_SOAK") else 10
+ROUNDS: Final = 300 if SOAK else 10
 
 Engines = list[DurableEngine]
 

@@ -20,12 +20,13 @@ from postgres.server import LocalServer, Standby
 from soak.killer import Killer, Program, processes
 from soak.ledger import Ledger
 from soak.witness import Witness, watch_completions
+from support.searching import SOAK
 from support.stores import rows
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 
-RESTARTS: Final = 20 if os.environ.get("DURA_TEST_SOAK") else 2
+RESTARTS: Final = 20 if SOAK else 2
 
 _ORDERS_BETWEEN: Final = 40
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter, defaultdict
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from random import Random
 from typing import Final
 
 import pytest
@@ -24,6 +24,7 @@ from programs.generator import generate
 from programs.interpreter import Interpreter
 from programs.judge import judge
 from support.counts import Count
+from support.searching import usual_or_new
 from support.stores import Address
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
@@ -31,26 +32,20 @@ pytestmark = [pytest.mark.search, pytest.mark.crash]
 BATCH: Final = 50
 """How many programs run at the same time."""
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK")) and "DURA_TEST_PROGRAMS" not in os.environ
-
 WITHOUT: Final = os.environ.get("DURA_TEST_WITHOUT", "").replace(",", " ").split()
 
 
-def seeds_for(path: Address, part: int) -> range:
+def seeds_for(path: Address) -> Sequence[int]:
     if given := os.environ.get("DURA_TEST_PROGRAMS"):
         low, _, high = given.partition("-")
         return range(int(low), int(high or low) + 1)
-    if SOAK:
-        first = Random(os.environ.get("DURA_TEST_SEED")).randrange(10**6) + part * 2 * BATCH
-        return range(first, first + 2 * BATCH)
-    return range(BATCH) if isinstance(path, Path) else range(2 * BATCH, 2 * BATCH + 26)
+    return usual_or_new(range(BATCH) if isinstance(path, Path) else range(2 * BATCH, 2 * BATCH + 26))
 
 
-@pytest.mark.parametrize("part", range(20 if SOAK else 1))
 def test_generated_programs_end_as_if_they_had_not_been_interrupted(
-    path: Address, tmp_path: Path, count: Count, part: int
+    path: Address, tmp_path: Path, count: Count
 ) -> None:
-    seeds, tried, reports = seeds_for(path, part), Counter[str](), []
+    seeds, tried, reports = seeds_for(path), Counter[str](), []
     copies = [(seed, copy) for seed in seeds for copy in range(max(BATCH // len(seeds), 1))]
     broken: dict[str, set[int]] = defaultdict(set)
     with closing(Interpreter(str(path), tmp_path, time.monotonic())) as interpreter:

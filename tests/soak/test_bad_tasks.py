@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 from typing import Final, NamedTuple
 
 import pytest
@@ -27,13 +27,14 @@ from dura.store.lifecycle.deaths import SUSPICIOUS
 from soak.killer import Program, processes
 from soak.ledger import Ledger
 from soak.mixed import CRASHES, LEAK, MAX_MEMORY, make_app
+from support.searching import SOAK, SOAK_SEED
 from support.stores import Address
 from support.waiting import can_be_told_to_end, wait_until
 
 pytestmark = [
     pytest.mark.search,
     pytest.mark.crash,
-    pytest.mark.skipif(not os.environ.get("DURA_TEST_SOAK"), reason="takes two minutes: make soak"),
+    pytest.mark.skipif(not SOAK, reason="takes two minutes: make soak"),
 ]
 
 SECONDS: Final = float(os.environ.get("DURA_TEST_SECONDS", "100"))
@@ -215,7 +216,7 @@ def kill_all(ledger: Ledger) -> set[int]:
 
 @pytest.fixture
 def seed() -> str:
-    return os.environ.get("DURA_TEST_SEED") or str(SystemRandom().randrange(10**9))
+    return os.environ.get("DURA_TEST_SEED") or str(SOAK_SEED)
 
 
 @pytest.fixture

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
-from random import SystemRandom
 from typing import Final
 
 import pytest
@@ -20,12 +19,12 @@ from soak.killer import Killer, Program
 from soak.ledger import Entry, Ledger
 from soak.witness import Witness, repeated, unaccounted, watch_completions
 from support.counts import Count
+from support.searching import SOAK, SOAK_SEED
 from support.stores import Address
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
 ORDERS: Final = int(os.environ.get("DURA_TEST_ORDERS", "10000" if SOAK else "400"))
 SECONDS: Final = float(os.environ.get("DURA_TEST_SECONDS", "60" if SOAK else "7"))
 """How long it is killed."""
@@ -56,7 +55,7 @@ def test_killed_programs_lose_no_task_and_repeat_no_finished_step(
 ) -> None:
     if SOAK:
         faulthandler.cancel_dump_traceback_later()
-    seed = os.environ.get("DURA_TEST_SEED") or str(SystemRandom().randrange(10**9) if SOAK else 0)
+    seed = os.environ.get("DURA_TEST_SEED") or str(SOAK_SEED)
     engine, ledger = DurableEngine(path), Ledger(tmp_path / "ledger")
     orders = ORDERS if isinstance(path, Path) else ORDERS // 2
     watch_completions(path)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from functools import partial
@@ -12,12 +11,13 @@ from typing import Final
 import pytest
 
 from soak.limited import LIMIT, make_app
+from support.searching import SOAK
 from support.stores import Address
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
 
-KILLS, MAILS_BETWEEN_KILLS = (11, 250) if os.environ.get("DURA_TEST_SOAK") else (2, 50)
+KILLS, MAILS_BETWEEN_KILLS = (11, 250) if SOAK else (2, 50)
 MAILS: Final = (KILLS + 1) * MAILS_BETWEEN_KILLS
 
 

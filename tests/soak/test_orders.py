@@ -15,19 +15,20 @@ import pytest
 
 from dura import Handle
 from soak.orders import make_app
+from support.searching import SOAK, SOAK_SEED
 from support.stores import Address
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
 
-SECONDS: Final = 60.0 if os.environ.get("DURA_TEST_SOAK") else 5.0
+SECONDS: Final = 60.0 if SOAK else 5.0
 """How long they are killed."""
 
 
 def test_each_effect_happens_once_and_is_undone_if_its_order_does_not_complete(
     path: Address, tmp_path: Path
 ) -> None:
-    app, random = make_app(path, tmp_path), Random(os.environ.get("DURA_TEST_SEED", "0"))
+    app, random = make_app(path, tmp_path), Random(os.environ.get("DURA_TEST_SEED", str(SOAK_SEED)))
     order = app.tasks["order"]
 
     def start() -> subprocess.Popen[bytes]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import threading
 import traceback
@@ -26,6 +25,7 @@ from support.claims import started
 from support.clocks import ManualClock
 from support.counts import Count
 from support.old_store import RELEASE_1_3_0
+from support.searching import SOAK_SEED
 from support.stores import plain, rows
 from support.waiting import wait_until
 
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.search
 # Fixtures of the shared tests.
 either = test_counts.either
 
-EVERY: Final = 1 if os.environ.get("DURA_TEST_SOAK") else 19
+EVERY: Final = 19
 """Every how many-th value is damaged."""
 
 
@@ -44,7 +44,7 @@ def test_a_damaged_row_stops_no_other_task(path: Path, kind: str, count: Count) 
     if kind == "upgraded":
         loosen(path)
     for number, (table, column, damage) in enumerate(cells(path)):
-        if number % EVERY == len(kind) % EVERY:
+        if number % EVERY == (SOAK_SEED + len(kind)) % EVERY:
             scene = replace(kept, path=path.with_name(f"{number}.db"))
             shutil.copy(path, scene.path)
             if spoil(scene.path, table, column, damage, of_victims(scene, table)):
@@ -84,7 +84,7 @@ def test_a_damaged_message_or_item_stops_no_other_task(path: Path, clock: Manual
     clock.advance(3600)
     own = [each for each in cells(path) if each[0] in ("dura_messages", "dura_items")]
     numbers = [each for each in own if each[:2] == ("dura_items", "number")]
-    for table, column, damage in dict.fromkeys(own[::EVERY] + numbers):
+    for table, column, damage in dict.fromkeys(own[SOAK_SEED % EVERY :: EVERY] + numbers):
         where = f"{damage} in {table}.{column}"
         copy = Path(shutil.copy(path, path.with_name(f"{where}.db")))
         if not spoil(copy, table, column, damage, f"task_id = '{victim}'"):
@@ -109,7 +109,7 @@ def test_a_damaged_failed_call_stops_no_task(path: Path, clock: ManualClock, cou
     clock.advance(3600)
     own = [each for each in cells(path) if each[0] == "dura_failed_calls"]
     positions = [each for each in own if each[1] == "position"]
-    for table, column, damage in dict.fromkeys(own[::EVERY] + positions):
+    for table, column, damage in dict.fromkeys(own[SOAK_SEED % EVERY :: EVERY] + positions):
         where = f"{damage} in {table}.{column}"
         copy = Path(shutil.copy(path, path.with_name(f"{where}.db")))
         if not spoil(copy, table, column, damage, "true"):
@@ -129,7 +129,7 @@ def test_a_damaged_failed_call_stops_no_task(path: Path, clock: ManualClock, cou
 
 
 def test_a_damaged_store_of_1_3_0_is_upgraded_anyway(path: Path, clock: ManualClock, count: Count) -> None:
-    for table, column, damage in list(cells(RELEASE_1_3_0))[::EVERY]:
+    for table, column, damage in list(cells(RELEASE_1_3_0))[SOAK_SEED % EVERY :: EVERY]:
         shutil.copy(RELEASE_1_3_0, path)
         if "number" not in damage and spoil(path, table, column, damage, "rowid % 3 = 0"):
             engine = DurableEngine(path, clock=clock, synchronous="NORMAL")

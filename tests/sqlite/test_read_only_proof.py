@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import pytest
@@ -21,14 +22,13 @@ from hostile.other_user import NOBODY, shared_folder
 from hostile.pressing import VIEWS, dialog_keys, drive, files, keys, show
 from support.clocks import ManualClock
 from support.counts import Count
+from support.searching import SOAK, SOAK_SEED
 from tui.harness import fill, monitor, running, says
 
 pytestmark = pytest.mark.search
 
-SOAK: Final = bool(os.environ.get("DURA_TEST_SOAK"))
-
-DRIVEN: Final = VIEWS if SOAK else ("4",)
-"""The views that are driven; `make soak` drives all. tests/tui/test_read_only.py tries the actions on all of them."""
+DRIVEN: Final = (Random(SOAK_SEED).choice(list(VIEWS)) if SOAK else "4",)
+"""The views that are driven; each round of a soak draws one. tests/tui/test_read_only.py tries the actions on all of them."""
 
 
 @pytest.mark.parametrize("number", DRIVEN)
@@ -84,7 +84,7 @@ def test_without_write_permission_no_key_changes_the_store(
         before = files(path)
         done = subprocess.run(
             [sys.executable, str(Path(__file__).parents[1] / "hostile" / "press_as_other_user.py"), str(path), str(NOBODY), clock().isoformat(),
-             ",".join(VIEWS if SOAK else ("4",)), *(getattr(shop, name) for name in shop.__dataclass_fields__)],
+             ",".join(DRIVEN), *(getattr(shop, name) for name in shop.__dataclass_fields__)],
             check=False, capture_output=True, text=True, timeout=180,
         )  # fmt: skip
         assert done.returncode == 0, done.stderr[-3000:]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -14,6 +13,7 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura.store.core.write_queue import WriteQueue, WriteRequest
 from dura.store.sqlite.database import Database
+from support.searching import SOAK
 
 Address = Path | str
 """A store's file, or with `--postgres` its URL."""
@@ -24,7 +24,7 @@ NewStore = Callable[[], AbstractContextManager[object]]
 
 def rounds(path: Address, usual: int) -> int:
     """How often to try something: less often on a server, where each try takes longer, except in a soak."""
-    return usual // 5 if is_server(str(path)) and "DURA_TEST_SOAK" not in os.environ else usual
+    return usual // 5 if is_server(str(path)) and not SOAK else usual
 
 
 @contextmanager

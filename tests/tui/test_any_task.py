@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import types
 import warnings
@@ -55,17 +54,16 @@ from dura_tui.settings.view_specs import VIEW_SPECS, VIEWS
 from dura_tui.views import timeline
 from dura_tui.widgets.live_table import LiveTable, Row
 from support.clocks import ManualClock
+from support.searching import SOAK
 from support.stores import Address, plain
 from tui.harness import go_to, monitor, running, table, text, until
 
 pytestmark = [pytest.mark.search, pytest.mark.sqlite]
 
-SOAK: Final = "DURA_TEST_SOAK" in os.environ
-
 FEW: Final[Any] = {
     "deadline": None,
     "database": None,
-    "derandomize": True,
+    "derandomize": not SOAK,
     "suppress_health_check": list(HealthCheck),
     # To make such large examples small takes minutes.
     "phases": (Phase.generate,),
@@ -253,7 +251,7 @@ async def test_every_view_shows_any_look_at_a_store(
         views = monitor(pilot).main.panes.views
         assert set(views) == {*VIEWS, "detail", "history"}
 
-        @settings(max_examples=100 if SOAK else 10, **FEW)
+        @settings(max_examples=30 if SOAK else 10, **FEW)
         @given(any_of(Snapshot), MOMENTS.filter(bool))
         def shown(snapshot: Snapshot, now: datetime) -> None:
             for view in views.values():
@@ -272,7 +270,7 @@ async def test_every_view_shows_any_look_at_a_store(
 
 
 @pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning")
-@settings(max_examples=1_000 if SOAK else 40, **FEW)
+@settings(max_examples=200 if SOAK else 40, **FEW)
 @given(any_of(TaskDetail), MOMENTS.filter(bool), st.booleans(), st.integers(0, 90))
 def test_any_task_is_drawn_to_scale_and_told_in_lines(
     detail: TaskDetail, now: datetime, latest: bool, width: int
@@ -291,7 +289,7 @@ def test_any_task_is_drawn_to_scale_and_told_in_lines(
 
 
 @pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning")
-@settings(max_examples=1_000 if SOAK else 40, **FEW)
+@settings(max_examples=200 if SOAK else 40, **FEW)
 @given(any_of(History), st.none() | st.integers(0, 11), st.integers(1, 200), st.integers(6, 50))
 def test_any_history_is_drawn_within_its_lines(
     history: History, cursor: int | None, width: int, height: int

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +13,7 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura.presentation.text import compact
 from support.clocks import ManualClock
+from support.searching import SOAK
 from support.stores import TABLES, Address, plain, rows
 from tui import in_sql
 from tui.harness import Screen, running, says, text, until, view
@@ -22,7 +22,7 @@ from tui.storm import make_storm
 
 pytestmark = pytest.mark.server_screen
 
-SIZES: Final = (1_000, 1_000_000) if os.environ.get("DURA_TEST_SOAK") else (1_000, 20_000)
+SIZES: Final = (1_000, 1_000_000) if SOAK else (1_000, 20_000)
 
 SCREEN: Final = (159, 50)
 """The widest screen that has no task beside its lists."""

@@ -1,0 +1,20 @@
+"""The seeds of the searches. They are always the same, except in a soak, where each round has a seed of its own."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Final
+
+SEED_VARIABLE: Final = "DURA_TEST_SOAK"
+
+SOAK_SEED: Final = int(os.environ.get(SEED_VARIABLE) or 0)
+"""The seed of this round of a soak, or 0 outside a soak."""
+
+SOAK: Final = bool(SOAK_SEED)
+"""Whether this is a round of a soak. A test may do more then, but must end within a few minutes."""
+
+
+def usual_or_new(seeds: Sequence[int]) -> Sequence[int]:
+    """These seeds, or as many new ones in a soak."""
+    return range(SOAK_SEED, SOAK_SEED + len(seeds)) if SOAK else seeds
