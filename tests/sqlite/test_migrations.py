@@ -76,6 +76,7 @@ ADDED = {
         ("waits", "payload_form"),
         ("runs", "unfit_payload"),
         ("tasks", "kept_times"),
+        ("tasks", "spawned_by_undo"),
         ("checkpoints", "slept_since"),
         ("checkpoints", "slept_until"),
     ),

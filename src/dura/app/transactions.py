@@ -66,6 +66,8 @@ class Writer:
         """Whether each call is a transaction of its own."""
         self._parent: tuple[TaskRun, str] | None = None
         """The run and the step that the transaction belongs to."""
+        self._children: list[str] = []
+        """The tasks that it has spawned for that step."""
 
     @classmethod
     def _alone(cls, app: Application) -> Writer:
@@ -88,6 +90,8 @@ class Writer:
             else:
                 new = new._replace(parent_id=parent[0].task_id, parent_step=parent[1])
             [[ref]] = self._write(lambda tx: spawn(tx, [[new]]))
+            if parent is not None and ref.created and new.debounce_key is None:
+                self._children.append(ref.task_id)
             hooks.spawned(ref.task_id)
         return Handle(task.definition, ref.task_id, created=ref.created)
 
@@ -251,8 +255,9 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
             outcome: Stored | None = _as_holder(
                 run, database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
             )
+            transaction = Transaction(run.definition.app, tx, (run, name))
             if outcome is None:
-                result = step.fn(Transaction(run.definition.app, tx, (run, name)), *args, **kwargs)
+                result = step.fn(transaction, *args, **kwargs)
                 outcome = Stored(
                     encode(
                         dump_result(run.claim, step.codec, result, name),
@@ -262,6 +267,13 @@ def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) 
                 database.require_open(tx)
             # On a server, the run can be taken away until this call has locked it.
             _as_holder(run, database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
+            if children := transaction._children:  # noqa: SLF001
+                # A cancellation that came before the lock could not see them.
+                database.write(
+                    lambda tx: cancelling.note_children_of_step(
+                        tx, run.task_id, children, is_undo=holder.undoing
+                    )
+                )
             run.committing.add(name)
             database.write(
                 partial(

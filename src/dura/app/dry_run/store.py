@@ -162,7 +162,11 @@ class DryStore(RunStore):
     # --- other tasks --------------------------------------------------------------------------------------------------
 
     def spawn_children(
-        self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+        self,
+        new: Mapping[str, tuple[NewTask, str | None]],
+        *,
+        in_step: bool,
+        in_exit: bool = False,  # noqa: ARG002
     ) -> dict[str, Stored]:
         """Give the spawns ids of tasks that do not exist."""
         for step in () if in_step else new:

@@ -78,10 +78,18 @@ class Spawns:
         replay: The run's state.
         scope: Begins the names of a step's spawns; empty for those between the steps.
         now: Returns the seconds since 1970. It is only given where a new attempt may have other work.
+        in_exit: Whether the step belongs to an `on_exit`.
     """
 
-    def __init__(self, replay: Replay, scope: str = "", now: Callable[[], float] | None = None) -> None:
-        self.scope = scope
+    def __init__(
+        self,
+        replay: Replay,
+        scope: str = "",
+        now: Callable[[], float] | None = None,
+        *,
+        in_exit: bool = False,
+    ) -> None:
+        self.scope, self.in_exit = scope, in_exit
         self.lock = Lock()
         self.undecided: dict[str, _Series] = {}
         self._replay, self._now = replay, now

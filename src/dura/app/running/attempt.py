@@ -94,7 +94,9 @@ class Attempt:
         """The spawns inside the function. Each call of a poll has its own."""
         if not self._spawns:
             scope = f"{self.step.first_name} {self._polled_at}".rstrip()
-            self._spawns.append(Spawns(self.run.replay, f"in {scope}: ", real_time))
+            self._spawns.append(
+                Spawns(self.run.replay, f"in {scope}: ", real_time, in_exit=self.step.is_exit)
+            )
         return self._spawns[0]
 
     def first_name(self) -> str:

@@ -428,7 +428,10 @@ class TaskRun:
         new = [(step, (each.new, each.was)) for step, each in plan.new.items()]
         for start in range(0, len(new), BATCH):
             spawns.note_spawned(
-                plan, self.store.spawn_children(dict(new[start : start + BATCH]), in_step=in_step)
+                plan,
+                self.store.spawn_children(
+                    dict(new[start : start + BATCH]), in_step=in_step, in_exit=spawns.in_exit
+                ),
             )
 
     def _mismatch(self, spawns: Spawns, error: Unfit) -> BaseException:

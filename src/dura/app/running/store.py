@@ -728,11 +728,11 @@ class RunStore:
 
     @_ends_run
     def spawn_children(
-        self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+        self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool, in_exit: bool = False
     ) -> dict[str, Stored]:
         """See `children.spawn_children`."""
         stored = self.engine.database.write(
-            lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step)
+            lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step, in_exit=in_exit)
         )
         self.note_stored(stored)
         for step, outcome in stored.items() if in_step else ():

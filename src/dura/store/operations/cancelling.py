@@ -5,10 +5,15 @@ a row in the state namespace `dura.cancels` names the parents, and further trans
 
 All tasks that one call cancels get the same id in `tasks.cancellation`. That is how a requeue tells the children that were cancelled with
 their parent from those that somebody has dropped on purpose.
+
+A step that executes when its task is cancelled may finish. The tasks that it still spawns are cancelled by the transaction that spawns
+them. Those of undo steps are spared.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -136,11 +141,11 @@ def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool
 
 
 def _live_children(tx: Transaction, parent_id: str, most: int, *, undo: bool) -> list[str]:
-    """Children that have to be cancelled. With `undo`, those that are undoing their steps already go on."""
+    """Children that have to be cancelled. With `undo`, those go on that are undoing their steps, or that an undo step has spawned."""
     rows = tx.locked_rows(
         f"""
         SELECT task_id FROM tasks INDEXED BY tasks_children
-        WHERE parent_id = ? AND terminal_at IS NULL {"AND ending IS NULL" if undo else ""} LIMIT ?
+        WHERE parent_id = ? AND terminal_at IS NULL {"AND ending IS NULL AND spawned_by_undo IS NULL" if undo else ""} LIMIT ?
         """,  # noqa: S608 - constants
         (parent_id, most),
         task=0,
@@ -179,6 +184,24 @@ def continue_cancelling(tx: Transaction) -> bool:
     tx.execute("DELETE FROM state WHERE rowid = ?", (note,))
     _cancel_children(tx, parent_id, undo=undo == "true")
     return True
+
+
+def note_children_of_step(tx: Transaction, parent_id: str, children: Sequence[str], *, is_undo: bool) -> None:
+    """Cancel the tasks that a step has just spawned, if their parent was cancelled during that step. The caller holds the parent's run."""
+    if is_undo:
+        tx.executemany(
+            "UPDATE tasks SET spawned_by_undo = 1 WHERE task_id = ?", [(each,) for each in children]
+        )
+        return
+    cancelled = tx.execute(
+        "SELECT cancellation FROM tasks WHERE task_id = ? AND ending IS NOT NULL AND keeps_children IS NULL",
+        (parent_id,),
+    ).fetchone()
+    for task_id in () if cancelled is None else children:
+        # A transaction may have cancelled its own spawn, or rolled it back to a savepoint.
+        with suppress(TaskNotFound):
+            if (child := find_task(tx, task_id)).state not in TERMINAL:
+                _cancel(tx, child, cancelled[0], undo=True, children=True)
 
 
 def _may_undo(tx: Transaction, task: Task) -> bool:

@@ -19,6 +19,7 @@ from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import require_held
 from dura.store.operations import checkpoints
+from dura.store.operations.cancelling import note_children_of_step
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.history import outcomes_of
 
@@ -50,11 +51,17 @@ class Group(NamedTuple):
 
 
 def spawn_children(
-    tx: Transaction, holder: Holder, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool
+    tx: Transaction,
+    holder: Holder,
+    new: Mapping[str, tuple[NewTask, str | None]],
+    *,
+    in_step: bool,
+    in_exit: bool = False,
 ) -> dict[str, Stored]:
     """Spawn tasks as steps of another one, given by the names of these steps, each with its former name. Returns their outcomes.
 
-    A step in progress finishes even if its task is to be cancelled, so it may still spawn.
+    A step in progress finishes even if its task is to be cancelled, so it may still spawn. Those tasks are cancelled with their
+    parent, unless the step undoes something or belongs to an `on_exit` (`in_exit`).
     """
     parent_id = require_held(tx, holder.run_id, holder.token).task_id
     if not (in_step or holder.undoing):
@@ -82,6 +89,14 @@ def spawn_children(
                 "UPDATE checkpoints SET params = ? WHERE task_id = ? AND checkpoint_name = ?",
                 (each.params, parent_id, each.parent_step),
             )
+    if in_step and (holder.undoing or not in_exit):
+        # A debounced task is nobody's child.
+        created = [
+            ref.task_id
+            for each, ref in zip(missing, refs, strict=True)
+            if ref.created and each.debounce_key is None
+        ]
+        note_children_of_step(tx, parent_id, created, is_undo=holder.undoing)
     return known
 
 

@@ -10,3 +10,5 @@ ALTER TABLE runs ADD COLUMN unfit_payload text COLLATE "C";
 ALTER TABLE tasks ADD COLUMN kept_times text COLLATE "C";
 ALTER TABLE checkpoints ADD COLUMN slept_since text COLLATE "C";
 ALTER TABLE checkpoints ADD COLUMN slept_until text COLLATE "C";
+
+ALTER TABLE tasks ADD COLUMN spawned_by_undo bigint;

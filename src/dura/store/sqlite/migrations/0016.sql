@@ -13,3 +13,5 @@ ALTER TABLE runs ADD COLUMN unfit_payload TEXT;
 ALTER TABLE tasks ADD COLUMN kept_times TEXT;  -- JSON: those that the task had when it failed or was cancelled
 ALTER TABLE checkpoints ADD COLUMN slept_since TEXT;  -- for a sleep that the function has cancelled: when it began
 ALTER TABLE checkpoints ADD COLUMN slept_until TEXT;  -- and when it would have ended
+
+ALTER TABLE tasks ADD COLUMN spawned_by_undo INTEGER;  -- 1: an undo step has spawned it, so its parent's cancellation spares it
