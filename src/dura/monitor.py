@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self, TypeVar
@@ -87,7 +88,9 @@ class Monitor:
         """
         check_types(want, Want, "want")
         began = time.perf_counter()
-        taken = self._read(lambda tx, source: snapshot(tx, source, want, self._step_totals))
+        taken = self._read(
+            lambda tx, source: snapshot(tx, source, want, self._step_totals), complete=want.complete
+        )
         if want.holdups:
             taken = replace(taken, write_faults=self._reader.write_faults())
         found = self._redacted(taken)
@@ -104,6 +107,8 @@ class Monitor:
     def find_tasks(self, part: str, limit: int = 20) -> tuple[TaskRow, ...]:
         """Return the task with this id, or with a run of this id; else tasks whose ids contain it, the latest first.
 
+        The search is never cut short, so a single result is the only task that matches.
+
         Args:
             part: An id, or any part of a task's id.
             limit: Maximum number of tasks.
@@ -114,7 +119,8 @@ class Monitor:
         """
         check_text(part, "part")
         check_integer(limit, "limit", least=0)
-        return self._redacted(self._read(lambda tx, _: find_tasks(tx, part, limit, self._step_totals)))
+        found = self._read(lambda tx, _: find_tasks(tx, part, limit, self._step_totals), complete=True)
+        return self._redacted(found)
 
     def close(self) -> None:
         """Close the file; the next call opens it again."""
@@ -134,7 +140,11 @@ class Monitor:
     def _redacted(self, found: R) -> R:
         return found if self._redaction is None else redacted(found, self._redaction)
 
-    def _read(self, query: Callable[[ReadTransaction, ReadStatus], R]) -> R:
+    def _read(self, query: Callable[[ReadTransaction, ReadStatus], R], *, complete: bool = False) -> R:
+        def run(tx: ReadTransaction, source: ReadStatus) -> R:
+            with tx.completely() if complete else nullcontext():
+                return query(tx, source)
+
         if isinstance(self._reader, Reader):
-            return self._reader.read(in_read_transaction(query, self.path, self._clock))
-        return self._reader.read(query)
+            return self._reader.read(in_read_transaction(run, self.path, self._clock))
+        return self._reader.read(run)

@@ -168,6 +168,8 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
         raise InvalidBookmark(marked(options.filter, error)) from error
     alarms = Alarms(options.alert)
     want = replace(want, throughput=want.throughput or alarms.needs_throughput)
+    # A list is an export. The overview is a check, which has to answer quickly, and says if something was not read.
+    want = replace(want, complete=view not in (None, "overview"))
     code, hidden, printed = 0, False, False
     for path in paths:
         try:

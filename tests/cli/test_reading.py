@@ -67,10 +67,10 @@ def test_tasks_are_filtered_sorted_and_paged(dura: Command, shop: Shop) -> None:
     assert [task["task_id"] for task in first.json["tasks"]] + rest == ids()
 
 
-def test_a_limit_beyond_one_page_reads_several(
+def test_a_limit_may_exceed_the_largest_page_of_the_monitor(
     dura: Command, shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.cli.commands.tasks._PAGE", 3)
+    monkeypatch.setattr("dura.store.queries.task_list._LARGEST_PAGE", 3)
     assert len(dura("tasks", shop.path, "--json").json["tasks"]) == 8
     seven = dura("tasks", shop.path, "--json", "--limit", "7").json
     assert len(seven["tasks"]) == 7

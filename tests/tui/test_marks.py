@@ -10,6 +10,7 @@ from dura import DurableEngine
 from dura_tui.views import selections
 from support.claims import claim
 from support.clocks import ManualClock
+from support.slow_reads import limit_parts_to
 from support.stores import Address, rows
 from tui.harness import (
     EVENT,
@@ -166,6 +167,24 @@ async def test_all_that_match_are_all_pages_of_the_filter_and_no_more(
         await says(pilot, "* all tasks that match name:remind")
         await pilot.press("c")
         await says(pilot, "all tasks that match name:remind", "4 tasks. Type 4 to go on")
+        await confirm(pilot, "4")
+    assert {task for task, state in states(path).items() if state == "cancelled"} == set(many[2:])
+
+
+async def test_all_that_match_are_found_also_if_the_list_has_no_time_to_read_them(
+    path: Address, many: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", many[-1])
+        await pilot.press("slash", *"name:remind", "enter")
+        await says(pilot, "1 to 4 of 4")
+        await pilot.press("asterisk")
+        await says(pilot, "* all tasks that match name:remind")
+        await until(pilot, lambda: monitor(pilot).has_data)
+        monitor(pilot).freeze(True)
+        limit_parts_to(monkeypatch, -1)
+        await pilot.press("c")
+        await says(pilot, "4 tasks. Type 4 to go on")
         await confirm(pilot, "4")
     assert {task for task, state in states(path).items() if state == "cancelled"} == set(many[2:])
 

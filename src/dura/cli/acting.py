@@ -8,19 +8,19 @@ from __future__ import annotations
 import sys
 from argparse import Namespace
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from typing import Any, Final, Literal
 
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
 from dura.actions.tasks import TaskRequest
 from dura.cli.exits import CommandFailed, Exit
-from dura.cli.find import Found, find_task
+from dura.cli.find import Found, find_task, matching_tasks
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import abandon_result, ask, complain, note, say, say_json
 from dura.errors import ActionRefused
 from dura.monitor import Monitor
-from dura.records import TaskQuery, TaskRow, Want
+from dura.records import TaskQuery, TaskRow
 from dura.states import State
 from dura.system.streams import is_terminal
 from dura.text.booleans import is_boolean, parse_boolean
@@ -30,7 +30,6 @@ Claims = Literal["never", "if named", "always"]
 """When an action compares a task's claim: never, if `RUN@TOKEN` names one, or always, by default with the one that was found."""
 
 
-_PAGE: Final = 1_000
 _LISTED: Final = 20
 """Tasks that are listed before the question whether to act on them."""
 
@@ -152,15 +151,8 @@ def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
 
     They are all read first, so that those that match later, or again, are left alone.
     """
-    targets: dict[str, Found] = {}
-    query = replace(matching.query, limit=_PAGE)
-    while (page := monitor.snapshot(Want(tasks=query)).tasks) is not None:
-        targets |= {task.task_id: Found(task, task.run_id) for task in page.tasks if matching.applies(task)}
-        if page.next_page is None:
-            break
-        query = replace(query, after=page.next_page)
-    if page is None or page.truncated:
-        note("note: the search ended early, so there may be more: repeat the command")
+    found = filter(matching.applies, matching_tasks(monitor, matching.query))
+    targets = {task.task_id: Found(task, task.run_id) for task in found}
     if not targets:
         raise CommandFailed(f"{monitor.path} has no tasks {matching.about}: nothing was done")
     return dict(sorted(targets.items()))

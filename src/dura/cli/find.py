@@ -1,15 +1,20 @@
-"""Finds the one task that an argument names."""
+"""Finds the one task that an argument names, or all tasks that match a query."""
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from dura.cli.exits import CommandFailed, Exit
 from dura.ids import pasted_id
+from dura.monitor import Monitor
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
-from dura.records import TaskRow
+from dura.records import TaskQuery, TaskRow, Want
+
+_PAGE: Final = 1_000
+"""Tasks that one transaction reads, so that writers can empty their log in between."""
 
 _CLAIM: Final = re.compile(r"(?s)(?P<run>.+)@(?P<token>\d{1,18})[^\w@]*")
 
@@ -60,3 +65,19 @@ def find_task(monitor: Finder, part: str) -> Found:
         raise CommandFailed(ambiguous_id(part, found))
     task = found[0]
     return Found(task, task.run_id if part in task.task_id else part)
+
+
+def matching_tasks(monitor: Monitor, query: TaskQuery) -> Iterator[TaskRow]:
+    """Every task that matches, whatever the query's limit. Take them all before you act on one.
+
+    Raises:
+        StoreError: They cannot all be read.
+    """
+    query = replace(query, limit=_PAGE)
+    while True:
+        page = monitor.snapshot(Want(tasks=query, complete=True)).tasks
+        assert page is not None
+        yield from page.tasks
+        if page.next_page is None:
+            return
+        query = replace(query, after=page.next_page)

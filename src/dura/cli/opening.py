@@ -5,22 +5,33 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dura.actions.permission import write_objection
 from dura.address import is_server
 from dura.errors import StoreError
 from dura.monitor import Monitor
+from dura.records import Snapshot, Want
 from dura.redaction import Redaction
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
 
 
-def open_monitor(args: Namespace) -> Monitor:
-    """The monitor on the store that the command line names; it hides secrets unless `--reveal` is given."""
+class _CompleteMonitor(Monitor):
+    def snapshot(self, want: Want = Want()) -> Snapshot:  # noqa: B008 - it is frozen
+        return super().snapshot(replace(want, complete=True))
+
+
+def open_monitor(args: Namespace, *, complete: bool = True) -> Monitor:
+    """The monitor on the store that the command line names; it hides secrets unless `--reveal` is given.
+
+    Commands act on what they read, or scripts do, so each read is complete or fails: see `Want.complete`.
+    """
     reveal = getattr(args, "reveal", False)
-    return Monitor(args.address, redaction=None if reveal else Redaction.from_environment())
+    kind = _CompleteMonitor if complete else Monitor
+    return kind(args.address, redaction=None if reveal else Redaction.from_environment())
 
 
 @contextmanager

@@ -6,16 +6,16 @@ import sys
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import matching_tasks
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import ask, note, progress, say, say_json
 from dura.engine.base import actor_of
 from dura.engine.cleaning import erase
 from dura.filters import to_line
-from dura.records import Condition, TaskQuery, Want
+from dura.records import Condition, TaskQuery
 from dura.store.upkeep import erasure
 from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
 from dura.system.streams import is_terminal
@@ -25,7 +25,6 @@ from dura.text.display import number, plural, printable, short_id
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
 
-_PAGE: Final = 1_000
 _LISTED: Final = 20
 
 
@@ -71,17 +70,8 @@ def _check_filter(conditions: Sequence[Condition]) -> None:
 
 
 def _matching(args: Namespace, conditions: tuple[Condition, ...]) -> set[str]:
-    found: set[str] = set()
-    query = TaskQuery(where=conditions, limit=_PAGE)
     with open_monitor(args) as monitor:
-        while (page := monitor.snapshot(Want(tasks=query)).tasks) is not None:
-            found |= {task.task_id for task in page.tasks}
-            if page.next_page is None:
-                break
-            query = replace(query, after=page.next_page)
-    if page is None or page.truncated:
-        note("note: the search ended early, so there may be more: repeat the command")
-    return found
+        return {task.task_id for task in matching_tasks(monitor, TaskQuery(where=conditions))}
 
 
 def _show(args: Namespace, engine: DurableEngine, removable: Sequence[erasure.Member]) -> None:

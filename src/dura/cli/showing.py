@@ -19,9 +19,9 @@ _PAUSE: Final = 0.5
 _MOST_LOOKS: Final = int(CONFIRM_SECONDS / _PAUSE) + 1
 
 
-def read_snapshot(args: Namespace, want: Want) -> Snapshot:
+def read_snapshot(args: Namespace, want: Want, *, complete: bool = True) -> Snapshot:
     """Read one snapshot, and say what it leaves out."""
-    with open_monitor(args) as monitor:
+    with open_monitor(args, complete=complete) as monitor:
         snapshot = monitor.snapshot(want)
         # Only watching tells a lock that is stuck from one that was taken a moment ago.
         for _ in range(_MOST_LOOKS):

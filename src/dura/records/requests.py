@@ -202,6 +202,9 @@ class Want:
     """What a cleanup of everything that ended before this time would remove."""
     entry: tuple[str, str] | None = None
     """The state with this namespace and key, with its full value."""
+    complete: bool = False
+    """Read without the time limit of half a second, and sort all tasks that match. Set it if you act on the result, or export it.
+    A read that cannot be finished raises `StoreError`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

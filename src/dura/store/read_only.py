@@ -72,12 +72,17 @@ class ReadOnlyDatabase(Backend):
                 self._connection = None
 
     def read_as_monitor(self, query: Callable[[ReadTransaction], R]) -> R:
-        """Run one of the monitor's queries."""
+        """Run one of the monitor's queries, which returns all of its rows or raises `StoreError`."""
+
+        def run(tx: ReadTransaction, _: ReadStatus) -> R:
+            with tx.completely():
+                return query(tx)
+
         with self._lock:
             reader = self._opened()
             if isinstance(reader, Reader | PrivateCopy):
-                return reader.read(in_read_transaction(lambda tx, _: query(tx), self.path, self._time))
-            return reader.read(lambda tx, _: query(tx))
+                return reader.read(in_read_transaction(run, self.path, self._time))
+            return reader.read(run)
 
     def close(self) -> None:
         """Close the store. The next read opens it again."""

@@ -96,7 +96,7 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
         afterwards.callback(show_local, False)
         while True:
             try:
-                snapshot = monitor.snapshot(Want(task_id=task_id))
+                snapshot = monitor.snapshot(Want(task_id=task_id, complete=True))
             except StoreBusy:
                 snapshot = None
             if snapshot is not None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from threading import Thread
 from typing import ClassVar, Final
@@ -212,10 +213,16 @@ class ActionDialog(Dialog[bool]):
     # --- the targets -------------------------------------------------------------------------------------------------
 
     def wants(self, want: Want) -> Want:
-        """The targets, part by part, until all are found: what is acted on is what was seen here."""
+        """The targets, part by part, until all are found: what is acted on is what was seen here.
+
+        They are read completely, and so is what the fields need.
+        """
+        # The view below stands still, so its search is not repeated without a time limit.
+        rest = replace(want, tasks=None, matching=())
         if self.selection is not None and not self.found:
-            return self.selection.reads(want, self._following)
-        return self.field_wants(want)
+            return replace(self.selection.reads(rest, self._following), complete=True)
+        asked = self.field_wants(rest)
+        return want if asked is rest else replace(asked, complete=True)
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:  # noqa: ARG002
         """Take the next part of the targets, or what the fields need."""

@@ -48,8 +48,6 @@ def _unchanged(title: str, noun: str, targets: tuple[Target, ...]) -> Selection:
     ids = tuple(dict.fromkeys(target.task_id or "" for target in targets))
 
     def finds(snapshot: Snapshot, _: str | None) -> Found:
-        if "chosen" in snapshot.truncated:
-            return Found(targets)
         rows = {row.task_id: row for row in snapshot.chosen}
         present = [(target, _now_is(target, rows.get(target.task_id or ""))) for target in targets]
         return Found(
@@ -104,8 +102,7 @@ def all_tasks(query: TaskQuery, title: str, count: int | None) -> Selection:
         page = snapshot.tasks
         if page is None or page.query != replace(asked, after=part):
             return None
-        capped = page.truncated and page.next_page is None
-        return Found(_targets(page.tasks), page.next_page, capped=capped)
+        return Found(_targets(page.tasks), page.next_page)
 
     def reads(want: Want, part: str | None) -> Want:
         return replace(want, tasks=replace(asked, after=part))

@@ -54,9 +54,9 @@ def _status_arguments(parser: ArgumentParser) -> None:
 def status(args: Namespace) -> Exit:
     """Show how the store is doing, on one page."""
     rows = args.limit or _ROWS
-    snapshot = read_snapshot(
-        args, with_verdict(Want(leases=rows, sleepers=rows, awaited=rows, failures=rows, workers=True))
-    )
+    want = with_verdict(Want(leases=rows, sleepers=rows, awaited=rows, failures=rows, workers=True))
+    # A check has to answer quickly also when the store is in trouble. The verdict says if something was not read.
+    snapshot = read_snapshot(args, want, complete=False)
     if args.check:
         return _check(snapshot, args)
     if args.json:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
-from dataclasses import replace
 from datetime import datetime
-from typing import Final
 
 from dura.cli import arguments, values
 from dura.cli.command import Group, command
@@ -15,7 +13,6 @@ from dura.cli.opening import open_monitor
 from dura.cli.output import JSON_WIDTH, note, say_json, value_lines
 from dura.cli.showing import note_missing, print_list, show_list
 from dura.filters import why_nothing
-from dura.monitor import Monitor
 from dura.presentation import calls, detail
 from dura.presentation.attempts import run_name
 from dura.presentation.cells import FAINT
@@ -29,13 +26,10 @@ from dura.presentation.lists.tasks import TASKS
 from dura.presentation.other_arguments import labelled_arguments
 from dura.presentation.steps import named_step
 from dura.presentation.text import at_with_zone, failure_lines
-from dura.records import TASK_SORTS, FailedCall, Snapshot, TaskDetail, TaskPage, TaskQuery, Want
+from dura.records import TASK_SORTS, FailedCall, Snapshot, TaskDetail, TaskQuery, Want
 from dura.states import State
 from dura.text.display import number, plural, printable
 from dura.text.shell import quoted
-
-_PAGE: Final = 1_000
-"""Tasks that are read at once."""
 
 
 def _tasks_arguments(parser: ArgumentParser) -> None:
@@ -83,40 +77,24 @@ def tasks(args: Namespace) -> Exit:
         text=args.text,
         where=args.filter,
         sort=args.sort,
-        limit=min(args.limit, _PAGE),
+        limit=args.limit,
         after=args.after,
     )
     filtered = any((args.state, args.name, args.queue, args.text, args.filter, args.after))
     with open_monitor(args) as monitor:
-        snapshot, page = _read_pages(monitor, query, args.limit)
+        snapshot = monitor.snapshot(Want(tasks=query))
+    page = snapshot.tasks
+    assert page is not None
     if page.tasks or args.json:
         print_list(args, snapshot, TASKS)
     else:
         note(f"no task of {args.path} matches" if filtered else f"there are no tasks in {args.path}")
     if not page.tasks and (why := why_nothing(args.filter)):
         note(f"note: {printable('; '.join(why))}")
-    note_missing(replace(snapshot, truncated=()))
-    if page.truncated:
-        note("note: the search ended early; there may be more, or only the newest that match are in order")
+    note_missing(snapshot)
     if page.next_page is not None:
         note(f"note: there are more: raise --limit, or --after {quoted(page.next_page)}")
     return Exit.NOT_DONE if filtered and not page.tasks else Exit.DONE
-
-
-def _read_pages(monitor: Monitor, query: TaskQuery, limit: int) -> tuple[Snapshot, TaskPage]:
-    """As many pages as the limit asks for, put together."""
-    snapshot = monitor.snapshot(Want(tasks=query))
-    page = snapshot.tasks or TaskPage(query=query, tasks=(), next_page=None)
-    while page.next_page is not None and len(page.tasks) < limit:
-        following = replace(query, limit=min(limit - len(page.tasks), _PAGE), after=page.next_page)
-        more = monitor.snapshot(Want(tasks=following))
-        if more.tasks is None:
-            break
-        page = replace(
-            more.tasks, tasks=page.tasks + more.tasks.tasks, truncated=page.truncated or more.tasks.truncated
-        )
-        snapshot = replace(snapshot, hidden=snapshot.hidden or more.hidden)
-    return replace(snapshot, tasks=page, truncated=("tasks",) if page.truncated else ()), page
 
 
 def _task_arguments(parser: ArgumentParser) -> None:

@@ -220,8 +220,7 @@ class ServerReadTransaction(ReadTransaction):
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
         # Lookups may take as long again, since each costs an exchange.
         if monotonic() > self._deadline + max(self._part_seconds, _LEAST_SECONDS):
-            self.truncated = True
-            raise OutOfTimeError
+            self._cut_short()
         number = max(self._cursors, default=0) + 1
         cursor, batch = f"rows_{number}", _FIRST_BATCH
         self._server.execute(f"DECLARE {cursor} NO SCROLL CURSOR FOR {for_postgres(sql)}", values)
@@ -233,8 +232,7 @@ class ServerReadTransaction(ReadTransaction):
                 if len(rows) < batch and not cut_short:
                     return
                 if cut_short or self._out_of_time():
-                    self.truncated = True
-                    raise OutOfTimeError
+                    self._cut_short()
                 batch = _LARGEST_BATCH
         finally:
             self._cursors.remove(number)

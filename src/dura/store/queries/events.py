@@ -174,7 +174,8 @@ def _waiting_runs(
     If there may be, the runs with the soonest timeouts are added, unless `soonest` is false.
     """
     has_part, values = containing("event_name", part)
-    values |= {"own": RESERVED, "own_end": RESERVED_END, "limit": _MOST_READ}
+    most = tx.at_most(_MOST_READ) if soonest else _MOST_READ
+    values |= {"own": RESERVED, "own_end": RESERVED_END, "limit": most}
     found: dict[Wait, str] = {}
     capped = False
     for side in ("< :own", ">= :own_end"):
@@ -188,7 +189,7 @@ def _waiting_runs(
             """,  # noqa: S608 - constants
             values,
         )
-        capped = capped or tx.truncated or len(rows) == _MOST_READ
+        capped = capped or tx.truncated or len(rows) == most
         found |= {
             (row["run_id"], row["event_name"]): str(row["timeout_at"] or FOREVER)
             for row in rows

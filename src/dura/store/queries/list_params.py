@@ -57,7 +57,7 @@ class ParamsCache:
                 if is_long and text.startswith("{"):
                     text = _short_values_first(tx, row["seq"]) or text
                 self._by_run[runs[row["seq"]]] = text[:LONGEST_PARAMS] + "…" if is_long else text
-                if is_long and time.monotonic() > deadline:
+                if is_long and not tx.complete and time.monotonic() > deadline:
                     return
 
 

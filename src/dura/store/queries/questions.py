@@ -25,6 +25,7 @@ Wait = tuple[str, str]
 def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
     """Return when each question expires whose text contains `part`."""
     has_part, values = containing("question", part, is_json=True)
+    most = tx.at_most(_MOST_READ)
     rows = tx.rows(
         f"""
         SELECT w.run_id, w.event_name, w.timeout_at
@@ -33,9 +34,9 @@ def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
         WHERE w.question IS NOT NULL AND (w.timeout_at IS NULL OR w.timeout_at >= :now)
         AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name)
         """,  # noqa: S608 - the search binds its values
-        values | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF), "now": tx.now, "limit": _MOST_READ},
+        values | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF), "now": tx.now, "limit": most},
     )
-    tx.truncated = tx.truncated or len(rows) == _MOST_READ
+    tx.truncated = tx.truncated or len(rows) == most
     return {(row["run_id"], row["event_name"]): str(row["timeout_at"] or FOREVER) for row in rows}
 
 

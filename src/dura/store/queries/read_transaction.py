@@ -2,6 +2,8 @@
 
 Each part of a snapshot has a time limit. A query that exceeds it ends early and keeps the rows found so far, and the part is
 listed in `truncated_parts`. So a large store makes a list shorter, never the monitor slow.
+
+A read that feeds an action or an export must not be shorter. Inside `completely`, a query returns all of its rows, or raises.
 """
 
 from __future__ import annotations
@@ -14,15 +16,19 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from functools import cache
-from typing import Any, Final, TypeGuard, TypeVar, get_type_hints
+from typing import Any, Final, NoReturn, TypeGuard, TypeVar, get_type_hints
 
 from dura.clock import moment_or_never, to_text
+from dura.errors import StoreError
 from dura.records import Lease, Progress, StoreServer
 from dura.store.core.connection import Row, Values
 from dura.stored_json.bounds import with_deep_stack
 
 PART_SECONDS: Final = 0.5
 """Time limit for all queries of one part together."""
+
+COMPLETE_SECONDS: Final = 600.0
+"""How long a part may take that has to be complete. Then the read fails."""
 
 LIST_VALUE_LIMIT: Final = 64 * 1024
 """Maximum length of a stored value in a list, in characters."""
@@ -80,6 +86,8 @@ class ReadTransaction(ABC):
         self.truncated = False
         """Whether the current part holds less than there is."""
         self.truncated_parts: list[str] = []
+        self.complete = False
+        """Whether it is inside `completely`."""
         self.leases: tuple[Lease, ...] | None = None
         """What `all_leases` has read."""
         self._part_seconds = part_seconds
@@ -97,6 +105,21 @@ class ReadTransaction(ABC):
     def restart_clock(self) -> None:
         """Give the current part its full time again, for example to read the rows that a search has found."""
         self._deadline = time.monotonic() + self._part_seconds
+
+    @contextmanager
+    def completely(self) -> Iterator[None]:
+        """Inside the block, no query ends early: one that cannot be finished raises `StoreError`."""
+        before = self.complete, self._part_seconds, self._deadline
+        self.complete, self._part_seconds = True, COMPLETE_SECONDS
+        self.restart_clock()
+        try:
+            yield
+        finally:
+            self.complete, self._part_seconds, self._deadline = before
+
+    def at_most(self, rows: int) -> int:
+        """Return a limit of rows that only keeps the monitor quick; inside `completely`, one that no store reaches."""
+        return LAST_ROWID if self.complete else rows
 
     @abstractmethod
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
@@ -143,6 +166,16 @@ class ReadTransaction(ABC):
 
     def _out_of_time(self) -> bool:
         return time.monotonic() > self._deadline
+
+    def _cut_short(self) -> NoReturn:
+        if self.complete:
+            raise StoreError(
+                f"{self.path}: a query was cancelled, or did not finish within {COMPLETE_SECONDS:g} seconds. "
+                "Its result would be incomplete, so it is not used. Try again when the store is less busy.",
+                path=self.path,
+            ) from None
+        self.truncated = True
+        raise OutOfTimeError from None
 
 
 def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[str]:

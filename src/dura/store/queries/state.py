@@ -31,7 +31,7 @@ _AUDIT_FIELDS: Final = ("actor", "action", "target", "text")
 
 def namespaces(tx: ReadTransaction) -> tuple[NamespaceRow, ...]:
     """Return namespaces by name, the engine's own (`dura.…`) included, with how many keys each has."""
-    names = distinct(tx, "namespace", "state WHERE namespace IS NOT NULL", _MOST_NAMESPACES)
+    names = distinct(tx, "namespace", "state WHERE namespace IS NOT NULL", tx.at_most(_MOST_NAMESPACES))
     counts = tx.counts(
         "SELECT COUNT(*) FROM (SELECT 1 FROM state WHERE namespace = ? LIMIT ?) s",
         [(name, _MOST_COUNTED) for name in names],
@@ -177,8 +177,10 @@ def _matches(tx: ReadTransaction, entry: AuditRow, condition: Condition) -> bool
 
 def _changed_targets(tx: ReadTransaction, entry: str) -> list[str]:
     """Return the targets that an action on many has changed."""
-    rows = tx.rows(
-        "SELECT value FROM state WHERE namespace = ? AND key > ? AND key < ?",
-        (StateNamespace.AUDIT_TARGETS, f"{entry}:", f"{entry};"),
-    )
+    # The next page begins behind this entry, so it has to be judged by all of its targets.
+    with tx.completely():
+        rows = tx.rows(
+            "SELECT value FROM state WHERE namespace = ? AND key > ? AND key < ?",
+            (StateNamespace.AUDIT_TARGETS, f"{entry}:", f"{entry};"),
+        )
     return [str(target) for row in rows for target in json_of(row["value"]) or ()]

@@ -2,7 +2,7 @@
 
 Where an index gives the order, a page is read along it from the position of the last page. A search that runs out of time
 returns what it has found, and the next page continues where it stopped. Where no index does, the newest tasks that match, at
-most 10,000, are sorted in Python:
+most 10,000 unless the read has to be complete, are sorted in Python:
 
     state       newest, oldest                due                      priority     others
     any         as spawned                    sleeping and running     in Python    in Python
@@ -69,7 +69,7 @@ def task_page(tx: ReadTransaction, query: TaskQuery, totals: StepTotals) -> Task
     if sort.endswith("due") and not any(condition.names_states for condition in conditions):
         conditions += (Condition(field="state", values=(State.SLEEPING.value, State.RUNNING.value)),)
     search = _search(tx, conditions)
-    limit = min(query.limit, _LARGEST_PAGE)
+    limit = min(query.limit, tx.at_most(_LARGEST_PAGE))
     scan, in_order = _choose_scan(search, sort)
     order = scan if in_order else sort
     after = _decode_page(query.after, order)
@@ -252,8 +252,11 @@ def _pending(search: _Search, queue: str, after: Key | None) -> Generator[_Passe
 
 
 def _pending_queues(tx: ReadTransaction) -> list[str]:
-    queues = distinct(tx, "queue", "runs WHERE state = 'pending'", _MOST_QUEUES)
-    tx.truncated = tx.truncated or len(queues) == _MOST_QUEUES
+    most = tx.at_most(_MOST_QUEUES)
+    # The next page would begin behind the tasks of a queue that was lost here.
+    with tx.completely():
+        queues = distinct(tx, "queue", "runs WHERE state = 'pending'", most)
+    tx.truncated = tx.truncated or len(queues) == most
     return queues
 
 
@@ -319,17 +322,17 @@ def _sorted_page(
 ) -> tuple[list[int], Key | None, int | None]:
     """Sort the newest tasks that match and return a page as `_first_matches` does; and how many were sorted, if there are more."""
     tx = search.tx
-    newest, more = _first_matches(_scan(search, scan, None), None, _MOST_SORTED)
+    newest, more = _first_matches(_scan(search, scan, None), None, tx.at_most(_MOST_SORTED))
     tx.truncated = tx.truncated or more is not None
-    tx.restart_clock()
-    rows = tx.rows(
-        f"""
-        SELECT t.rowid AS seq, {_SORT_KEYS[sort.removeprefix("-")]}
-        FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
-        LEFT JOIN runs r ON r.run_id = t.last_attempt_run
-        """,  # noqa: S608 - constants
-        (json.dumps(newest),),
-    )
+    with tx.completely():
+        rows = tx.rows(
+            f"""
+            SELECT t.rowid AS seq, {_SORT_KEYS[sort.removeprefix("-")]}
+            FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
+            LEFT JOIN runs r ON r.run_id = t.last_attempt_run
+            """,  # noqa: S608 - constants
+            (json.dumps(newest),),
+        )
     descending = sort.startswith("-") or sort == "newest"
     keys = sorted(((tuple(row)[1:], row["seq"]) for row in rows), reverse=descending)
     if after is not None:

@@ -103,7 +103,9 @@ class StepTotals:
 
 def task_rows(tx: ReadTransaction, rowids: Sequence[int], totals: StepTotals) -> tuple[TaskRow, ...]:
     """Return the tasks with these rowids, in this order."""
-    rows = {row["seq"]: row for row in tx.rows(_ROWS, (json.dumps(rowids),))}
+    # The next page begins behind these tasks, so a row that was lost here would never be listed.
+    with tx.completely():
+        rows = {row["seq"]: row for row in tx.rows(_ROWS, (json.dumps(rowids),))}
     found = [rows[rowid] for rowid in rowids if rowid in rows]
     expected = totals.of(tx, {row["name"] for row in found if row["steps"] is None})
     retries = next_retries(tx, found)

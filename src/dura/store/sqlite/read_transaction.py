@@ -13,7 +13,7 @@ from dura.errors import NotADuraStore
 from dura.store.core import schema_version
 from dura.store.core.connection import Row, Values
 from dura.store.core.counts import has_triggers
-from dura.store.queries.read_transaction import OutOfTimeError, ReadStatus, ReadTransaction
+from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.sqlite import liveness, versions
 
 R = TypeVar("R")
@@ -65,8 +65,7 @@ class FileReadTransaction(ReadTransaction):
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
                 raise
-            self.truncated = True
-            raise OutOfTimeError from None
+            self._cut_short()
 
     def living(self, pools: Collection[str]) -> dict[str, bool]:
         return liveness.living(self.path, pools)
