@@ -57,3 +57,19 @@ def test_each_attempt_has_the_class_of_the_error_inside_its_step(
     info = handle.info()
     assert (info.state, info.failure_reason["type"]) == ("failed", JSONDecodeError.__name__)
     assert [run.error_class for run in info.runs] == ["json.decoder.JSONDecodeError"] * 2
+
+
+def test_a_task_that_was_replaced_names_its_successor(app, sandbox):
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", int)
+        ctx.sleep("rest", "1d")
+
+    handle = order.spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert handle.info().replaced_by is None
+    successor = app.engine.requeue_task(handle.task_id).task_id
+    assert (handle.info().state, handle.info().replaced_by) == ("cancelled", successor)
+    assert app.info(successor).replaced_by is None

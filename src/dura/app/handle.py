@@ -133,7 +133,7 @@ class Handle(Generic[R]):
         return self._definition.app.engine.get_task(self.task_id).state
 
     def info(self) -> FullTaskInfo:
-        """The task's name, arguments, metadata, times and attempts.
+        """The task's name, arguments, metadata, times and attempts, and its successor if a requeue has replaced it.
 
         Raises:
             TaskNotFound: It does not exist, or cleanup has removed it.

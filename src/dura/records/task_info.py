@@ -45,3 +45,5 @@ class FullTaskInfo(TaskInfo):
     """When its latest attempt is or was due; None if it waits without a time limit."""
     runs: tuple[AttemptInfo, ...]
     """Its latest 100 attempts, oldest first. The last one may not have begun."""
+    replaced_by: str | None = None
+    """The id of the task that a requeue has spawned in its place, because its steps were undone. It stays ended itself."""

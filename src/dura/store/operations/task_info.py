@@ -12,6 +12,7 @@ from dura.records import AttemptInfo, FullTaskInfo
 from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.lifecycle.failure_reasons import step_in
+from dura.store.lifecycle.lookup import replacement
 from dura.stored_json.codec import decode, encode
 
 MOST_RUNS: Final = 100
@@ -20,7 +21,7 @@ _TASK_AND_RUNS: Final = f"""
     SELECT r.attempt, r.state, r.claimed_by, r.started_at, r.failure_reason,
            COALESCE(r.completed_at, r.failed_at, CASE WHEN r.attempt = t.attempts THEN t.terminal_at END),
            r.priority, r.available_at, t.state, t.attempts, t.task_name, t.queue, t.meta, t.parent_id,
-           t.enqueue_at, t.first_started_at, t.terminal_at,
+           t.enqueue_at, t.first_started_at, t.terminal_at, CASE WHEN r.attempt = t.attempts THEN t.ending END,
            CASE WHEN r.attempt = t.attempts THEN t.params END, CASE WHEN r.attempt = t.attempts THEN t.completed_payload END
     FROM tasks t JOIN runs r ON r.task_id = t.task_id AND r.attempt > t.attempts - {MOST_RUNS}
     WHERE t.task_id = ? ORDER BY r.attempt
@@ -41,7 +42,7 @@ def full_info(connection: Connection, task_id: str) -> FullTaskInfo:
         raise TaskNotFound.of(task_id)
     *_, reason, _ = rows[-1][:_RUN_COLUMNS]
     (priority, available_at, state, attempts, name, queue, meta, parent_id,
-     enqueued_at, started_at, ended_at, params, result) = rows[-1][_RUN_COLUMNS:]  # fmt: skip
+     enqueued_at, started_at, ended_at, ending, params, result) = rows[-1][_RUN_COLUMNS:]  # fmt: skip
     return FullTaskInfo(
         task_id=task_id,
         state=state,
@@ -59,6 +60,7 @@ def full_info(connection: Connection, task_id: str) -> FullTaskInfo:
         ended_at=moment_or_never(ended_at),
         available_at=moment_or_never(available_at),
         runs=tuple(_attempt(*row[:_RUN_COLUMNS]) for row in rows),
+        replaced_by=replacement(ending) or None,
     )
 
 
