@@ -155,12 +155,14 @@ def test_requeue_says_that_it_does_not_wait_for_an_abandoned_step(
     task_id = stalled.abandoned(engine, clock.advance)
     assert detail_of(engine, task_id).task.steps_done == 1
     assert re.search("ship +may still execute on far:1", dura("task", engine.db_path, task_id).out)
-    assert "undoes its steps without waiting for step 'ship'" in dura("requeue", engine.db_path, task_id).out
+    assert (
+        "run the undo steps without waiting for step 'ship'" in dura("requeue", engine.db_path, task_id).out
+    )
 
 
 def test_requeue_names_the_new_step_that_it_runs(dura: Command, engine: DurableEngine) -> None:
     assert (
-        "runs step 'weigh', which is new to it, then undoes"
+        "run the new step 'weigh', and then the undo steps"
         in dura("requeue", engine.db_path, stalled.needy(engine)).out
     )
 
@@ -171,4 +173,4 @@ def test_requeue_says_that_a_failed_undo_goes_on(dura: Command, engine: DurableE
         ctx.step("ship", stalled.throw, GiveUp("lost"))
 
     task_id, _ = stalled.begin(engine, order)
-    assert "undoes the rest of its steps" in dura("requeue", engine.db_path, task_id).out
+    assert "run the undo steps that are left" in dura("requeue", engine.db_path, task_id).out

@@ -79,6 +79,7 @@ ADDED = {
         ("tasks", "spawned_by_undo"),
         ("checkpoints", "slept_since"),
         ("checkpoints", "slept_until"),
+        ("tasks", "earlier_calls"),
     ),
 }
 """Columns by the version that has added them."""

@@ -1,9 +1,10 @@
-"""Actions on tasks."""
+"""Actions on tasks. The engine and the plans are imported late, because the monitor loads this module before its first screen."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
@@ -11,15 +12,16 @@ from typing import TYPE_CHECKING, Any, Literal
 from dura.actions.request import By, Outcome, Request, Status, person
 from dura.errors import ActionRefused, TaskNotFound
 from dura.presentation.attempts import run_number
-from dura.presentation.steps import after_requeue
 from dura.presentation.text import at_with_zone, countdown
-from dura.records import BulkAction
 from dura.states import TERMINAL, State
 from dura.store.lifecycle import lookup
 from dura.text.display import plural
 
 if TYPE_CHECKING:
+    from dura.clock import Clock
     from dura.engine import DurableEngine
+    from dura.records.plans import Plan
+    from dura.store.core.backend import Backend
 
 Children = Literal["causes", "all", "none"]
 """Which failed children are requeued before a task: those that made it fail, all whose results it still needs, or none."""
@@ -37,6 +39,71 @@ class TaskRequest(Request):
     def has_moved_on(self, refusal: ActionRefused) -> bool:
         """A task has moved on if it has another run, claim or state than the one that was seen."""
         return refusal.superseded or refusal.present not in (None, self.target.state)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlannedRequest(TaskRequest):
+    """An action whose consequences are worked out before it is carried out."""
+
+    seen_plan: Plan | None = None
+    """The plan that a person has confirmed. The action is refused if it has come to risk more since."""
+
+    def plan(self, database: Backend) -> Plan | None:
+        """What the action would do now; None if the task has no plan, for example because the action does not apply to it.
+
+        Raises:
+            ActionRefused: The action would be refused.
+        """
+        raise NotImplementedError
+
+    def confirmed_plan(self, engine: DurableEngine) -> Plan | None:
+        """`plan`, which is refused if it may repeat or pass over an effect that `seen_plan` does not name."""
+        plan = self.plan(engine.database)
+        if plan is not None and self.seen_plan is not None and not plan.risks <= self.seen_plan.risks:
+            why = "its family has changed, and more steps may run again than were shown. Look again."
+            raise ActionRefused(f"cannot {self.name} task {self.task_id}: {why}", superseded=True)
+        return plan
+
+
+def read_plans(
+    address: str, requests: Sequence[PlannedRequest], clock: Clock, goes_on: Callable[[int], bool]
+) -> list[Plan | ActionRefused | None]:
+    """The plan of each request, or its refusal. The store is only read, and without a time limit.
+
+    `goes_on` is told how many are done before each request. The list ends there if it returns False.
+
+    Raises:
+        StoreError: The store cannot be read.
+    """
+    from dura.store.read_only import ReadOnlyDatabase
+
+    found: list[Plan | ActionRefused | None] = []
+    with closing(ReadOnlyDatabase(address, clock)) as database:
+        for request in requests:
+            if not goes_on(len(found)):
+                break
+            try:
+                found.append(request.plan(database))
+            except ActionRefused as refusal:
+                found.append(refusal)
+    return found
+
+
+def _told(
+    outcome: Outcome, plan: Plan | None, engine: DurableEngine, *, only_warnings: bool = False
+) -> Outcome:
+    """An outcome with the sentences of the plan that was carried out."""
+    from dura.presentation.plans import sentences
+
+    if plan is None:
+        return outcome
+    found = sentences([plan], engine.db_path, engine.now(), is_done=True)
+    told = "" if only_warnings else " ".join(each.text for each in found if not each.is_warning)
+    return replace(
+        outcome,
+        detail=f"{outcome.detail}. {told}" if told else outcome.detail,
+        warning=" ".join(each.text for each in found if each.is_warning),
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +138,7 @@ class Extend(TaskRequest):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Requeue(TaskRequest):
+class Requeue(PlannedRequest):
     """Give a failed or cancelled task a new attempt."""
 
     name = "requeue"
@@ -80,43 +147,47 @@ class Requeue(TaskRequest):
     from_step: str | None = None
     children: Children = "causes"
 
+    def plan(self, database: Backend) -> Plan | None:
+        """Children come back only with a task that keeps its steps."""
+        from dura.store.operations.plans import plan_requeue
+        from dura.store.operations.rewinding import Rewind
+
+        return plan_requeue(
+            database,
+            self.task_id,
+            Rewind(self.keep_checkpoints, self.from_step),
+            seen_run_id=self.target.run_id,
+            children=self.children != "none" and self.keep_checkpoints,
+            any_error=self.children == "all",
+        )
+
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """A task that has begun to undo its steps undoes the rest, or is replaced if it has undone them all."""
-        target = self.target
-        family: tuple[str, ...] = ()
-        if self.children != "none" and self.keep_checkpoints:
-            family = engine.requeue_children(
-                self.task_id,
-                from_step=self.from_step,
-                any_error=self.children == "all",
-                actor=actor.actor if isinstance(actor, BulkAction) else actor,
-                reason=actor.reason if isinstance(actor, BulkAction) else reason,
-                seen_run_id=target.run_id,
-            )
+        """The descendants go first, so that after a crash the same request does the rest."""
+        from dura.engine.base import actor_of
+        from dura.engine.operators import requeue_descendants
+
+        target, plan = self.target, self.confirmed_plan(engine)
+        family = () if plan is None else requeue_descendants(engine, plan, actor_of(actor, reason))
         ref = engine.requeue_task(
             self.task_id,
             keep_checkpoints=self.keep_checkpoints,
             from_step=self.from_step,
             actor=actor,
             reason=reason,
-            seen_run_id=target.run_id,
+            seen_run_id=target.run_id if plan is None else plan.task.run_id,
         )
         if ref.created:
             text = f"the steps of {target.title} were undone, so it starts from scratch as task {ref.task_id}"
-            return Outcome(text, task=ref)
-        others = f" and {plural(len(family), 'descendant')}" if family else ""
-        restarts = engine.database.read(partial(lookup.restarts, task_id=self.task_id))
-        requeued = f"requeued {target.title}{others}: {run_number(ref.attempt, restarts + 1)}"
-        if target.undo is not None:
-            return Outcome(f"{requeued} {after_requeue(target.undo)}", task=ref)
-        kept = "every finished step is kept" if self.keep_checkpoints else "every step runs again"
-        if self.from_step is not None:
-            kept = f"step {self.from_step!r} and those after it run again"
-        return Outcome(f"{requeued} is pending", detail=f", {kept}", task=ref, family=family)
+        else:
+            others = f" and {plural(len(family), 'descendant')}" if family else ""
+            restarts = engine.database.read(partial(lookup.restarts, task_id=self.task_id))
+            state = "pending" if plan is None or plan.task.due_at is None else "not due yet"
+            text = f"requeued {target.title}{others}: {run_number(ref.attempt, restarts + 1)} is {state}"
+        return _told(Outcome(text, task=ref, family=family), plan, engine)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SetResult(TaskRequest):
+class SetResult(PlannedRequest):
     """Give a step its result by hand."""
 
     name = "set-result"
@@ -124,17 +195,26 @@ class SetResult(TaskRequest):
     step: str
     value: Any
 
+    def plan(self, database: Backend) -> Plan | None:
+        """That of the requeue, if the task has failed."""
+        from dura.store.operations.plans import plan_requeue
+        from dura.store.operations.rewinding import Rewind
+
+        rewind, seen = Rewind(given_step=self.step), self.target.run_id
+        return plan_requeue(database, self.task_id, rewind, seen_run_id=seen, children=False, any_error=False)
+
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """A failed task is requeued."""
-        target = self.target
+        target, plan = self.target, self.confirmed_plan(engine)
         ref = engine.set_step_result(
             self.task_id, self.step, self.value, actor=person(actor), reason=reason, seen_run_id=target.run_id
         )
-        return Outcome(f"set the result of step {self.step!r}: {target.title} resumes with it", task=ref)
+        text = f"set the result of step {self.step!r}: {target.title} resumes with it"
+        return _told(Outcome(text, task=ref), plan, engine, only_warnings=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cancel(TaskRequest):
+class Cancel(PlannedRequest):
     """Cancel a task that has not ended."""
 
     name = "cancel"
@@ -144,9 +224,15 @@ class Cancel(TaskRequest):
     children: bool = True
     """Whether its children are cancelled with it."""
 
+    def plan(self, database: Backend) -> Plan | None:
+        """A task that runs may spawn more children meanwhile, which are treated like the others."""
+        from dura.store.operations.plans import plan_cancel
+
+        return plan_cancel(database, self.task_id, undo=self.undo, children=self.children)
+
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """A task that undoes its steps has not ended when this returns."""
-        target = self.target
+        target, plan = self.target, self.confirmed_plan(engine)
         engine.cancel_task(
             self.task_id,
             actor=actor,
@@ -157,10 +243,11 @@ class Cancel(TaskRequest):
             children=self.children,
         )
         notice = "; its handler is stopped at its next call" if target.state == State.RUNNING else ""
+        outcome = Outcome(f"cancelled {target.title}", detail=f", which was {target.state}{notice}")
         with suppress(TaskNotFound):  # A cleanup may remove the task as soon as it is cancelled.
             if self.undo and engine.get_task(self.task_id).state not in TERMINAL:
-                return Outcome(f"{target.title} undoes its steps, then it is cancelled", detail=notice)
-        return Outcome(f"cancelled {target.title}", detail=f", which was {target.state}{notice}")
+                outcome = Outcome(f"{target.title} undoes its steps, then it is cancelled", detail=notice)
+        return _told(outcome, plan, engine)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

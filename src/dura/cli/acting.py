@@ -8,16 +8,17 @@ from __future__ import annotations
 import sys
 from argparse import Namespace
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
-from typing import Any, Final, Literal
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
-from dura.actions.tasks import TaskRequest
+from dura.actions.tasks import PlannedRequest, Requeue, TaskRequest
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task, matching_tasks
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import abandon_result, ask, complain, note, say, say_json
+from dura.cli.output import abandon_result, ask, complain, note, say, say_json, show_progress
 from dura.errors import ActionRefused
 from dura.monitor import Monitor
 from dura.records import TaskQuery, TaskRow
@@ -26,10 +27,15 @@ from dura.system.streams import is_terminal
 from dura.text.booleans import is_boolean, parse_boolean
 from dura.text.display import number, of_limit, plural, printable, short_id
 
+if TYPE_CHECKING:
+    from dura.engine import DurableEngine
+    from dura.records.plans import Plan
+
 Claims = Literal["never", "if named", "always"]
 """When an action compares a task's claim: never, if `RUN@TOKEN` names one, or always, by default with the one that was found."""
 
 
+_PROGRESS_EVERY: Final = 200
 _LISTED: Final = 20
 """Tasks that are listed before the question whether to act on them."""
 
@@ -83,7 +89,8 @@ def act_on_tasks(
                 targets = _find_targets(monitor, action.name, args.ids, claims, results)
             else:
                 targets = _all_matching(monitor, matching)
-            _confirm(args, action.name, list(targets.values()))
+            requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
+            requests = _confirmed(args, engine, requests, list(targets.values()))
             named = list(targets.items())
 
             def report(outcome: Outcome, counts: Counts) -> None:
@@ -94,9 +101,9 @@ def act_on_tasks(
                 results.append(_result(action.name, part, found, outcome))
                 _report(results[-1], json=args.json)
                 if outcome.warning:
-                    note(f"warning: {outcome.warning}")
+                    about = f"{found.task.name} {short_id(found.task.task_id)}: " if len(named) > 1 else ""
+                    note(f"warning: {about}{outcome.warning}")
 
-            requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
             about = f"{plural(len(targets), 'task')} {matching.about if matching else 'named on the command line'}"
             perform_all(engine, requests, args.actor, args.reason, about=about, report=report)
     finally:
@@ -121,6 +128,7 @@ class _Result:
     before: str | None = None
     """The task's state before the action."""
     lease_ends_at: str | None = None
+    warning: str | None = None
 
 
 def _find_targets(
@@ -158,10 +166,53 @@ def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
     return dict(sorted(targets.items()))
 
 
-def _confirm(args: Namespace, name: str, targets: list[Found]) -> None:
-    """On a terminal, ask before acting on several tasks."""
-    if getattr(args, "yes", True) or len(targets) < 2 or not is_terminal(sys.stdin):
-        return
+def _confirmed(
+    args: Namespace, engine: DurableEngine, requests: list[TaskRequest], targets: list[Found]
+) -> list[TaskRequest]:
+    """On a terminal, ask before acting on several tasks, or carrying out a plan that may repeat an effect.
+
+    Returns the requests, with the plans that were shown.
+    """
+    if getattr(args, "yes", True) or not requests or not is_terminal(sys.stdin):
+        return requests
+    first, is_single = requests[0], len(requests) == 1
+    # An option that repeats steps says so itself.
+    if is_single and not (isinstance(first, Requeue) and first.keep_checkpoints and first.from_step is None):
+        return requests
+    requests, plans = _planned(engine, requests)
+    if is_single and not any(plan.risks for plan in plans):
+        return requests
+    from dura.presentation.plans import sentences
+
+    _list(targets)
+    for sentence in sentences(plans, engine.db_path, engine.now()):
+        note(f"warning: {sentence.text}" if sentence.is_warning else sentence.text)
+    which = "this task" if is_single else f"these {plural(len(targets), 'task')}"
+    answer = ask(f"{first.name} {which}? [y/N] ")
+    if not (is_boolean(answer) and parse_boolean(answer)):
+        raise CommandFailed(f"nothing was done: {first.name} was not confirmed")
+    return requests
+
+
+def _planned(engine: DurableEngine, requests: list[TaskRequest]) -> tuple[list[TaskRequest], list[Plan]]:
+    """The requests with their plans, and those plans. A refusal is reported when its request is tried."""
+    planned, plans = list(requests), []
+    shows_progress = len(requests) > _PROGRESS_EVERY and is_terminal(sys.stderr)
+    for place, request in enumerate(requests):
+        if not isinstance(request, PlannedRequest):
+            continue
+        if shows_progress and place % _PROGRESS_EVERY == 0:
+            show_progress(f"planning: {number(place)} of {plural(len(requests), 'task')}")
+        with suppress(ActionRefused):
+            if (plan := request.plan(engine.database)) is not None:
+                planned[place] = replace(request, seen_plan=plan)
+                plans.append(plan)
+    if shows_progress:
+        show_progress("")
+    return planned, plans
+
+
+def _list(targets: list[Found]) -> None:
     for task in (found.task for found in targets[:_LISTED]):
         run = f"attempt {of_limit(task.attempts, task.max_attempts)}"
         if task.round > 1:
@@ -169,9 +220,6 @@ def _confirm(args: Namespace, name: str, targets: list[Found]) -> None:
         note(f"  {short_id(task.task_id)}  {task.state:<9}  {run}  {task.name}")
     if len(targets) > _LISTED:
         note(f"  and {number(len(targets) - _LISTED)} more")
-    answer = ask(f"{name} these {plural(len(targets), 'task')}? [y/N] ")
-    if not (is_boolean(answer) and parse_boolean(answer)):
-        raise CommandFailed(f"nothing was done: {name} was not confirmed")
 
 
 def _seen(found: Found, claims: Claims) -> Target:
@@ -183,7 +231,6 @@ def _seen(found: Found, claims: Claims) -> Target:
         name=task.name,
         state=task.state,
         expires_at=task.due_at if task.state == State.RUNNING else None,
-        undo=task.undo,
     )
 
 
@@ -204,6 +251,7 @@ def _result(name: str, target: str, found: Found, outcome: Outcome) -> _Result:
         attempt=task.attempts if after is None else after.attempt,
         before=task.state,
         lease_ends_at=None if ends_at is None else ends_at.isoformat(timespec="microseconds"),
+        warning=outcome.warning or None,
     )
 
 

@@ -70,4 +70,4 @@ def ids(parser: argparse.ArgumentParser, *, or_filter: str = "") -> None:
 
 def yes(parser: argparse.ArgumentParser) -> None:
     """Add `--yes`."""
-    parser.add_argument("--yes", action="store_true", help="do not ask before acting on several tasks")
+    parser.add_argument("--yes", action="store_true", help="do not ask first on a terminal")

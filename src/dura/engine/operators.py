@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.checks import (
     check_integer,
@@ -26,10 +26,14 @@ from dura.records import BulkAction, Emitted, OpenQuestion, TaskRef
 from dura.store.core import audit
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.holders import pool_number
-from dura.store.operations import cancelling, events, families, operators, spawning
+from dura.store.operations import cancelling, events, operators, spawning
 from dura.store.operations.cancelling import Seen
+from dura.store.operations.rewinding import Rewind
 from dura.stored_json.codec import decode, encode
 from dura.text.display import plural
+
+if TYPE_CHECKING:
+    from dura.records.plans import Plan
 
 _FAMILY_BATCH: Final = 100
 """Tasks of a family that one transaction requeues."""
@@ -199,8 +203,9 @@ class OperatorCalls(OpenedStore):
         At least that one attempt is granted, whatever `max_attempts` was. It is due now, or when the task's delay ends. Sleeps keep
         their ends too, unless the task repeats steps. Waits get fresh deadlines.
 
-        A task whose steps were undone is replaced by a new one with the same parameters and key: the result has `created=True`. If undoing
-        has failed, it goes on. A task whose children have failed needs `requeue_children` first.
+        A task whose steps were undone is replaced by a new one with the same parameters and key: the result has `created=True`. That task
+        repeats every step. If only steps of `ctx.on_exit` ran, it asks before it repeats a step with `once=True`, unless `keep_checkpoints`
+        is False. If undoing has failed, it goes on. A task whose children have failed needs `requeue_children` first.
 
         Args:
             task_id: The task.
@@ -217,11 +222,8 @@ class OperatorCalls(OpenedStore):
         check_text(task_id, "task_id")
         check_optional_name(from_step, "from_step")
         by, seen = actor_of(actor, reason), _seen(seen_run_id)
-        return self.database.write(
-            lambda tx: operators.requeue(
-                tx, task_id, seen, by, keep_checkpoints=keep_checkpoints, from_step=from_step
-            )
-        )
+        rewind = Rewind(keep_checkpoints, from_step)
+        return self.database.write(lambda tx: operators.requeue(tx, task_id, seen, by, rewind))
 
     def requeue_children(
         self,
@@ -233,10 +235,11 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_run_id: str | None = None,
     ) -> tuple[str, ...]:
-        """Requeue the failed and cancelled descendants that would make a task fail again. Call `requeue_task` next.
+        """Requeue the failed and cancelled descendants that a task needs in order to resume. Call `requeue_task` next.
 
-        These are the children whose results it still needs, and their children in turn. Children come before their parents, in short
-        transactions, so after a crash the same call does the rest. There are none if `requeue_task` would refuse or replace the task.
+        These are the children that were cancelled with it or whose results it still needs, and their children in turn. A child that was
+        cancelled on purpose returns only if its end has failed its parent. Children come before their parents, in short transactions, so
+        after a crash the same call does the rest. There are none if `requeue_task` would refuse or replace the task.
 
         Args:
             task_id: The task.
@@ -253,27 +256,15 @@ class OperatorCalls(OpenedStore):
         Raises:
             ActionRefused: One of them has steps left to undo. Nothing was changed.
         """
+        from dura.store.operations import plans
+
         check_text(task_id, "task_id")
         check_optional_name(from_step, "from_step")
         by, seen = actor_of(check_optional_name(actor, "actor"), reason), _seen(seen_run_id)
-        members = families.failed_descendants(
-            self.database.read, task_id, seen.run_id, from_step, any_error=any_error
-        )
-        bulk = None
-        if actor is not None and len(members) > 1:
-            about = f"{plural(len(members), 'descendant')} of task {task_id}"
-            bulk = BulkAction(actor=actor, reason=reason, about=about, total=len(members))
-        done: list[str] = []
-        for start in range(0, len(members), _FAMILY_BATCH):
-            batch = members[start : start + _FAMILY_BATCH]
-            done += self.database.write(
-                partial(operators.requeue_members, members=batch, by=replace(by, bulk=bulk))
-            )
-            if bulk is not None:
-                bulk = replace(bulk, changed=len(done), skipped=start + len(batch) - len(done))
-        if bulk is not None:
-            self.end_bulk(bulk, "requeue")
-        return tuple(done)
+        plan = plans.plan_requeue(
+            self.database, task_id, Rewind(from_step=from_step), seen_run_id=seen.run_id, children=True, any_error=any_error
+        )  # fmt: skip
+        return () if plan is None else requeue_descendants(self, plan, by)
 
     def set_step_result(
         self,
@@ -287,7 +278,7 @@ class OperatorCalls(OpenedStore):
     ) -> TaskRef:
         """Give a step its result by hand, and let the task resume with it. A failed task is requeued.
 
-        The step must be between two attempts, have failed the task, poll, wait for a rate, or be in doubt. A result that was given this way
+        The failures of its other steps stay. The step must be between two attempts, have failed the task, poll, wait for a rate, or be in doubt. A result that was given this way
         can be corrected until the task has gone on with it.
 
         Args:
@@ -518,6 +509,25 @@ class OperatorCalls(OpenedStore):
         return self._retry_without_damaged_runs(
             lambda: self.database.write(lambda tx: cancelling.cancel_duplicates(tx, task_name))
         )
+
+
+def requeue_descendants(engine: OperatorCalls, plan: Plan, by: audit.Actor) -> tuple[str, ...]:
+    """Requeue the descendants that a plan brings back, except those that have moved on since. Returns the ids of the others."""
+    members, bulk = plan.changed, None
+    if by.actor is not None and len(members) > 1:
+        about = f"{plural(len(members), 'descendant')} of task {plan.task.task_id}"
+        bulk = BulkAction(actor=by.actor, reason=by.reason, about=about, total=len(members))
+    done: list[str] = []
+    for start in range(0, len(members), _FAMILY_BATCH):
+        batch = members[start : start + _FAMILY_BATCH]
+        done += engine.database.write(
+            partial(operators.requeue_members, members=batch, by=replace(by, bulk=bulk))
+        )
+        if bulk is not None:
+            bulk = replace(bulk, changed=len(done), skipped=start + len(batch) - len(done))
+    if bulk is not None:
+        engine.end_bulk(bulk, "requeue")
+    return tuple(done)
 
 
 def _seen(run_id: str | None, claim_token: int | None = None) -> Seen:

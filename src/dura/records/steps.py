@@ -11,6 +11,9 @@ from dura.states import OutcomeKind
 NOT_STEPS: Final = (OutcomeKind.CANCELLED, OutcomeKind.TIMER, OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
 """The kinds of outcomes that a replay needs, but that are not finished steps."""
 
+FINISHED: Final = (None, OutcomeKind.ANSWER, OutcomeKind.MESSAGE, OutcomeKind.SPAWN, OutcomeKind.GROUP)
+"""The kinds of steps that have done their work, and would do it again if their outcomes were deleted."""
+
 DROPPED_BY_REQUEUE: Final = (
     OutcomeKind.FAILURE,
     OutcomeKind.TIMEOUT,

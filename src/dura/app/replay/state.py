@@ -26,6 +26,8 @@ from dura.states import OutcomeKind
 _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 """Outcomes that say nothing about how far the function has come."""
 
+_FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
+
 _PATCH: Final = "patched("
 """Begins the name of the write that holds a patch's answer. Writes have the syntax of calls, so that no step has such a name."""
 
@@ -90,8 +92,8 @@ class Replay:
     """
 
     __slots__ = (
-        "_asked", "_counts", "_delivered", "_exits", "_finished", "_has_new_outcome", "_key_names", "_undos", "_withdrawn", "ending",
-        "history", "phase", "skipping", "task_id",
+        "_asked", "_calls", "_counts", "_delivered", "_exits", "_finished", "_has_new_outcome", "_key_names", "_seen_at", "_undos",
+        "_withdrawn", "ending", "history", "phase", "skipping", "task_id",
     )  # fmt: skip
 
     def __init__(self, task_id: str, history: History, ending: Ending | None = None) -> None:
@@ -100,8 +102,12 @@ class Replay:
         self.skipping = None if ending is None else Skipping()
         self._asked: set[str] = set()
         """The steps that the function has called."""
+        self._calls: list[str] = []
+        """Its calls and its writes, in order."""
+        self._seen_at: dict[str, int] = {}
+        """How many of them it had made when it got an outcome, or else when that was stored."""
         self._delivered: dict[str, None] = {}
-        """Those whose outcomes it has got, in that order."""
+        """The steps whose outcomes it has got, in that order."""
         self._finished: dict[str, str | None] = {}
         """The kinds of the outcomes that this run has stored, in order. Their values can be large."""
         self._has_new_outcome = False
@@ -155,6 +161,7 @@ class Replay:
         self._asked.add(name)
         if was is not None or self.history.later_names:
             self._asked.add(name := self.stored_name(name, was))
+        self._calls.append(name)
         return name
 
     def begin_if_new(self, name: str) -> bool:
@@ -162,6 +169,7 @@ class Replay:
         if name in self._asked or self.phase is not WORKING:
             return False
         self._asked.add(name)
+        self._calls.append(name)
         return True
 
     def has_asked(self, name: str) -> bool:
@@ -233,6 +241,7 @@ class Replay:
 
         A `finally` block writes nothing when its run is merely parked. It does when the task is undone, since it is left for good then.
         """
+        self._calls.append(name)
         if (found := self.history.writes.get(name)) is not None:
             self._delivered[name] = None
             return found
@@ -292,6 +301,8 @@ class Replay:
             self._finished.pop(step, None)
         elif (kind := outcome.kind) is None or kind not in (OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE):
             self._finished[step] = kind
+            if kind is not None:
+                self._seen_at[step] = len(self._calls)
             if not self._has_new_outcome:
                 self._has_new_outcome = step not in self.history.waits and step not in self.history.attempts
         elif kind == OutcomeKind.STEP_SPAWN:  # The step's next attempt may be in this run.
@@ -336,6 +347,20 @@ class Replay:
         ended = history.of_this_attempt & history.outcomes.keys()
         waited = (step for step in ended if history.outcomes[step].kind != OutcomeKind.SPAWN)
         return not (self._asked.issuperset(self.waits()) and self._asked.issuperset(waited))
+
+    def unhandled_failures(self) -> list[str]:
+        """The stored failures after which the function has made no call, except for the task's last outcome.
+
+        A call that never began, or was cancelled, does not count. The other branches of a `gather` make such calls while the task fails.
+        """
+        kinds = {step: each.kind for step, each in self.history.outcomes.items()} | self._finished.copy()
+        made = [step for step, kind in kinds.items() if kind not in _NO_CALLS]
+        # A write has no entry in `_asked`, and is made at once.
+        unmade = self._asked.difference(made)
+        calls = max((count for count, step in enumerate(self._calls, 1) if step not in unmade), default=0)
+        return [
+            step for step in made[:-1] if kinds[step] in _FAILURES and self._seen_at.get(step, -1) >= calls
+        ]
 
     def unreached(self) -> list[str]:
         """The finished steps that the function has not called."""
@@ -388,6 +413,10 @@ class Replay:
     def is_exit(self, name: str) -> bool:
         """Whether a step belongs to an `on_exit`."""
         return name in self._exits
+
+    def undone(self) -> dict[str, object]:
+        """What the task's `ending` records of the undo steps that have run: their names, and whether all belong to `on_exit`."""
+        return {"undo_steps": list(self._undos), "only_exits": self._exits.issuperset(self._undos)}
 
     def has_undos(self) -> bool:
         """Whether the function has registered undo steps."""
@@ -464,7 +493,7 @@ class Replay:
 
     def note_delivery(self, name: str) -> None:
         """Note that a call has returned what is stored."""
-        self._delivered[name] = None
+        self._delivered[name], self._seen_at[name] = None, len(self._calls)
         if self.skipping is not None:
             self.skipping.in_a_row.clear()
 

@@ -35,6 +35,7 @@ from dura.errors import (
     GiveUp,
     InvalidRunState,
     InvalidValue,
+    StepFailed,
     StoreError,
     TaskCancelledError,
     TransactionError,
@@ -53,6 +54,7 @@ from dura.store.operations.deadlines import message_for
 from dura.store.operations.events import Look, Wait
 from dura.store.operations.insisting import may_last
 from dura.workers import django_connections
+from dura.workers.exception_chain import chain_of
 from dura.workers.executor import message_of, settle
 
 R = TypeVar("R")
@@ -674,6 +676,10 @@ class TaskRun:
             "%s: task %s failed for good: %s", task.name, self.task_id, message, exc_info=root_cause(error)
         )
         facts = failure_reasons.of_final(unseen=self._has_unseen)
+        if self.replay.ending is None:
+            chain = () if isinstance(error, StepFailed) else chain_of(error)
+            failed = [each.step for each in chain if isinstance(each, StepFailed)]
+            facts |= failure_reasons.of_stored_failures(self.replay.unhandled_failures(), failed)
         return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)
 
     def will_undo(self) -> bool:

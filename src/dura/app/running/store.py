@@ -863,7 +863,8 @@ class RunStore:
     def end_undone(self, reason: str | None) -> None:
         """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""
         run_id, token, _ = self.holder
-        self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason))
+        facts = self.replay.undone()
+        self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason, facts))
 
     def end_intact(self, reason: str | None) -> None:
         """The same for a task that had nothing to undo, so that a requeue keeps its steps."""

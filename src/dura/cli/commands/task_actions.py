@@ -56,7 +56,9 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
     steps = parser.add_mutually_exclusive_group()
     help_text = "repeat this step and those that finished after it (default: keep all finished steps)"
     arguments.add(steps, "--from-step", "STEP", help_text)
-    steps.add_argument("--from-scratch", action="store_true", help="repeat all steps")
+    steps.add_argument(
+        "--from-scratch", action="store_true", help="repeat all steps, also those with once=True"
+    )
     family = parser.add_mutually_exclusive_group()
     help_text = (
         "requeue the failed children whose results it needs, also if it has failed with an error of its own"
@@ -75,7 +77,10 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
     summary="give failed or cancelled tasks a new attempt, due now",
     about=(
         "The tasks get at least one more attempt, whatever their limit. Finished steps are kept, "
-        "unless an option says otherwise. The children that made a task fail are requeued with it."
+        "unless an option says otherwise. A task that has run undo steps is different: it starts from scratch "
+        "under a new id, and repeats every step. The children that made a task fail, or were cancelled with it, "
+        "are requeued too. On a terminal, the command asks first if a finished step may run again, or if the "
+        "task would go on past a failure that it has reacted to. Otherwise it warns on standard error."
     ),
     takes="(ID [ID ...] | --filter LINE)",
     arguments=_requeue_arguments,

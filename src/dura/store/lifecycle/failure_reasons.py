@@ -7,6 +7,7 @@ the functions that read one accept that.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
 from dura.stored_json import jsontext
@@ -16,6 +17,8 @@ FINAL: Final = "final"
 _RETRY_AFTER: Final = "retry_after"
 _UNSEEN: Final = "unseen"
 _CAUSE: Final = "cause"
+_UNHANDLED: Final = "unhandled"
+_RAISED_FROM: Final = "raised_from"
 
 _EXCEPTION: Final = "exception"
 """The class, attributes and arguments from which a replay rebuilds an exception."""
@@ -42,6 +45,16 @@ def of_final(*, unseen: bool = False) -> dict[str, Any]:
     return {FINAL: True} | ({_UNSEEN: True} if unseen else {})
 
 
+def of_stored_failures(unhandled: Sequence[str], causes: Sequence[str]) -> dict[str, Any]:
+    """The facts from which a requeue knows which stored failures have ended the task.
+
+    Args:
+        unhandled: The failures after which the function has made no call. The task's last outcome goes without saying.
+        causes: The failed steps that the task's error was raised from.
+    """
+    return {key: list(steps) for key, steps in ((_UNHANDLED, unhandled), (_RAISED_FROM, causes)) if steps}
+
+
 def of_failed_undoing(cause: Any) -> dict[str, Any]:
     """The facts of a run that could not undo its task's steps. `cause` is the reason for which they were to be undone."""
     return of_final() | {_CAUSE: cause}
@@ -57,6 +70,22 @@ def step_in(reason: Any) -> str | None:
     """The step in which the run has failed, if it has failed in one."""
     step = _fact(reason, STEP)
     return step if isinstance(step, str) else None
+
+
+def unhandled_in(reason: Any) -> tuple[str, ...]:
+    """See `of_stored_failures`."""
+    return steps_under(reason, _UNHANDLED)
+
+
+def causes_in(reason: Any) -> tuple[str, ...]:
+    """See `of_stored_failures`."""
+    return steps_under(reason, _RAISED_FROM)
+
+
+def steps_under(facts: Any, key: str) -> tuple[str, ...]:
+    """The names of steps that a JSON object lists under a key; none if the value is anything else."""
+    steps = _fact(facts, key)
+    return tuple(each for each in steps if isinstance(each, str)) if isinstance(steps, list) else ()
 
 
 def is_final(reason: Any) -> bool:

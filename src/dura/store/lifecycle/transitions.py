@@ -22,6 +22,7 @@ for their places, and `damaged_runs` fails runs that cannot be read.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -467,11 +468,11 @@ def undo_first(tx: Transaction, run: Run, before: str, ends_as: State, reason: s
         make_pending(tx, run, State(before), available_at=tx.now)
 
 
-def end_undone(tx: Transaction, run: Run, reason: str | None) -> None:
-    """A task whose steps were undone ends: it becomes failed, with a reason (JSON), or cancelled."""
+def end_undone(tx: Transaction, run: Run, reason: str | None, facts: dict[str, object] | None = None) -> None:
+    """A task whose steps were undone ends: it becomes failed, with a reason (JSON), or cancelled. `facts` are added to its `ending`."""
     tx.execute(
         "UPDATE tasks SET ending = substr(ending, 1, length(ending) - 1) || ? WHERE task_id = ?",
-        (',"undone":true}', run.task_id),
+        (f",{json.dumps({'undone': True} | (facts or {}), separators=(',', ':'))[1:]}", run.task_id),
     )
     if reason is None:
         cancel(tx, run, State.RUNNING)

@@ -3,7 +3,7 @@
 The first tasks of a family are cancelled in the transaction that cancels the parent. If there are more, or if these have spawned others,
 a row in the state namespace `dura.cancels` names the parents, and further transactions go on. If the process dies, the next claims do.
 
-All tasks that one call cancels get the same id in `tasks.cancellation`. That is how a requeue tells the children that were cancelled with
+All tasks that one call or bulk action cancels get the same id in `tasks.cancellation`. That is how a requeue tells the children that were cancelled with
 their parent from those that somebody has dropped on purpose.
 
 A step that executes when its task is cancelled may finish. The tasks that it still spawns are cancelled by the transaction that spawns
@@ -22,6 +22,7 @@ from dura.ids import new_id
 from dura.reserved import StateNamespace
 from dura.states import TERMINAL, State
 from dura.store.core.audit import Actor, record
+from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times
@@ -112,7 +113,9 @@ def cancel(
     task = find_task(tx, task_id)
     task.check(seen, "cancel")
     if task.state not in TERMINAL:
-        after = _cancel(tx, task, new_id(), undo=undo, children=children)
+        after = _cancel(
+            tx, task, new_id() if by.bulk is None else by.bulk.entry, undo=undo, children=children
+        )
         had_children = children and _cancel_children(tx, task_id, undo=undo)
         if had_children:
             after += ", with the tasks that it has spawned"
@@ -132,7 +135,7 @@ def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool
         (cancellation, int(not children), task.run.task_id),
     )
     kept_times.note_cancellation(tx, task.run.task_id, task.sleep_cause, task.wake_event)
-    if not undo or not _may_undo(tx, task):
+    if not undo or not (task.undoes and may_undo(tx.connection, task.run.task_id)):
         cancel_run(tx, task.run, task.state)
         return "cancelled"
     if task.ending is None:
@@ -204,23 +207,27 @@ def note_children_of_step(tx: Transaction, parent_id: str, children: Sequence[st
                 _cancel(tx, child, cancelled[0], undo=True, children=True)
 
 
-def _may_undo(tx: Transaction, task: Task) -> bool:
-    """Whether the task's handler may have done something that it can undo: it has begun.
+def stop_cancelling(tx: Transaction, task_id: str) -> None:
+    """Forget the cancellation of a task that resumes, and cancel no more of its children."""
+    tx.execute("UPDATE tasks SET cancellation = NULL, keeps_children = NULL WHERE task_id = ?", (task_id,))
+    tx.execute("DELETE FROM state WHERE namespace = ? AND key = ?", (StateNamespace.CANCELS, task_id))
+
+
+def may_undo(connection: Connection, task_id: str) -> bool:
+    """Whether a live task that takes a context may have done something that it can undo: it has begun.
 
     A worker that left the run to others has claimed it, but not begun.
     """
-    if not task.undoes or task.state == State.RUNNING:
-        return task.undoes
-    begun = tx.execute(
+    begun = connection.execute(
         """
-        SELECT first_started_at IS NOT NULL AND (? = 0 OR attempts > 1
+        SELECT t.state = 'running' OR (t.first_started_at IS NOT NULL AND (r.deferrals = 0 OR t.attempts > 1
             OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id)
-            OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id))
-        FROM tasks t WHERE task_id = ?
+            OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id)))
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
-        (task.run.deferrals, task.run.task_id),
-    )
-    return bool(begun.fetchone()[0])
+        (task_id,),
+    ).fetchone()
+    return bool(begun and begun[0])
 
 
 def cancel_duplicates(tx: Transaction, name: str) -> tuple[str | None, int]:

@@ -3,11 +3,15 @@
 `step_attempts.begun_at` is committed before the call. While it is set and the step has no outcome, the step is *in doubt*, and nothing calls
 it. It is cleared when the call is known to be over: with its result, its `GiveUp` or its `RetryAfter`, or by the answer that permits another.
 
+A task that replaces an undone one gets the steps which that one has finished, in `tasks.earlier_calls`, if only steps of `on_exit` ran. Such a
+step is in doubt as soon as the code calls it with `once`.
+
 A renamed step has several names, its first name in front. The rows of all of them count, so that no version of the code misses the call.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -46,6 +50,8 @@ def begin(tx: Transaction, holder: Holder, step: str, names: Sequence[str], resu
     if checkpoints.look(tx.connection, task_id, step, holder) is not None:
         return False
     if _begun(tx.connection, task_id, names) is not None or _doubt_failed_call(tx, task_id, names[0]):
+        return False
+    if _doubt_earlier_call(tx, task_id, names, result_form):
         return False
     for name in names:
         tx.execute(
@@ -121,6 +127,56 @@ def hand_over(tx: Transaction, task_id: str, successor: str) -> None:
         """,
         (successor, task_id),
     )
+
+
+def hand_over_earlier_calls(tx: Transaction, task_id: str, successor: str, *, with_finished: bool) -> None:
+    """Pass on the earlier calls that a replaced task has not come to, and `with_finished` the steps that it has finished itself."""
+    calls = _earlier_calls(tx.connection, task_id)
+    if with_finished:
+        finished = tx.execute(
+            "SELECT checkpoint_name, updated_at FROM checkpoints WHERE task_id = ? AND kind IS NULL",
+            (task_id,),
+        )
+        calls |= {step: [task_id, at] for step, at in finished.fetchall()}
+    _store_earlier_calls(tx, successor, calls)
+
+
+def forget_earlier_calls(tx: Transaction, task_id: str) -> None:
+    """Let a task call the steps that its predecessors have finished without asking."""
+    _store_earlier_calls(tx, task_id, {})
+
+
+def _earlier_calls(connection: Connection, task_id: str) -> dict[str, list[str]]:
+    """By step: the task that has finished it, and when."""
+    (calls,) = connection.execute("SELECT earlier_calls FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return decode(calls) or {}
+
+
+def _store_earlier_calls(tx: Transaction, task_id: str, calls: dict[str, list[str]]) -> None:
+    tx.execute(
+        "UPDATE tasks SET earlier_calls = ? WHERE task_id = ?",
+        (json.dumps(calls) if calls else None, task_id),
+    )
+
+
+def _doubt_earlier_call(tx: Transaction, task_id: str, names: Sequence[str], result_form: str | None) -> bool:
+    """Put a step in doubt that a predecessor of the task has finished."""
+    calls = _earlier_calls(tx.connection, task_id)
+    if not (found := [calls.pop(name) for name in names if name in calls]):
+        return False
+    predecessor, at = found[0]
+    reason = f"it has finished in task {predecessor}, which this task replaces, and nothing has undone it"
+    for name in names:
+        tx.execute(
+            """
+            INSERT INTO step_attempts (task_id, step_name, begun_at, reason, result_form) VALUES (?, ?, ?, ?, ?)
+            ON CONFLICT (task_id, step_name) DO UPDATE SET
+                begun_at = excluded.begun_at, reason = excluded.reason, result_form = excluded.result_form
+            """,
+            (task_id, name, at, reason, result_form),
+        )
+    _store_earlier_calls(tx, task_id, calls)
+    return True
 
 
 def _begun(connection: Connection, task_id: str, names: Sequence[str]) -> Any:

@@ -1,33 +1,32 @@
-"""What the requeue of a task means for the tasks that it has spawned.
+"""Which children a requeue brings back with their parent.
 
-A requeued task reads again how its children have ended, unless it has handled that and gone on. So it only gets further if those children
-are requeued first.
+These are the children that the parent's cancellation has taken, and those whose ends would fail the parent again: a requeued task reads
+again how its children have ended, unless it has handled that and gone on. A child that was cancelled on purpose comes back only if its end
+has failed the parent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from dura.errors import ActionRefused, DeadlineExceeded, TaskFailed
+from dura.errors import DeadlineExceeded, TaskFailed
 from dura.records.outcomes import Stored, group_in, of_spawn
-from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
-from dura.states import TERMINAL, OutcomeKind, State
+from dura.states import OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.failure_reasons import sql_step
-from dura.store.lifecycle.lookup import group_members, replacement, task_info
-from dura.store.lifecycle.outcomes import has_kind
+from dura.store.lifecycle.lookup import group_members
+from dura.store.operations.rewinding import Outcome, Past, readable
 
-_SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
-_ENDS: Final = (
-    OutcomeKind.RESULT,
-    OutcomeKind.FAILED_RESULT,
-    OutcomeKind.GROUP_RESULT,
-    OutcomeKind.FAILED_GROUP,
-)
+FAILED_ENDS: Final = (OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
+
+_ENDS: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, *FAILED_ENDS)
 
 _CAUSED_BY_CHILDREN: Final = (TaskFailed.__name__, DeadlineExceeded.__name__)
+
+_MEMBERS: Final = """
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, ending, owed FROM tasks
+"""
 
 
 class Member(NamedTuple):
@@ -35,175 +34,142 @@ class Member(NamedTuple):
 
     task_id: str
     run_id: str
+    name: str
     state: str
     undoes: int
-    ending: str | None
-    undone: bool | None
+    parent_step: str | None
+    cancellation: str | None
+    ending: dict[str, Any] | None
+    """How it ends, or has ended, if it has begun to undo its steps."""
+    owed: str | None
+
+    @classmethod
+    def of(cls, row: Sequence[Any]) -> Member:
+        """The task in a row of `_MEMBERS`."""
+        member = cls(*row)
+        if member.ending is None:
+            return member
+        ending = readable(row[-2])
+        return member._replace(ending=ending if isinstance(ending, dict) else {})
+
+    @property
+    def is_undone(self) -> bool:
+        """Whether all its undo steps have run."""
+        return bool(self.ending and self.ending.get("undone"))
+
+    @property
+    def successor(self) -> str | None:
+        """The task that a requeue has spawned in its place."""
+        return (self.ending or {}).get("replaced_by")
+
+    @property
+    def can_be_requeued(self) -> bool:
+        """Whether it has failed or was cancelled, and no other task has taken its place."""
+        return self.state in (State.FAILED, State.CANCELLED) and not self.successor
 
 
-def last_failures(*, undoes: bool) -> str:
-    """A query for the rowids of the stored failures that ended the run `:run` of the task `:task`. A requeue deletes them.
-
-    They are failures of steps and of other tasks, timeouts, and the calls that were cancelled for them; without a context, only failures of
-    other tasks. A failure that was followed by a success is not among them, because the function has handled it, for example by cancelling
-    a flight when there was no hotel. The result of another task is no such success: `gather` stores results in the order in which the tasks end.
-    """
-    failed = has_kind(DROPPED_BY_REQUEUE if undoes else (OutcomeKind.FAILED_RESULT,))
-    return f"""
-        WITH ends AS (
-            SELECT rowid, checkpoint_name AS step, {has_kind(NEUTRAL)} AS neutral, {failed} AS failed
-            FROM checkpoints WHERE task_id = :task
-        )
-        SELECT rowid FROM ends WHERE failed AND (
-            rowid > COALESCE((SELECT max(rowid) FROM ends WHERE NOT failed AND NOT neutral), 0)
-            OR step = (SELECT {sql_step("failure_reason")} FROM runs WHERE run_id = :run))
-    """  # noqa: S608 - constants
+def member(connection: Connection, task_id: str) -> Member | None:
+    """The task; None if it does not exist."""
+    row = connection.execute(f"{_MEMBERS} WHERE task_id = ?", (task_id,)).fetchone()
+    return None if row is None else Member.of(row)
 
 
-def failed_descendants(
-    read: Callable[[Callable[[Connection], Any]], Any],
-    task_id: str,
-    seen_run_id: str | None,
-    from_step: str | None,
-    *,
-    any_error: bool,
+def children(connection: Connection, parent_id: str, condition: str) -> list[Member]:
+    """The children of a task that meet a condition (SQL), the oldest first."""
+    rows = connection.execute(
+        f"{_MEMBERS} INDEXED BY tasks_children WHERE parent_id = ? AND ({condition})", (parent_id,)
+    )
+    return [Member.of(row) for row in sorted(rows.fetchall())]
+
+
+def needed_children(
+    connection: Connection, parent: Member, past: Past, dropped: Sequence[Outcome], *, any_error: bool
 ) -> list[Member]:
-    """The tasks to requeue before this one, each after its own children. There are none if its own requeue would be refused.
+    """The children whose ends the parent would read after a requeue, except for those that have completed or were dropped on purpose.
 
-    Each call of `read` is about one task, so that no transaction is long.
-
-    Raises:
-        ActionRefused: One of them has steps left to undo, so it would not run again.
+    Args:
+        connection: The store.
+        parent: A task that resumes.
+        past: What it has stored.
+        dropped: The outcomes that its requeue deletes.
+        any_error: Also if it has failed with an error of its own. It may have handled its children's failures then.
     """
-    found: list[Member] = []
-    root = read(lambda connection: _member(connection, task_id))
-    if (
-        root is None
-        or root.state not in (State.FAILED, State.CANCELLED)
-        or seen_run_id not in (None, root.run_id)
-    ):
-        return found
-    known = {task_id}
-
-    def children(parent: Member, step: str | None = None) -> Iterator[str]:
-        return iter(
-            read(lambda connection: _unfinished_children(connection, parent, step, any_error=any_error))
-        )
-
-    def latest(child_id: str) -> Member | None:
-        return read(lambda connection: _latest(connection, child_id))  # type: ignore[no-any-return]
-
-    path = [(root, children(root, from_step))]
-    while path:
-        if (child_id := next(path[-1][1], None)) is None:
-            found.append(path.pop()[0])
-        elif (child := latest(child_id)) is not None and child.task_id not in known:
-            known.add(child.task_id)
-            if child.ending is not None and not child.undone:
-                first = "Requeue that one first, and wait" if child.state in TERMINAL else "Wait"
-                raise ActionRefused(
-                    f"cannot requeue task {task_id}: it needs task {child.task_id}, which has steps left to undo. "
-                    f"{first} until it has ended."
-                )
-            if child.state in (State.FAILED, State.CANCELLED):
-                path.append((child, children(child)))
-    return found[:-1]
+    if not (any_error or past.error in _CAUSED_BY_CHILDREN or parent.state == State.CANCELLED):
+        return []
+    gone, unhandled = set(dropped), past.unhandled()
+    has_failed = parent.state == State.FAILED
+    fatal = _awaited(each for each in dropped if any_error or (has_failed and each.step in unhandled))
+    found = []
+    for spawn in _unread_spawns([each for each in past.outcomes if each not in gone]):
+        for task_id in _spawned(connection, parent.task_id, spawn):
+            child = _latest(connection, task_id)
+            if child is not None and child.state != State.COMPLETED:
+                was_dropped = child.cancellation not in (None, parent.cancellation)
+                if not was_dropped or _wait_for(spawn) in fatal:
+                    found.append(child)
+    return found
 
 
-def follow_replacements(tx: Transaction, task_id: str) -> None:
+def taken_children(parent: Member, candidates: Iterable[Member], dropped: Sequence[Outcome]) -> list[Member]:
+    """Those of its children that were cancelled with a parent, unless the parent forgets their spawns and so spawns them again."""
+    if parent.cancellation is None:
+        return []
+    # The children of a transaction and of a group are known by their step. Other steps may have the name of a spawn of an earlier round.
+    forgotten = {_group(each) if each.kind == OutcomeKind.GROUP else each.step for each in dropped}
+    return [
+        each
+        for each in candidates
+        if each.cancellation == parent.cancellation and each.parent_step not in forgotten
+    ]
+
+
+def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Outcome]) -> None:
     """Let the spawns of a requeued task name the tasks that have replaced its undone children. Groups find them by themselves."""
-    for step, child_id in _unread_spawns(_outcomes(tx.connection, task_id), OutcomeKind.SPAWN):
-        if (child := _latest(tx.connection, child_id)) is not None and child.task_id != child_id:
+    for spawn in _unread_spawns(kept):
+        child = _latest(tx.connection, spawn.spawned or "") if spawn.kind == OutcomeKind.SPAWN else None
+        if child is not None and child.task_id != spawn.spawned:
             tx.execute(
                 "UPDATE checkpoints SET state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
-                (of_spawn(child.task_id, in_step=False).value, child.task_id, task_id, step),
+                (of_spawn(child.task_id, in_step=False).value, child.task_id, task_id, spawn.step),
             )
-
-
-def _member(connection: Connection, task_id: str) -> Member | None:
-    row = connection.execute(
-        """
-        SELECT task_id, last_attempt_run, state, undoes, ending,
-               CASE WHEN json_valid(ending) THEN json_extract(ending, '$.undone') IS NOT NULL END
-        FROM tasks WHERE task_id = ?
-        """,
-        (task_id,),
-    ).fetchone()
-    return None if row is None else Member(*row)
 
 
 def _latest(connection: Connection, task_id: str) -> Member | None:
     """The task, or the one that has taken its place."""
-    found, passed = _member(connection, task_id), {task_id}
-    while found is not None and (successor := replacement(found.ending)) and successor not in passed:
+    found, passed = member(connection, task_id), {task_id}
+    while found is not None and (successor := found.successor) and successor not in passed:
         passed.add(successor)
-        found = _member(connection, successor)
+        found = member(connection, successor)
     return found
 
 
-def _unfinished_children(
-    connection: Connection, parent: Member, from_step: str | None, *, any_error: bool
-) -> list[str]:
-    """The children whose ends the parent would read after a requeue. Some may have completed."""
-    # A task that has begun to undo its steps never goes on: it is replaced, and the new task spawns its own children.
-    outcomes = [] if parent.ending is not None else _outcomes(connection, parent.task_id)
-    if not outcomes or not (any_error or _needs_children(connection, parent)):
-        return []
-    if from_step is None:
-        ids = {"task": parent.task_id, "run": parent.run_id}
-        dropped = {
-            row for (row,) in connection.execute(last_failures(undoes=bool(parent.undoes)), ids).fetchall()
-        }
-        kept = [each for each in outcomes if each.row not in dropped]
-    else:
-        first = connection.execute(
-            "SELECT rowid FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?",
-            (parent.task_id, from_step),
-        ).fetchone()
-        kept = [each for each in outcomes if first is not None and each.row < first[0]]
-    found = [child_id for _, child_id in _unread_spawns(kept, OutcomeKind.SPAWN)]
-    for step, value in _unread_spawns(kept, OutcomeKind.GROUP):
-        members = group_members(
-            connection, parent.task_id, group_in(step, Stored(value, kind=OutcomeKind.GROUP))[0]
-        )
-        found += [task_id for task_id, state in members.items() if state != State.COMPLETED]
-    return found
+def _spawned(connection: Connection, parent_id: str, spawn: Outcome) -> Collection[str]:
+    """The ids of a spawn's tasks. Those of a group that have completed are left out."""
+    if spawn.kind == OutcomeKind.SPAWN:
+        return [spawn.spawned or ""]
+    members = group_members(connection, parent_id, _group(spawn))
+    return [task_id for task_id, state in members.items() if state != State.COMPLETED]
 
 
-def _needs_children(connection: Connection, parent: Member) -> bool:
-    """Whether it was stopped from outside or by a child. After an error of its own, it may have handled its children's failures."""
-    reason = task_info(connection, parent.task_id).failure_reason
-    return parent.state == State.CANCELLED or (
-        isinstance(reason, dict) and reason.get("type") in _CAUSED_BY_CHILDREN
-    )
+def _group(outcome: Outcome) -> str:
+    """The `parent_step` of a group's tasks."""
+    return group_in(outcome.step, Stored(outcome.spawned, kind=OutcomeKind.GROUP))[0]
 
 
-class _Outcome(NamedTuple):
-    row: int
-    step: str
-    kind: str
-    spawned: str
-    """The id of a child, or the JSON of a group."""
-
-
-def _outcomes(connection: Connection, task_id: str) -> list[_Outcome]:
-    """The stored spawns of a task, and the ends of other tasks that it has read."""
-    rows = connection.execute(
-        f"""
-        SELECT rowid, checkpoint_name, kind, CASE WHEN kind = '{OutcomeKind.GROUP}' THEN state ELSE child_id END
-        FROM checkpoints WHERE task_id = ? AND {has_kind((*_SPAWNS, *_ENDS))}
-        """,  # noqa: S608 - constants
-        (task_id,),
-    )
-    return [_Outcome(*row) for row in sorted(rows.fetchall())]
-
-
-def _unread_spawns(outcomes: list[_Outcome], kind: OutcomeKind) -> list[tuple[str, str]]:
-    """The steps of this kind whose tasks' ends are not stored, and what they have spawned."""
-    # Only its name says which spawn a wait belongs to. After each timeout, the next wait has one more ` again`.
-    read = {each.step.replace(" again", "") for each in outcomes if each.kind in _ENDS}
+def _unread_spawns(outcomes: Sequence[Outcome]) -> list[Outcome]:
+    """The spawns and groups whose tasks' ends are not among these outcomes."""
+    read = _awaited(outcomes)
     return [
-        (each.step, each.spawned)
+        each
         for each in outcomes
-        if each.kind == kind and f"result of {each.step}".replace(" again", "") not in read
+        if each.kind in (OutcomeKind.SPAWN, OutcomeKind.GROUP) and _wait_for(each) not in read
     ]
+
+
+def _awaited(outcomes: Iterable[Outcome]) -> set[str]:
+    # Only its name says which spawn a wait belongs to. After each timeout, the next wait has one more ` again`.
+    return {each.step.replace(" again", "") for each in outcomes if each.kind in _ENDS}
+
+
+def _wait_for(spawn: Outcome) -> str:
+    return f"result of {spawn.step}".replace(" again", "")

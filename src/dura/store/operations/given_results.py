@@ -21,15 +21,15 @@ from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.failure_reasons import step_in
-from dura.store.lifecycle.outcomes import write
+from dura.store.lifecycle.failure_reasons import is_final, step_in
+from dura.store.lifecycle.outcomes import forget, write
 from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
 from dura.store.operations import streams
 from dura.store.operations.asked import doubted_call
 from dura.store.operations.cancelling import Seen, Task, find_task
-from dura.store.operations.families import last_failures
 from dura.store.operations.operators import requeue, shortened
 from dura.store.operations.pools import SILENT_SECONDS
+from dura.store.operations.rewinding import Past, Rewind
 from dura.stored_json.codec import decode, encode
 
 _MOST_NAMED: Final = 20
@@ -270,14 +270,27 @@ def _objection(tx: Transaction, task: Task, step: _Step, steps: list[_Step]) -> 
         return f"it has gone on with the result that {outcome.given_by} has given." if is_used else None
     if outcome.kind not in (OutcomeKind.FAILURE, OutcomeKind.TIMEOUT, OutcomeKind.CANCELLED):
         return "this step has finished, and its result is never overwritten."
-    if task.state != State.FAILED or outcome.row not in _repeated_by_requeue(tx, task):
+    if outcome.row not in _repeated_by_requeue(tx, task):
         return "this step has ended without a result, and the function has gone on from there."
     return None if step.has_function else "this step has only waited. Requeue the task to let it wait again."
 
 
 def _repeated_by_requeue(tx: Transaction, task: Task) -> set[int]:
-    ids = {"task": task.run.task_id, "run": task.run.run_id}
-    return {row for (row,) in tx.execute(last_failures(undoes=task.undoes), ids).fetchall()}
+    """The failures that have ended the task. They still count while the task waits for a worker with other results that were given."""
+    run = task.run
+    if task.state == State.FAILED:
+        past = Past.read(tx.connection, run.task_id, run.run_id, takes_context=task.undoes)
+        return {each.row for each in past.last_failures()}
+    before = tx.execute(
+        "SELECT run_id FROM runs WHERE task_id = ? AND attempt = ?", (run.task_id, run.attempt - 1)
+    ).fetchone()
+    if task.claim_token or before is None:
+        return set()
+    past = Past.read(tx.connection, run.task_id, before[0], takes_context=task.undoes)
+    earlier = [each for each in past.outcomes if each.given_for != run.run_id]
+    if not is_final(past.reason) or len(earlier) == len(past.outcomes):
+        return set()
+    return {each.row for each in past._replace(outcomes=earlier).last_failures()}
 
 
 def _has_gone_on(tx: Transaction, task: Task, given: _Outcome, steps: list[_Step]) -> bool:
@@ -323,7 +336,9 @@ def _fitted(step: _Step, value: Any, *, is_strict: bool) -> Any:
 def _resume(tx: Transaction, task: Task, step: _Step) -> TaskRef:
     run = task.run
     if task.state == State.FAILED:
-        return requeue(tx, run.task_id, Seen(), Actor(), keep_checkpoints=True, from_step=None)
+        return requeue(tx, run.task_id, Seen(), Actor(), Rewind(given_step=step.name))
+    if step.outcome is not None and step.outcome.kind == OutcomeKind.FAILURE:
+        forget(tx, run.task_id, step.name)
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step.name))
     tx.execute("UPDATE runs SET unfit = NULL WHERE run_id = ?", (run.run_id,))
     if task.state == State.SLEEPING:

@@ -11,31 +11,33 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused, TaskNotFound
 from dura.ids import new_id
 from dura.records import SentMessage, TaskRef
 from dura.records.outcomes import Entry
-from dura.records.steps import NOT_STEPS
 from dura.reserved import StateNamespace, WaitKind, wait_target
 from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.counts import count_failure, uncount_failure
 from dura.store.core.state import delete, lock_key, put
-from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times, mailbox
 from dura.store.lifecycle.lookup import replacement, task_info
-from dura.store.lifecycle.outcomes import has_kind, write
+from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
 from dura.store.operations import attempts, doubts, failed_calls, messages, rates, streams
-from dura.store.operations.cancelling import Seen, Task, find_task, other_claim
+from dura.store.operations.cancelling import Seen, Task, find_task, other_claim, stop_cancelling
 from dura.store.operations.due import count_reclaim
-from dura.store.operations.families import Member, follow_replacements, last_failures
+from dura.store.operations.families import follow_replacements
+from dura.store.operations.rewinding import Past, Rewind
+
+if TYPE_CHECKING:
+    from dura.records.plans import TaskPlan
 
 _MOST_WOKEN: Final = 1_000
 """Idle workers that wake when a queue is resumed."""
@@ -76,9 +78,7 @@ def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
     )
 
 
-def requeue(
-    tx: Transaction, task_id: str, seen: Seen, by: Actor, *, keep_checkpoints: bool, from_step: str | None
-) -> TaskRef:
+def requeue(tx: Transaction, task_id: str, seen: Seen, by: Actor, rewind: Rewind) -> TaskRef:
     """Give a failed or cancelled task one more attempt, due now or after its delay. A task whose steps were undone is replaced by a new one."""
     task = find_task(tx, task_id)
     task.check(seen, "requeue")
@@ -86,39 +86,18 @@ def requeue(
         why = f"it is {task.state}, and only failed or cancelled tasks can be requeued"
         raise task.refused("requeue", why)
     tx.lock_siblings(task_id)
-    anew = from_step is not None or not keep_checkpoints
-    delay_end = kept_times.resume(tx, task_id, anew=anew) if task.ending is None else None
+    delay_end = kept_times.resume(tx, task_id, anew=rewind.goes_back) if task.ending is None else None
     after: str = State.PENDING if delay_end is None else State.SLEEPING
-    if task.ending is not None:
-        if from_step is not None:
-            why = "its steps were undone, so it can only begin from scratch. Leave out the step"
-            raise task.refused("requeue", why)
-        if json.loads(task.ending).get("undone"):
-            return _replace(tx, task, by)
+    if task.ending is None:
+        after += _rewind(tx, task, rewind)
+    elif rewind.from_step is not None:
+        why = "its steps were undone, so it can only begin from scratch. Leave out the step"
+        raise task.refused("requeue", why)
+    elif json.loads(task.ending).get("undone"):
+        return _replace(tx, task, by, repeats_all=not rewind.keeps_steps)
+    else:
         _resume_undoing(tx, task)
         after += ", to undo the rest of its steps"
-    elif from_step is not None:
-        _drop_steps_from(tx, task_id, from_step)
-        after += f", from step {from_step!r}"
-    elif not keep_checkpoints:
-        tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (task_id,))
-        after += ", from scratch"
-    else:
-        tx.execute(
-            f"DELETE FROM checkpoints WHERE task_id = :task AND rowid IN ({last_failures(undoes=task.undoes)})",  # noqa: S608 - constants
-            {"task": task_id, "run": task.run.run_id},
-        )
-    if from_step is not None or (not keep_checkpoints and task.ending is None):
-        failed_calls.rewind(tx, task_id)
-        mailbox.give_back_dropped(tx, task_id)
-        streams.withdraw_dropped(tx, task_id)
-    if task.ending is None:
-        streams.withdraw_after_last_step(tx, task_id)
-        follow_replacements(tx, task_id)
-        tx.execute(
-            "UPDATE tasks SET owed = NULL, cancellation = NULL, keeps_children = NULL WHERE task_id = ?",
-            (task_id,),
-        )
     tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))
     attempts.reset(tx, task_id)
     attempt = task.run.attempt + 1
@@ -134,7 +113,7 @@ def requeue(
     return TaskRef(task_id=task_id, run_id=run_id, attempt=attempt, created=False)
 
 
-def requeue_members(tx: Transaction, members: Sequence[Member], by: Actor) -> list[str]:
+def requeue_members(tx: Transaction, members: Sequence[TaskPlan], by: Actor) -> list[str]:
     """Requeue tasks of a family, except those that have moved on since they were read. Returns the ids of the others."""
     tx.lock_tasks([member.task_id for member in members])
     done: list[str] = []
@@ -143,18 +122,42 @@ def requeue_members(tx: Transaction, members: Sequence[Member], by: Actor) -> li
             by if by.bulk is None else replace(by, bulk=replace(by.bulk, changed=by.bulk.changed + len(done)))
         )
         with suppress(ActionRefused, TaskNotFound):  # Raised before anything is changed.
-            requeue(
-                tx, member.task_id, Seen(run_id=member.run_id), part, keep_checkpoints=True, from_step=None
-            )
+            requeue(tx, member.task_id, Seen(run_id=member.run_id), part, Rewind())
             done.append(member.task_id)
     return done
 
 
-def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
+def _rewind(tx: Transaction, task: Task, rewind: Rewind) -> str:
+    """Delete the outcomes of the calls that a task is to make again. Returns how far it goes back, for the audit."""
+    task_id = task.run.task_id
+    past = Past.read(tx.connection, task_id, task.run.run_id, takes_context=task.undoes)
+    dropped = set(past.dropped(rewind))
+    tx.executemany(
+        "DELETE FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?",
+        [(task_id, each.step) for each in dropped],
+    )
+    how = ""
+    if rewind.goes_back:
+        how = ", from scratch" if rewind.from_step is None else f", from step {rewind.from_step!r}"
+        failed_calls.rewind(tx, task_id)
+        mailbox.give_back_dropped(tx, task_id)
+        streams.withdraw_dropped(tx, task_id)
+    if not rewind.keeps_steps:
+        doubts.forget_earlier_calls(tx, task_id)
+    streams.withdraw_after_last_step(tx, task_id)
+    follow_replacements(tx, task_id, [each for each in past.outcomes if each not in dropped])
+    tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
+    stop_cancelling(tx, task_id)
+    return how
+
+
+def _replace(tx: Transaction, task: Task, by: Actor, *, repeats_all: bool) -> TaskRef:
     """Spawn a task with the parameters and the key of one whose steps were undone.
 
     It has an id of its own. Handlers give ids to other services as idempotency keys, and the old one stands for what was undone: a bank
     would return the refunded charge instead of making a new one.
+
+    Unless it `repeats_all`, it asks before it repeats a finished step with `once` that no undo step can have taken back.
     """
     task_id, run = task.run.task_id, task.run
     if other := replacement(task.ending):
@@ -169,6 +172,9 @@ def _replace(tx: Transaction, task: Task, by: Actor) -> TaskRef:
     [[ref]] = spawn(tx, [[new]])
     mailbox.hand_over(tx, task_id, ref.task_id)
     doubts.hand_over(tx, task_id, ref.task_id)
+    if not repeats_all:
+        only_exits = bool(json.loads(task.ending or "{}").get("only_exits"))
+        doubts.hand_over_earlier_calls(tx, task_id, ref.task_id, with_finished=only_exits)
     tx.execute(
         "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "
         "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",
@@ -218,27 +224,7 @@ def note_late_return(
         "SELECT 1 FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
     ).fetchall()
     if not others and "unknown" in _reason(tx, task):
-        requeue(tx, task_id, Seen(), Actor(), keep_checkpoints=True, from_step=None)
-
-
-def _drop_steps_from(tx: Transaction, task_id: str, step: str) -> None:
-    """Forget the results of a step and of those that finished after it."""
-    first = tx.execute(
-        "SELECT rowid FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?", (task_id, step)
-    ).fetchone()
-    if first is None:
-        finished = tx.execute(
-            with_fragments(
-                f"SELECT checkpoint_name FROM checkpoints WHERE task_id = ? AND NOT {has_kind(NOT_STEPS)} "  # noqa: S608 - constants
-                "ORDER BY @sorted_rowid LIMIT 20"
-            ),
-            (task_id,),
-        ).fetchall()
-        raise ActionRefused(
-            f"cannot requeue task {task_id} from step {step!r}: it has not finished that step. "
-            f"Finished: {', '.join(repr(name) for (name,) in finished) or 'none'}."
-        )
-    tx.execute("DELETE FROM checkpoints WHERE task_id = ? AND rowid >= ?", (task_id, first[0]))
+        requeue(tx, task_id, Seen(), Actor(), Rewind())
 
 
 def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:

@@ -3,6 +3,8 @@
 ALTER TABLE tasks ADD COLUMN cancellation text COLLATE "C";
 ALTER TABLE tasks ADD COLUMN keeps_children bigint;
 
+ALTER TABLE tasks ADD COLUMN earlier_calls text COLLATE "C";
+
 ALTER TABLE waits ADD COLUMN payload_form text COLLATE "C";
 
 ALTER TABLE runs ADD COLUMN unfit_payload text COLLATE "C";

@@ -4,6 +4,8 @@
 ALTER TABLE tasks ADD COLUMN cancellation TEXT;
 ALTER TABLE tasks ADD COLUMN keeps_children INTEGER;  -- 1: that call has let the task's children go on
 
+ALTER TABLE tasks ADD COLUMN earlier_calls TEXT;  -- JSON: the steps that a task it replaces has finished, and that nothing has undone
+
 ALTER TABLE waits ADD COLUMN payload_form TEXT;  -- JSON: the form of the payload that the step expects; NULL: unknown
 
 -- JSON: the step whose event has brought a payload that the code refuses, if nothing has used that payload yet.

@@ -1,0 +1,162 @@
+"""The plan of a requeue or a cancellation in words, for the dialogs, the commands and `dura replay`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+
+from dura.presentation.text import at_with_zone
+from dura.records.plans import Fate, Plan, TaskPlan
+from dura.text.display import number, plural, printable, short_id
+from dura.text.shell import command, quoted_path
+
+_MOST_STEPS: Final = 8
+"""Names in one list."""
+
+_MOST_SENTENCES: Final = 12
+"""Of the warnings, and of the other sentences."""
+
+_MOST_PARENTS: Final = 20
+
+_CANCELLED: Final = "will be cancelled"
+
+
+class Sentence(NamedTuple):
+    """A printable sentence about some tasks."""
+
+    text: str
+    is_warning: bool = False
+    """Whether an effect may repeat or go missing, or the action may not achieve its purpose."""
+
+
+def sentences(plans: Sequence[Plan], store: str, now: datetime, *, is_done: bool = False) -> list[Sentence]:
+    """What will happen to the tasks that an action names, and then to their descendants. Tasks with the same plan share a sentence.
+
+    Args:
+        plans: One for each task that the action names.
+        store: The store's path or address, for the commands in advice.
+        now: The store's time.
+        is_done: Whether the action has been carried out.
+    """
+    named = {plan.task.task_id: plan.task for plan in plans}
+    family = {each.task_id: each for plan in plans for each in plan.family if each.task_id not in named}
+    groups: dict[tuple[bool, str, Sentence], list[TaskPlan]] = {}
+    for task in (named | family).values():
+        is_told = is_done and task.task_id in named and not _has_details(task)
+        for phrase in list(phrases(task, now))[is_told:]:
+            groups.setdefault((task.task_id in named, task.name, phrase), []).append(task)
+    found = []
+    for (is_named, _, phrase), tasks in groups.items():
+        subject = "It" if is_named and len(plans) == 1 else _subject(tasks, is_named=is_named)
+        text = phrase.text
+        if is_done and text.startswith(_CANCELLED):  # All else is yet to happen.
+            text = text.replace("will be", "were" if len(tasks) > 1 else "was", 1)
+        found.append(Sentence(printable(f"{subject} {text}."), phrase.is_warning))
+    advice = [advice_for(task, store) for task in (named | family).values() if task.remedy is not None]
+    found += [Sentence(each, is_warning=True) for each in advice[:1]]
+    if len(advice) > 1:
+        found.append(
+            Sentence(f"A kept failure may fail {plural(len(advice) - 1, 'more task')}.", is_warning=True)
+        )
+    if missed := [each for plan in plans for each in plan.missed_parents]:
+        found.append(Sentence(_missed(missed, store), is_warning=True))
+    return [*_first(found, warnings=False), *_first(found, warnings=True)]
+
+
+def phrases(task: TaskPlan, now: datetime) -> Iterator[Sentence]:
+    """What will happen to a task, as sentences without a subject and a full stop. The first one says what becomes of it."""
+    yield Sentence(f"will {_fate(task, now)}")
+    if task.repeated:
+        keys = "new" if task.fate is Fate.REPLACED else "the same"
+        text = f"may run the finished {_steps(task.repeated)} again, with {keys} idempotency keys"
+        asks = ", but will ask before repeating a step that has once=True"
+        yield Sentence(text + asks * task.asks_about_once, is_warning=True)
+    if task.handlers:
+        text = f"will go on past the failure of {task.passed_failure!r}, although {_steps(task.handlers)} ran after that failure"
+        yield Sentence(text, is_warning=True)
+    if task.kept_failures:
+        noun = "failures" if len(task.kept_failures) > 1 else "failure"
+        yield Sentence(f"will keep the {noun} of {_listed(task.kept_failures)}")
+
+
+def advice_for(task: TaskPlan, store: str) -> str:
+    """The command that gets a task past a failure which its requeue keeps."""
+    line = f"dura requeue {quoted_path(store)} {command(task.task_id, *task.remedy or ())}"
+    return printable(
+        f"A failure that is not retried may fail {task.name} {short_id(task.task_id)} again. To retry it then, run `{line}`."
+    )
+
+
+def _fate(task: TaskPlan, now: datetime) -> str:
+    undo_steps = f"the undo {_steps(task.undo_steps)}" if task.undo_steps else ""
+    match task.fate:
+        case Fate.RESUMES:
+            return _resuming(task, now)
+        case Fate.REPLACED:
+            return f"start from scratch under a new id, because {undo_steps or 'the undo steps'} ran"
+        case Fate.GOES_ON_UNDOING if task.not_awaited:
+            return (
+                f"run the undo steps without waiting for {_steps(task.not_awaited)}, whose outcome is unknown"
+            )
+        case Fate.GOES_ON_UNDOING:
+            first = "" if task.runs_first is None else f"the new step {task.runs_first!r}, and then "
+            return f"run {first}the undo steps that are left"
+        case Fate.UNDOES:
+            return f"run {undo_steps or 'any undo steps'}, and then be cancelled"
+        case Fate.CANCELLED:
+            return f"be cancelled without running {undo_steps}" if undo_steps else "be cancelled"
+        case Fate.STAYS_ENDED:
+            return f"stay {task.state}"
+        case Fate.GOES_ON:
+            return "go on"
+
+
+def _has_details(task: TaskPlan) -> bool:
+    """Whether the first sentence about a task says more than the closing line of its action."""
+    if task.fate in (Fate.UNDOES, Fate.CANCELLED):
+        return bool(task.undo_steps)
+    return task.fate is not Fate.REPLACED
+
+
+def _resuming(task: TaskPlan, now: datetime) -> str:
+    text = "resume" if task.kept or task.kept_failures else "start from the beginning"
+    if task.due_at is not None:
+        text += f" at {at_with_zone(task.due_at, now)}"
+    if task.kept:
+        text += f", keeping the finished {_steps(task.kept)}"
+    return f"{text}, and retry {_listed(task.retried)}" if task.retried else text
+
+
+def _subject(tasks: Sequence[TaskPlan], *, is_named: bool) -> str:
+    if len(tasks) == 1:
+        return f"{'Task' if is_named else 'The descendant'} {tasks[0].name} {short_id(tasks[0].task_id)}"
+    return f"{plural(len(tasks), 'task' if is_named else 'descendant')} named {tasks[0].name}"
+
+
+def _missed(parents: Sequence[str], store: str) -> str:
+    line = command(f"--filter=parent:{','.join(parents[:_MOST_PARENTS])}")
+    which = "the first of them" if len(parents) > _MOST_PARENTS else "them"
+    return printable(
+        "The descendants of a child that has ended, or is undoing its steps, are not cancelled. "
+        f"To cancel {which}, run `dura cancel {quoted_path(store)} {line}`."
+    )
+
+
+def _first(found: Sequence[Sentence], *, warnings: bool) -> list[Sentence]:
+    some = [each for each in found if each.is_warning is warnings]
+    if len(some) <= _MOST_SENTENCES:
+        return some
+    more = plural(len(some) - _MOST_SENTENCES + 1, "more warning" if warnings else "more sentence")
+    return [*some[: _MOST_SENTENCES - 1], Sentence(f"The plan has {more}.", warnings)]
+
+
+def _steps(names: Sequence[str]) -> str:
+    return f"{'steps' if len(names) > 1 else 'step'} {_listed(names)}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    shown = list(map(repr, names[:_MOST_STEPS]))
+    if len(names) > _MOST_STEPS:
+        shown.append(f"{number(len(names) - _MOST_STEPS)} more")
+    return " and ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))

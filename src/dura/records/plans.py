@@ -1,0 +1,89 @@
+"""What a requeue or a cancellation will do to a task and its family.
+
+`store/operations/plans.py` works a plan out, `presentation/plans.py` words it, and `actions/tasks.py` carries it out.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+
+class Fate(StrEnum):
+    """What becomes of one task."""
+
+    RESUMES = "resumes"
+    """It gets a new run under its own id."""
+    REPLACED = "replaced"
+    """It was undone, so a new task starts from scratch in its place."""
+    GOES_ON_UNDOING = "goes_on_undoing"
+    """It runs the undo steps that are left, and then ends as it was going to."""
+    UNDOES = "undoes"
+    """It gets a last run for its undo steps, and is then cancelled."""
+    CANCELLED = "cancelled"
+    STAYS_ENDED = "stays_ended"
+    GOES_ON = "goes_on"
+    """It has not ended, and the action leaves it alone."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class TaskPlan:
+    """What an action will do to one task. The tuples hold names of steps, in the order of their outcomes."""
+
+    task_id: str
+    run_id: str
+    """Its latest run when the plan was made."""
+    name: str
+    state: str
+    fate: Fate
+    kept: tuple[str, ...] = ()
+    """The finished steps that stay finished."""
+    repeated: tuple[str, ...] = ()
+    """The finished steps that may run again."""
+    asks_about_once: bool = False
+    """Whether the task asks before it repeats one of them that has `once=True`."""
+    retried: tuple[str, ...] = ()
+    """The steps whose stored failures are deleted."""
+    passed_failure: str | None = None
+    """One of those failures, which the function had reacted to."""
+    handlers: tuple[str, ...] = ()
+    """The steps that have finished since that failure."""
+    kept_failures: tuple[str, ...] = ()
+    """The steps whose failures stay, so that the function gets them again."""
+    remedy: tuple[str, ...] | None = None
+    """The options of a further `dura requeue` that gets past a failure which stays; None if there is no reason to expect one."""
+    undo_steps: tuple[str, ...] = ()
+    """The undo steps that a replaced task has run, or that a cancelled task is known to owe."""
+    runs_first: str | None = None
+    """A step that is new to the task, and that it runs because its undo steps need the result."""
+    not_awaited: tuple[str, ...] = ()
+    """The steps whose outcomes are unknown, and that its undo steps do not wait for."""
+    due_at: datetime | None = None
+    """The end of the delay or the sleep that it resumes with."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Plan:
+    """What an action will do."""
+
+    task: TaskPlan
+    """The task that the action names."""
+    family: tuple[TaskPlan, ...] = ()
+    """Its descendants, except for those that have completed. In a requeue, each comes after its own children."""
+    missed_parents: tuple[str, ...] = ()
+    """The ids of the tasks whose children go on although a cancellation was to take the whole family."""
+
+    @property
+    def changed(self) -> tuple[TaskPlan, ...]:
+        """The descendants that the action changes."""
+        return tuple(each for each in self.family if each.fate not in (Fate.STAYS_ENDED, Fate.GOES_ON))
+
+    @property
+    def risks(self) -> frozenset[tuple[str, str]]:
+        """The steps, with the ids of their tasks, whose effects may repeat or be passed over. People confirm a plan that has any."""
+        return frozenset(
+            (each.task_id, step)
+            for each in (self.task, *self.family)
+            for step in (*each.repeated, *each.handlers)
+        )

@@ -1,0 +1,136 @@
+"""Which stored outcomes a requeue deletes, so that the task makes those calls again. Plans and the requeue itself use the same rule."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from dura.errors import UNREADABLE, ActionRefused, raised_by_dura
+from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL, NOT_STEPS
+from dura.states import OutcomeKind
+from dura.store.core.connection import Connection
+from dura.store.lifecycle import failure_reasons
+from dura.stored_json.codec import decode
+
+_MOST_NAMED: Final = 20
+
+
+class Rewind(NamedTuple):
+    """How far a requeue puts a task back. By default, it only deletes the failures that have ended the task."""
+
+    keeps_steps: bool = True
+    from_step: str | None = None
+    given_step: str | None = None
+    """The step that gets its result by hand. The failures of other steps then stay."""
+
+    @property
+    def goes_back(self) -> bool:
+        """Whether the task begins again from an earlier step, or from scratch."""
+        return self.from_step is not None or not self.keeps_steps
+
+
+class Outcome(NamedTuple):
+    """A row of `checkpoints`, without its value."""
+
+    row: int
+    step: str
+    kind: str | None
+    spawned: str | None
+    """The id of a child, or the JSON of a group."""
+    given_for: str | None
+    """If the result was given by hand: the run that was to use it."""
+
+
+class Past(NamedTuple):
+    """What a task has stored, and why it has ended."""
+
+    task_id: str
+    outcomes: Sequence[Outcome]
+    reason: Any
+    """The reason of its failure; None if it was cancelled."""
+    takes_context: bool
+
+    @classmethod
+    def read(cls, connection: Connection, task_id: str, run_id: str, *, takes_context: bool) -> Past:
+        """Read the outcomes of a task, and the reason with which one of its runs has failed."""
+        rows = connection.execute(
+            f"""
+            SELECT rowid, checkpoint_name, kind, CASE WHEN kind = '{OutcomeKind.GROUP}' THEN state ELSE child_id END,
+                   CASE WHEN given_by IS NOT NULL THEN owner_run_id END
+            FROM checkpoints WHERE task_id = ?
+            """,  # noqa: S608 - a constant
+            (task_id,),
+        ).fetchall()
+        run = connection.execute("SELECT failure_reason FROM runs WHERE run_id = ?", (run_id,)).fetchone()
+        outcomes = [Outcome(*row) for row in sorted(rows)]
+        return cls(task_id, outcomes, readable(run and run[0]), takes_context)
+
+    @property
+    def error(self) -> str:
+        """The type of the error with which the task has failed; empty if there is none."""
+        return str(self.reason.get("type", "")) if isinstance(self.reason, dict) else ""
+
+    def dropped(self, rewind: Rewind) -> Sequence[Outcome]:
+        """The outcomes that a requeue deletes.
+
+        Raises:
+            ActionRefused: The task has not finished the step from which it is to begin again.
+        """
+        if rewind.from_step is not None:
+            return self.outcomes[self._place_of(rewind.from_step) :]
+        if not rewind.keeps_steps:
+            return self.outcomes
+        failures = self.last_failures()
+        if rewind.given_step is None:
+            return failures
+        return [
+            each for each in failures if each.kind != OutcomeKind.FAILURE or each.step == rewind.given_step
+        ]
+
+    def last_failures(self) -> list[Outcome]:
+        """The stored failures that have ended the task.
+
+        They are failures of steps and of other tasks, timeouts, and the calls that were cancelled for them; without a context, only failures
+        of other tasks. A failure that was followed by a success is not among them, because the function has handled it, for example by
+        cancelling a flight when there was no hotel. The result of another task is no such success: `gather` stores results in the order in
+        which the tasks end.
+
+        If a step's failure has ended the task, that one counts in any case, and so do the failures of the steps beside it.
+        """
+        kinds = DROPPED_BY_REQUEUE if self.takes_context else (OutcomeKind.FAILED_RESULT,)
+        successes = (each.row for each in self.outcomes if each.kind not in (*kinds, *NEUTRAL))
+        last_success, fatal = max(successes, default=0), failure_reasons.step_in(self.reason)
+        beside = self.unhandled() if fatal is not None else ()
+        return [
+            each
+            for each in self.outcomes
+            if each.kind in kinds
+            and (
+                each.row > last_success
+                or each.step == fatal
+                or (each.kind == OutcomeKind.FAILURE and each.step in beside)
+            )
+        ]
+
+    def unhandled(self) -> set[str]:
+        """The outcomes after which the function has made no call: the last one, and the failures that its last run has named."""
+        calls = [each.step for each in self.outcomes if each.kind not in NOT_STEPS]
+        return {*calls[-1:], *failure_reasons.unhandled_in(self.reason)}
+
+    def _place_of(self, step: str) -> int:
+        for place, each in enumerate(self.outcomes):
+            if each.step == step:
+                return place
+        finished = [repr(each.step) for each in self.outcomes if each.kind not in NOT_STEPS][:_MOST_NAMED]
+        raise ActionRefused(
+            f"cannot requeue task {self.task_id} from step {step!r}: it has not finished that step. "
+            f"Finished: {', '.join(finished) or 'none'}."
+        )
+
+
+def readable(text: str | None) -> Any:
+    """A stored value; None if it is damaged. A task with such a value can still be requeued."""
+    try:
+        return decode(text)
+    except raised_by_dura(*UNREADABLE):
+        return None
