@@ -18,7 +18,7 @@ from dura.actions.tasks import PlannedRequest, Requeue, TaskRequest
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task, matching_tasks
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import abandon_result, ask, complain, note, say, say_json, show_progress
+from dura.cli.output import abandon_result, ask, complain, note, progress, say, say_json
 from dura.errors import ActionRefused
 from dura.monitor import Monitor
 from dura.records import TaskQuery, TaskRow
@@ -35,7 +35,6 @@ Claims = Literal["never", "if named", "always"]
 """When an action compares a task's claim: never, if `RUN@TOKEN` names one, or always, by default with the one that was found."""
 
 
-_PROGRESS_EVERY: Final = 200
 _LISTED: Final = 20
 """Tasks that are listed before the question whether to act on them."""
 
@@ -197,18 +196,15 @@ def _confirmed(
 def _planned(engine: DurableEngine, requests: list[TaskRequest]) -> tuple[list[TaskRequest], list[Plan]]:
     """The requests with their plans, and those plans. A refusal is reported when its request is tried."""
     planned, plans = list(requests), []
-    shows_progress = len(requests) > _PROGRESS_EVERY and is_terminal(sys.stderr)
-    for place, request in enumerate(requests):
-        if not isinstance(request, PlannedRequest):
-            continue
-        if shows_progress and place % _PROGRESS_EVERY == 0:
-            show_progress(f"planning: {number(place)} of {plural(len(requests), 'task')}")
-        with suppress(ActionRefused):
-            if (plan := request.plan(engine.database)) is not None:
-                planned[place] = replace(request, seen_plan=plan)
-                plans.append(plan)
-    if shows_progress:
-        show_progress("")
+    with progress("planning", lambda: f"{number(len(plans))} of {plural(len(requests), 'task')}"):
+        for place, request in enumerate(requests):
+            with suppress(ActionRefused):
+                if (
+                    isinstance(request, PlannedRequest)
+                    and (plan := request.plan(engine.database)) is not None
+                ):
+                    planned[place] = replace(request, seen_plan=plan)
+                    plans.append(plan)
     return planned, plans
 
 

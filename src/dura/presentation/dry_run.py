@@ -29,9 +29,23 @@ def report_cells(report: DeployReport, width: int | None = None) -> list[Cell]:
     """The same lines with their styles. Messages and advice are wrapped at `width`, if it is given."""
     return [
         *(line for finding in report.findings for line in (*_finding(finding, width), ())),
+        *_requeue(report, width),
         _verdict(report),
         *_failed(report),
     ]
+
+
+def _requeue(report: DeployReport, width: int | None) -> list[Cell]:
+    if not report.requeue:
+        return []
+    heading = "REQUEUE", _STYLES[Judgement.UNDECIDED if report.risky_requeues else Judgement.SAFE]
+    lines: list[Cell] = [(heading, ("  This is what `dura requeue` would do:", ""))]
+    for sentence in report.requeue:
+        # A shell cannot join the lines of a command.
+        lines += [
+            ((line, ""),) for line in _wrapped(f"  {sentence}", None if "`" in sentence else width, indent=4)
+        ]
+    return [*lines, ()]
 
 
 def _failed(report: DeployReport) -> list[Cell]:
@@ -78,6 +92,9 @@ def _verdict(report: DeployReport) -> Cell:
             text += f", and {number(report.undecided)} more could not be judged"
     elif report.undecided:
         judgement, text = Judgement.UNDECIDED, f"{number(report.undecided)} of {tasks} could not be judged"
+    elif report.risky_requeues:
+        text = f"{tasks} replayed. The code fits, but a requeue of {number(report.risky_requeues)} may repeat or skip an effect"
+        return (("Warning:", _STYLES[Judgement.UNDECIDED]), (f" {text}.", ""))
     elif any(each.judgement is Judgement.ALLOWED for each in report.findings):
         judgement, text = Judgement.SAFE, f"{tasks} replayed, with no problems but those that you allowed"
     elif report.replayed:

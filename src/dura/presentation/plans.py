@@ -30,7 +30,9 @@ class Sentence(NamedTuple):
     """Whether an effect may repeat or go missing, or the action may not achieve its purpose."""
 
 
-def sentences(plans: Sequence[Plan], store: str, now: datetime, *, is_done: bool = False) -> list[Sentence]:
+def sentences(
+    plans: Sequence[Plan], store: str, now: datetime, *, is_done: bool = False, names_task: bool = False
+) -> list[Sentence]:
     """What will happen to the tasks that an action names, and then to their descendants. Tasks with the same plan share a sentence.
 
     Args:
@@ -38,6 +40,7 @@ def sentences(plans: Sequence[Plan], store: str, now: datetime, *, is_done: bool
         store: The store's path or address, for the commands in advice.
         now: The store's time.
         is_done: Whether the action has been carried out.
+        names_task: Whether a single task is named too, and not called "it".
     """
     named = {plan.task.task_id: plan.task for plan in plans}
     family = {each.task_id: each for plan in plans for each in plan.family if each.task_id not in named}
@@ -48,7 +51,9 @@ def sentences(plans: Sequence[Plan], store: str, now: datetime, *, is_done: bool
             groups.setdefault((task.task_id in named, task.name, phrase), []).append(task)
     found = []
     for (is_named, _, phrase), tasks in groups.items():
-        subject = "It" if is_named and len(plans) == 1 else _subject(tasks, is_named=is_named)
+        subject = (
+            "It" if is_named and len(plans) == 1 and not names_task else _subject(tasks, is_named=is_named)
+        )
         text = phrase.text
         if is_done and text.startswith(_CANCELLED):  # All else is yet to happen.
             text = text.replace("will be", "were" if len(tasks) > 1 else "was", 1)

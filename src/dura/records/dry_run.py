@@ -93,6 +93,11 @@ class DeployReport:
     """In the order of `Judgement`, and then the largest first."""
     failed: int = 0
     """How many failed tasks the store has, if all unfinished ones were replayed. A requeue would resume them under the new code too."""
+    requeue: tuple[str, ...] = ()
+    """What `dura requeue` would do to the failed and cancelled tasks that were replayed, in sentences."""
+    risky_requeues: int = 0
+    """For how many of those tasks it may repeat a finished step, or go on past a failure that the function has reacted to. This does not
+    count against `is_safe`, which is about the code."""
 
     @property
     def is_safe(self) -> bool:

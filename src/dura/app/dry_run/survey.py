@@ -1,6 +1,7 @@
 """Replays the tasks of a store one after another, and groups them by what would happen.
 
-Functions run on another thread, so that one that hangs can be left behind. Only the groups are kept, however many tasks there are.
+Functions run on another thread, so that one that hangs can be left behind. Only the groups are kept, and the plans for requeueing
+the tasks that have ended.
 """
 
 from __future__ import annotations
@@ -31,14 +32,19 @@ from dura.app.running.reasons import in_one_line
 from dura.checks import check_text, seconds_of
 from dura.clock import Clock
 from dura.engine import DurableEngine
-from dura.errors import InvalidValue, StoreError, TaskNotFound, Unfit, shown
+from dura.errors import ActionRefused, InvalidValue, StoreError, TaskNotFound, Unfit, shown
 from dura.locks import Lock
+from dura.presentation import plans
 from dura.records.dry_run import DeployReport, Finding, FindingKind, Judgement
 from dura.records.outcomes import child_in, group_in
+from dura.records.plans import Plan
 from dura.redaction import Redaction
 from dura.states import TERMINAL, OutcomeKind, State
+from dura.store.operations.plans import plan_requeue
 from dura.store.operations.positions import Position, follows, read_position
+from dura.store.operations.rewinding import Rewind
 from dura.stored_json.codec import decode
+from dura.text.display import plural
 from dura.text.durations import Duration
 from dura.workers import django_connections
 
@@ -95,6 +101,7 @@ def replay_tasks(
             with closing(Runner(app, engine)) as runner:
                 position = survey.position_of(task)
                 survey.add(task, position.name, survey.observe(position, runner, DryPolicy))
+                survey.plan_requeue(position)
         else:
             total, ids = task_ids(engine, filter)
             _Watch(survey, ids, seconds, lambda done: progress and progress(done, total)).run()
@@ -119,6 +126,8 @@ class Survey:
         self._groups: dict[tuple[str, FindingKind, Judgement], dict[object, _Group]] = {}
         self._tasks: Counter[Judgement] = Counter()
         """By their worst judgements."""
+        self._plans: list[Plan] = []
+        self._refusals: list[str] = []
         self._follows = lru_cache(maxsize=1024)(self._read_follows)
 
     def position_of(self, task_id: str) -> Position:
@@ -130,6 +139,19 @@ class Survey:
         if (position := self.engine.database.read(partial(read_position, task_id=task_id))) is None:
             raise TaskNotFound.of(task_id)
         return position
+
+    def plan_requeue(self, position: Position) -> None:
+        """Note what `dura requeue` would do to a task, if it has failed or was cancelled."""
+        if position.state not in (State.FAILED, State.CANCELLED):
+            return
+        try:
+            plan = plan_requeue(
+                self.engine.database, position.task_id, Rewind(), seen_run_id=None, children=True, any_error=False
+            )  # fmt: skip
+        except ActionRefused as refusal:
+            self._refusals.append(str(refusal))
+        else:
+            self._plans += filter(None, [plan])
 
     def observe(
         self,
@@ -227,7 +249,15 @@ class Survey:
         ]
         order = list(Judgement)
         findings.sort(key=lambda each: (order.index(each.judgement), -each.count, each.message))
+        found = plans.sentences(self._plans, self.engine.db_path, self.engine.now(), names_task=True)
+        told = [each.text for each in found]
+        if self._refusals:
+            told.append(
+                f"The requeue of {plural(len(self._refusals), 'task')} would be refused: {self._refusals[0]}"
+            )
         return DeployReport(
+            requeue=tuple(map(hide, told)),
+            risky_requeues=sum(bool(each.risks) for each in self._plans),
             replayed=self._tasks.total(),
             unsafe=self._tasks[Judgement.UNSAFE],
             undecided=self._tasks[Judgement.UNDECIDED],
@@ -341,6 +371,7 @@ class _Watch:
         name = "?"
         try:
             position = self._survey.position_of(task_id)
+            self._survey.plan_requeue(position)
             if self._hangs[name := position.name] >= _MOST_HANGS:
                 detail = f", probably: {_MOST_HANGS} others did, so no more were replayed"
                 return name, [Observation(FindingKind.HANGS, Judgement.UNDECIDED, detail=detail)]

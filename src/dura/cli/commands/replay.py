@@ -70,7 +70,8 @@ def _filter_line(value: str) -> str:
     about=(
         "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a deploy. "
         "It calls no step and writes nothing, but the code between the steps does run. It exits with 0 if the deploy "
-        "is safe, and with 1 if an effect could repeat, a task could get stuck, or it cannot decide."
+        "is safe, and with 1 if an effect could repeat, a task could get stuck, or it cannot decide. For failed and "
+        "cancelled tasks, which --filter selects, it also says what a requeue would do. That does not change the exit code."
     ),
     takes="MODULE:APP",
     has_path=False,
