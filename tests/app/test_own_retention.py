@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import timedelta
 from itertools import count
 from typing import Any
@@ -12,6 +13,7 @@ from dura import Context, Dura, DurableEngine, InvalidValue
 from dura.app.cleaner import Cleaner
 from dura.monitor import Monitor
 from dura.records import Want
+from dura.store.core.state import put
 from dura.store.upkeep import retention
 from dura.testing import Sandbox
 from support.clocks import ManualClock
@@ -117,7 +119,123 @@ def test_another_application_follows_the_rules_and_only_their_own_removes_them(
     clock.advance(DAY)
     assert turn(other) == ["order"]
     deploy(engine, {"order": {}}, name="shop")
-    assert turn(other) == []
+    clock.advance(1)
+    end(engine, "order")
+    clock.advance(2 * DAY)
+    assert turn(other) == ["order"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "states"),
+    [
+        (({}, {"retention": "10d"}), ({}, {}), {"completed", "failed", "cancelled"}),
+        (({}, {"retention": "10d"}), ({"failure_retention": "1d"}, {}), {"completed", "failed", "cancelled"}),
+        (({}, {"retention": "1d", "failure_retention": "10d"}), ({}, {"retention": "1d"}), {"failed"}),
+        (
+            ({"failure_retention": "1d"}, {"failure_retention": "10d"}),
+            ({"failure_retention": "1d"}, {}),
+            {"failed"},
+        ),
+        (({"failure_retention": "10d"}, {}), ({}, {}), {"failed"}),
+        (({"failure_retention": "10d"}, {}), ({"failure_retention": "1d"}, {}), set()),
+        (({}, {"retention": "10d"}), ({}, {"failure_retention": "1d"}), {"completed", "cancelled"}),
+    ],
+)
+def test_a_removed_retention_keeps_the_tasks_that_have_ended_and_no_later_ones(
+    engine: DurableEngine, path: Address, clock: ManualClock, before: Any, after: Any, states: set[str]
+) -> None:
+    for of_app, own in (before, after):
+        app = deploy(engine, {"job": own}, retention="1d", **of_app)
+        clock.advance(1)
+        for state in ("completed", "failed", "cancelled"):
+            end(engine, "job", state)
+    stored = dump(path)
+    app.register_rules()
+    assert dump(path) == stored
+    clock.advance(2 * DAY)
+    with Monitor(path, clock=clock) as monitor:
+        counted = monitor.snapshot(Want(removable=engine.now())).removable
+    assert counted is not None
+    assert counted.tasks == 6 - len(states)
+    turn(app)
+    assert engine.task_counts_by_state() == dict.fromkeys(states, 1)
+    clock.advance(7 * DAY)
+    assert (len(turn(app)), engine.cleanup(timedelta(0))) == (len(states), 0)
+    clock.advance(2 * DAY)
+    assert turn(app) == []
+
+
+def test_tasks_that_were_spared_after_a_retention_was_removed_go_before_those_that_it_keeps(
+    engine: DurableEngine, path: Address, clock: ManualClock
+) -> None:
+    deploy(engine, {"order": {"retention": "10y"}})
+    end(engine, "order", "completed")
+    kept = rows(path, "SELECT task_id FROM tasks")
+    app = deploy(engine, {"order": {}, "beat": {"retention": "1h"}}, retention="5d")
+    clock.advance(1)
+    for name in ("order", "beat"):
+        end(engine, name, "completed")
+    clock.advance(DAY)
+    assert turn(app) == ["order", "order"]
+    clock.advance(5 * DAY)
+    assert (turn(app), rows(path, "SELECT task_id FROM tasks")) == (["order"], kept)
+    assert turn(deploy(engine, {"order": {"retention": "1d"}})) == []
+
+
+def test_a_short_retention_that_is_removed_removes_nothing_more(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    deploy(engine, {"order": {"retention": "1h"}})
+    end(engine, "order")
+    app = deploy(engine, {"order": {}}, retention="1y")
+    clock.advance(DAY)
+    assert turn(app) == ["order"]
+
+
+def test_a_rule_of_an_earlier_release_keeps_its_tasks_when_it_is_removed(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    rule = json.dumps({"app": "shop", "retention": 5.0 * DAY, "failure_retention": 10.0 * DAY})
+    engine.database.write(lambda tx: put(tx, "dura.retentions", [("order", rule)]))
+    for state in ("completed", "failed"):
+        end(engine, "order", state)
+    app = deploy(engine, {"order": {}}, name="shop", retention="1h")
+    for left in (2, 1, 0):
+        clock.advance(4 * DAY)
+        assert len(turn(app)) == left
+
+
+@pytest.mark.parametrize(
+    ("of_blog", "of_shop", "of_invoice", "warns"),
+    [
+        ({"retention": "1d"}, {}, {}, True),
+        ({"retention": "1d"}, {"retention": "2d"}, {}, True),
+        ({"retention": "1d"}, {}, {"failure_retention": "2d"}, True),
+        ({"failure_retention": "1d"}, {"retention": "2d"}, {}, True),
+        ({"retention": "1d"}, {"retention": "1d"}, {}, False),
+        ({"retention": "1d"}, {}, {"retention": "2d"}, False),
+        ({"retention": "1d"}, {"name": "blog"}, {}, False),
+    ],
+)
+def test_a_pool_warns_once_if_its_retention_cuts_short_that_of_another_application(
+    engine: DurableEngine,
+    path: Address,
+    caplog: pytest.LogCaptureFixture,
+    of_blog: dict[str, Any],
+    of_shop: dict[str, Any],
+    of_invoice: dict[str, Any],
+    warns: bool,
+) -> None:
+    cleaner = deploy(engine, {"post": {}}, name="blog", **of_blog)._cleaner()
+    assert cleaner is not None
+    cleaner.turn(bool)
+    with deploy(engine, {"invoice": of_invoice, "post": {}}, **{"name": "shop"} | of_shop).workers(1):
+        wait_until(lambda: rows(path, "SELECT 1 FROM dura_pools"))
+    for _ in range(2):
+        cleaner.turn(bool)
+    warnings = [each for each in caplog.messages if "the retention of" in each]
+    assert len(warnings) == warns
+    assert all("'blog'" in each and "'shop'" in each and ": invoice." in each for each in warnings)
 
 
 def test_a_shortened_retention_reaches_the_tasks_that_were_spared(

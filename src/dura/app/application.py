@@ -300,6 +300,7 @@ class Dura(Scheduling, Serving):
             retry: The pauses between its `attempts`. By default they grow from a second to five minutes.
             give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
             retention: How long its tasks are kept after their end, in place of the application's retention. `cleanup` keeps them as long.
+                If you remove the option, the tasks that have ended by then still stay at least that long.
             failure_retention: The same for those that have failed. By default it is the longer one of its `retention` and the
                 application's `failure_retention`.
         """
@@ -453,8 +454,14 @@ class Dura(Scheduling, Serving):
         rules = {}
         for name, task in self.tasks.items():
             usual, failure = task.definition.retention, task.definition.failure_retention
+            given = {
+                retention_rules.Option.RETENTION: usual,
+                retention_rules.Option.FAILURE_RETENTION: failure,
+                retention_rules.Option.APP_FAILURE_RETENTION: self.failure_retention,
+            }
+            options = frozenset(option for option, value in given.items() if value)
             failure = failure or max(filter(None, (usual, self.failure_retention)), default=None)
-            rules[name] = retention_rules.Rule(self.name, usual, failure)
+            rules[name] = retention_rules.Rule(self.name, usual, failure, options)
         return rules
 
     def _cleaner(self) -> Cleaner | None:
@@ -464,7 +471,7 @@ class Dura(Scheduling, Serving):
             return None
         from dura.app.cleaner import Cleaner
 
-        return Cleaner(engine, self.retention, self.failure_retention)
+        return Cleaner(engine, self.retention, self.failure_retention, app=self.name, task_names=self.tasks)
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers of all tasks, for `run_workers`, which can also have others."""

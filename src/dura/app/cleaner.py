@@ -6,7 +6,9 @@ only saves work: two cleanups at once do no harm.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection
 from datetime import timedelta
 from functools import partial
 from typing import Final
@@ -15,7 +17,9 @@ from dura.clock import add_seconds
 from dura.engine import DurableEngine
 from dura.engine.cleaning import clean_up
 from dura.log import logger_of
+from dura.states import State
 from dura.store.core.audit import Actor
+from dura.store.operations import pools
 from dura.store.upkeep import retention
 from dura.store.upkeep.retention_rules import Cutoffs, cutoff_of, stored_rules
 from dura.workers.takeover import PATIENCE
@@ -28,19 +32,34 @@ _LONGEST_WAIT: Final = 600.0
 
 _LEASE_SECONDS: Final = 60.0
 
+_NAMED: Final = 10
+
 
 class Cleaner:
-    """Removes the tasks of a store that have outlived their own retention, or else `ttl`, or `failure_ttl` if they have failed."""
+    """Removes the tasks of a store that have outlived their own retention, or else `ttl`, or `failure_ttl` if they have failed.
+
+    It warns if that cuts short the stay of tasks that belong to another application than `app`, and are not among its `task_names`.
+    """
 
     def __init__(
-        self, engine: DurableEngine, ttl: timedelta | None, failure_ttl: timedelta | None = None
+        self,
+        engine: DurableEngine,
+        ttl: timedelta | None,
+        failure_ttl: timedelta | None = None,
+        *,
+        app: str = "",
+        task_names: Collection[str] = (),
     ) -> None:
         self._engine = engine
         self._ttl, self._failure_ttl = ttl, failure_ttl or ttl
+        self._app, self._task_names = app, task_names
+        self._warned_of: set[str] = set()
 
     def turn(self, stopped: Callable[[], bool]) -> float:
         """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn."""
         database = self._engine.database
+        if self._failure_ttl is not None:
+            self._warn_of_other_applications()
         until = database.read(retention.leased_until)
         now = database.now()
         # A lease that ends even later is from before the clock was set back.
@@ -67,6 +86,29 @@ class Cleaner:
     def clean(self, stopped: Callable[[], bool] | None = None) -> int:
         """Clean up without a lease. Returns how many tasks were removed."""
         return clean_up(self._engine.database, self._cutoffs(), Actor(), stopped=stopped)
+
+    def _warn_of_other_applications(self) -> None:
+        rules = self._engine.database.read(stored_rules)
+        ttls = {State.COMPLETED: self._ttl, State.FAILED: self._failure_ttl}
+        covered = defaultdict(list)
+        for name, owner in sorted(self._engine.database.read(pools.owners).items()):
+            if owner.app == self._app or name in self._task_names or name in self._warned_of:
+                continue
+            if any(
+                ttl.total_seconds() < (owner.retention or math.inf)
+                for ended_as, ttl in ttls.items()
+                if ttl and not (name in rules and rules[name].of(ended_as))
+            ):
+                covered[owner.app].append(name)
+        for other, names in covered.items():
+            self._warned_of.update(names)
+            logger.warning(
+                "the retention of the application %r also removes the ended tasks of the application %r, which would keep them longer, "
+                "and so frees their keys: %s. Give those tasks a retention of their own, or give each application its own store.",
+                self._app,
+                other,
+                ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""),
+            )
 
     def _cutoffs(self) -> Cutoffs:
         rules, now = self._engine.database.read(stored_rules), self._engine.database.now()

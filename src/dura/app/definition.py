@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
+from datetime import timedelta
 from functools import cached_property
 from os.path import realpath
 from typing import TYPE_CHECKING, Any, Protocol
@@ -39,9 +40,14 @@ class Application(Protocol):
     """What tasks need of their `Dura`."""
 
     path: str
+    name: str
     module: str
     queue_limits: dict[str, int | None]
     hooks: HookLists
+
+    @property
+    def retention(self) -> timedelta | None:
+        """How long its tasks are kept, unless they have a retention of their own."""
 
     @property
     def engine(self) -> DurableEngine:

@@ -25,13 +25,15 @@ _LONGEST_DEFAULT: Final = 200
 
 
 def describe_task(task: Definition) -> dict[str, Any]:
-    """Its queue, its priority, the first line of its docstring, the form of its parameters, and where its application is."""
+    """Its queue, its priority, the first line of its docstring, the form of its parameters, and its application."""
     return {
         "queue": task.queue,
         "priority": task.priority,
         "about": first_line(task.fn),
         "form": _form(task),
         "app": _import_name(task),
+        "app_name": task.app.name,
+        "app_retention": task.app.retention and task.app.retention.total_seconds(),
     }
 
 

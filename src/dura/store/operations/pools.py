@@ -1,16 +1,18 @@
 """The table `dura_pools`: what each pool says about itself, and when the rows of ended pools go.
 
-Nothing but the monitor depends on these rows. A pool that lives writes its row again if it is missing, so a copy leaves them out, and
+Nothing but the monitor and a warning of the cleaner depend on these rows. A pool that lives writes its row again if it is missing, so a copy leaves them out, and
 a check does not read them.
 """
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
+from dura.errors import UNREADABLE, raised_by_dura
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
@@ -59,6 +61,14 @@ class Trace(NamedTuple):
     work: tuple[object, ...]
 
 
+class Owner(NamedTuple):
+    """The application that defines a task."""
+
+    app: str
+    retention: float | None
+    """The application's retention in seconds."""
+
+
 _REGISTER: Final = f"""
     INSERT INTO dura_pools ({", ".join(PoolFacts._fields)}, seen_at, stopped_at) VALUES ({"?, " * len(PoolFacts._fields)}?, ?)
     ON CONFLICT (pool_id) DO NOTHING
@@ -99,6 +109,20 @@ def traces(connection: Connection) -> list[Trace]:
         "FROM dura_pools ORDER BY rowid DESC",
     )
     return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:])) for row in rows]
+
+
+def owners(connection: Connection) -> dict[str, Owner]:
+    """The applications by the names of their tasks, as the newest pool of each task has registered them."""
+    found = {}
+    for (stored,) in fetch(connection, "SELECT definitions FROM dura_pools ORDER BY rowid"):
+        try:
+            for name, each in json.loads(stored).items():
+                if "app_name" in each:
+                    seconds = each["app_retention"]
+                    found[name] = Owner(str(each["app_name"]), None if seconds is None else float(seconds))
+        except raised_by_dura(*UNREADABLE, AttributeError, KeyError, TypeError, OverflowError):
+            continue  # It is damaged.
+    return found
 
 
 def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tuple[list[str], list[str]]:

@@ -285,12 +285,14 @@ def removable(tx: ReadTransaction, before: datetime) -> Removable:
     kept = IS_KEPT if tx.records_steps else IS_KEPT_IN_VERSION_7
     ended = f"{_ENDED} AND NOT ({kept})" if "tasks_children" in tx.indexes else _ENDED
     tasks = {}
-    for state, own in Cutoffs.on_request(rules_in(tx.rows(STORED_RULES)), tx.now, cutoff).own.items():
-        cases = " WHEN ? THEN t.terminal_at < ?" * len(own)
-        outlived = f" AND CASE t.task_name{cases} ELSE TRUE END" if own else ""
-        tasks[state] = count(
-            ended + outlived, state, cutoff, *(part for each in own.items() for part in each)
-        )
+    cutoffs = Cutoffs.on_request(rules_in(tx.rows(STORED_RULES)), tx.now, cutoff)
+    for state, own in cutoffs.own.items():
+        cases, values = "", [state, cutoff]
+        for name in own:
+            spans = cutoffs.outlived(state, name)
+            cases += " WHEN ? THEN FALSE" + " OR (t.terminal_at >= ? AND t.terminal_at < ?)" * len(spans)
+            values += [name, *(moment for span in spans for moment in span)]
+        tasks[state] = count(ended + (f" AND CASE t.task_name{cases} ELSE TRUE END" if own else ""), *values)
     events = count(_UNUSED_EVENTS, events_before)
     capped = tx.truncated or max(*tasks.values(), events) >= _MOST_COUNTED
     return Removable(before=before, **tasks, events=events, capped=capped)

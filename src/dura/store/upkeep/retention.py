@@ -154,8 +154,9 @@ def plan(connection: Connection, cutoffs: Cutoffs, now: str) -> Plan:
         if since > now:
             since, begins_anew = "", True
         scans += [
-            Scan(state, cutoffs.of(state, name), name=name)
+            Scan(state, span.before, span.since, name)
             for name in sorted({name for _, name, counted, _ in names if counted == state})
+            for span in cutoffs.outlived(state, name)
         ]
         scans.append(Scan(state, cutoffs.latest(state), since, spares=True))
     needed = tuple(scan for scan in scans if scan.before != NEVER)
@@ -251,7 +252,7 @@ def _look(rows: Callable[[str, Sequence[Any]], list[Any]], plan: Plan, most: int
         values = scan.state, scan.before, since, start.ended_at, start.row, most
         tasks = rows(_BY_STATE, values) if scan.name is None else rows(_BY_NAME, (scan.name, *values))
         for row, ended_at, name, is_spared, is_kept in tasks:
-            if not is_kept and (not scan.spares or ended_at < plan.cutoffs.of(scan.state, name)):
+            if not is_kept and (not scan.spares or plan.cutoffs.removes(scan.state, name, ended_at)):
                 found.ended.append(row)
             elif scan.spares and not is_spared:
                 found.to_spare.append(row)
