@@ -6,16 +6,18 @@ import logging
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 from cli.shop import Command, Shop
-from dura import Context, Dura, Notice
+from dura import Context, Dura, DurableEngine, GiveUp, Notice, process_task
 from dura.cli import removing
 from dura.clock import system_clock
 from dura.testing import Sandbox
+from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.stores import Address, dump, rows
 
@@ -174,6 +176,67 @@ def test_it_asks_on_a_terminal_and_leaves_a_task_that_was_requeued_meanwhile(
     orders.sandbox.advance(hours=1)
     confirm(monkeypatch, "n")
     assert (dura(*words, "--yes").code, orders.names()) == (0, [])
+
+
+@pytest.fixture
+def polls(engine: DurableEngine, clock: ManualClock) -> Dura:
+    """A poll and its children, which ended years ago, and one more child that has ended just now."""
+    app = Dura(engine.db_path)
+    app.use(engine)
+
+    @app.task
+    def part() -> None: ...
+
+    @app.task
+    def late() -> None: ...
+
+    @app.task(retention="500y")
+    def order(fails: bool) -> None:
+        if fails:
+            part.spawn()
+            raise GiveUp("out of stock")
+
+    @app.task
+    def poll() -> None:
+        order.spawn(fails=False)
+        order.spawn(fails=True)
+        part.spawn()
+        late.options(delay="1d").spawn()
+
+    app.register_rules()
+    now = system_clock()
+    clock.advance((now - timedelta(days=1_000) - clock()).total_seconds())
+    poll.spawn()
+    for _ in range(2):
+        while task := engine.claim_task(worker_id="w"):
+            process_task(engine, handlers=app.handlers(), task=task, worker_id="w")
+        clock.advance((now - clock()).total_seconds())
+    return app
+
+
+@pytest.mark.parametrize("option", ["--older-than", "--before"])
+def test_a_filter_with_an_age_removes_nothing_that_the_age_alone_would_keep(
+    dura: Command, polls: Dura, path: Address, option: str
+) -> None:
+    def names() -> list[str]:
+        return [name for (name,) in rows(path, "SELECT task_name FROM tasks ORDER BY 1")]
+
+    age = option, "30d" if option == "--older-than" else (system_clock() - timedelta(days=30)).isoformat()
+    planned = dura("cleanup", path, *age, "--filter", "name:poll", "--dry-run", "--json").json
+    (failed,) = (each["task_id"] for each in planned["kept"] if each["state"] == "failed")
+    assert sorted((each["name"], each["why"]) for each in planned["kept"]) == [
+        ("late", "it is not old enough"),
+        ("order", "its retention is not over"),
+        ("order", "its retention is not over"),
+        ("part", f"task {failed} may still need it"),
+    ]
+    done = dura("cleanup", path, *age, "--filter", "name:poll")
+    assert (done.code, done.out) == (0, "removed 2 tasks\n")
+    assert all(each["task_id"] in done.err for each in planned["kept"])
+    assert dura("cleanup", path, *age, "--json").json["removed"] == 0
+    assert dura("cleanup", path, *age, "--filter", "name:order").code == 1
+    assert (names(), polls.engine.check()) == (["late", "order", "order", "part"], ())
+    assert (dura("cleanup", path, "--filter", "name:order").code, names()) == (0, ["late"])
 
 
 KILLED = """

@@ -16,6 +16,7 @@ from dura.engine.base import actor_of
 from dura.engine.cleaning import erase
 from dura.filters import to_line
 from dura.records import Condition, TaskQuery
+from dura.store.queries.conditions import end_bound
 from dura.store.upkeep import erasure
 from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
 from dura.system.streams import is_terminal
@@ -29,12 +30,17 @@ _LISTED: Final = 20
 
 
 def remove_matching(args: Namespace, age: Sequence[Condition]) -> Exit:
-    """Remove the ended tasks that match `--filter` and the conditions on their `age`, with their families."""
+    """Remove the ended tasks that match `--filter` and the conditions on their `age`, with their families.
+
+    With an age, every task stays that a cleanup by that age alone would leave.
+    """
     _check_filter(args.filter)
     with open_engine(args, writes=not args.dry_run) as engine:
         by = actor_of(args.actor, args.reason)
         with progress(f"searching {args.path}"):
-            removable, kept = erasure.select(engine.database, _matching(args, (*args.filter, *age)))
+            matches = _matching(args, (*args.filter, *age))
+            selection = erasure.select(engine.database, matches, _cutoffs(engine, age[0]) if age else None)
+        removable, kept, spared = selection
         removed: list[erasure.Member] = []
         if removable:
             _show(args, engine, removable)
@@ -43,14 +49,15 @@ def remove_matching(args: Namespace, age: Sequence[Condition]) -> Exit:
             fields = ", ".join(sorted({each.field for each in args.filter}))
             done = [0]
             with progress(f"cleaning up {args.path}", lambda: f"{number(done[-1])} tasks removed"):
-                left = erase(engine.database, removable, by, f"a filter on {fields}", done.append)
+                left = erase(engine.database, selection, by, f"a filter on {fields}", done.append)
             kept += [(each, "it or its family has changed since the search") for each in left]
             left_ids = {each.task_id for each in left}
             removed = [each for each in removable if each.task_id not in left_ids]
-    _report(args, removable, removed, kept)
-    if not (removable or kept):
+    _report(args, removable, removed, kept, spared)
+    if not (removable or kept or spared):
         raise CommandFailed(f"{args.path} has no tasks that match {to_line((*args.filter, *age))}")
-    return Exit.NOT_DONE if kept and not args.dry_run else Exit.DONE
+    is_left = bool(kept) or any(each.task_id in matches for each, _ in spared)
+    return Exit.NOT_DONE if is_left and not args.dry_run else Exit.DONE
 
 
 def _check_filter(conditions: Sequence[Condition]) -> None:
@@ -74,6 +81,11 @@ def _matching(args: Namespace, conditions: tuple[Condition, ...]) -> set[str]:
         return {task.task_id for task in matching_tasks(monitor, TaskQuery(where=conditions))}
 
 
+def _cutoffs(engine: DurableEngine, age: Condition) -> Cutoffs:
+    now = engine.database.now()
+    return Cutoffs.on_request(engine.database.read(stored_rules), now, end_bound(age, now)[1])
+
+
 def _show(args: Namespace, engine: DurableEngine, removable: Sequence[erasure.Member]) -> None:
     """List the tasks, and say which of them an ordinary cleanup would not remove yet."""
     if args.json and not _asks(args):
@@ -84,9 +96,12 @@ def _show(args: Namespace, engine: DurableEngine, removable: Sequence[erasure.Me
     if len(removable) > _LISTED:
         tell(f"  and {number(len(removable) - _LISTED)} more")
     now = engine.database.now()
-    own = Cutoffs.on_request(engine.database.read(stored_rules), now, now).own
+    cutoffs = Cutoffs.on_request(engine.database.read(stored_rules), now, now)
     early = Counter(
-        each.name for each in removable if (each.ended_at or "") >= own[each.state].get(each.name, "~")
+        each.name
+        for each in removable
+        if each.name in cutoffs.own[each.state]
+        and not cutoffs.removes(each.state, each.name, each.ended_at or "")
     )
     for name, count in sorted(early.items()):
         note(
@@ -111,19 +126,22 @@ def _report(
     removable: Sequence[erasure.Member],
     removed: Sequence[erasure.Member],
     kept: Sequence[tuple[erasure.Member, str]],
+    spared: Sequence[tuple[erasure.Member, str]],
 ) -> None:
-    tasks = removable if args.dry_run else removed
+    tasks, staying = removable if args.dry_run else removed, [*kept, *spared]
     if args.json:
-        stay = [_fields(task) | {"why": why} for task, why in kept]
+        stay = [_fields(task) | {"why": why} for task, why in staying]
         say_json({"removed": len(removed), "tasks": [*map(_fields, tasks)], "kept": stay})
-    elif removable or kept:
+    elif removable or staying:
         say(f"{'would remove' if args.dry_run else 'removed'} {plural(len(tasks), 'task')}")
-        for task, why in kept[:_LISTED]:
+        for task, why in staying[:_LISTED]:
             note(f"kept {printable(task.name)} {task.task_id} ({task.state}): {why}")
-        if len(kept) > _LISTED:
-            note(f"and {number(len(kept) - _LISTED)} more; --json lists them all")
+        if len(staying) > _LISTED:
+            note(f"and {number(len(staying) - _LISTED)} more; --json lists them all")
         if kept:
             note("repeat the command once those tasks have ended, or cancel them first")
+        if spared:
+            note("with an age, tasks stay as they would without --filter; --filter alone also erases those")
 
 
 def _fields(task: erasure.Member) -> dict[str, Any]:

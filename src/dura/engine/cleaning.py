@@ -65,34 +65,35 @@ def clean_up(
 
 def erase(
     database: Backend,
-    members: Sequence[erasure.Member],
+    selection: erasure.Selection,
     by: audit.Actor,
     chosen_by: str,
     progress: Callable[[int], object],
 ) -> list[erasure.Member]:
-    """Remove the tasks of an `erasure.Selection`, and finish what an earlier call has left. Returns those that could not be removed.
+    """Remove the removable tasks of a selection, and finish what an earlier call has left. Returns those that could not be removed.
 
     Args:
         database: The store.
-        members: The tasks.
+        selection: The tasks.
         by: Who and why, for the audit.
         chosen_by: How they were chosen, for the audit; without values.
         progress: Called after each transaction with the number of tasks removed so far.
     """
-    entry_id, removed = new_id(), set[str]()
+    members, entry_id, removed = selection.removable, new_id(), set[str]()
 
     def note(tx: Transaction, after: str) -> None:
         audit.record(tx, by, "cleanup", f"tasks chosen by {chosen_by}", after=after, entry_id=entry_id)
 
     def remove(tx: Transaction, batch: Sequence[erasure.Member]) -> set[str]:
-        gone = erasure.remove_members(tx, {each.task_id: each.run_id for each in batch})
+        runs = {each.task_id: each.run_id for each in batch}
+        gone = erasure.remove_members(tx, runs, with_descendants=not selection.spared)
         note(tx, f"removed {len(removed) + len(gone)}, not finished")
         return gone
 
     if members:
         _record_series(database, database.now())
         erasure.clear_audit(database, {each.task_id for each in members})
-    rest = members
+    rest: Sequence[erasure.Member] = members
     while rest:
         for start in range(0, len(rest), retention.BATCH):
             removed |= database.write(partial(remove, batch=rest[start : start + retention.BATCH]))

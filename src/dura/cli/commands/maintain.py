@@ -45,7 +45,8 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
         values.moment,
     )
     help_text = (
-        "instead: the ended tasks that match, of any age, with their families; for example meta:user=7"
+        "only the ended tasks that match, with their families, for example meta:user=7; "
+        "unless you give an age, it erases them whatever their age and retention"
     )
     arguments.add(parser, "--filter", "LINE", help_text, values.conditions)
     parser.add_argument("--yes", action="store_true", help="with --filter: do not ask before removing tasks")
@@ -60,7 +61,7 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
     summary="remove tasks that ended long ago",
     about=(
         "Removes tasks with their attempts, steps and waits, and events that are no longer needed. "
-        "A task with a longer retention of its own stays, unless --filter chooses it. "
+        "A task with a longer retention of its own stays, unless --filter chooses it and you give no age. "
         "State is never removed. Workers can go on working."
     ),
     arguments=_cleanup_arguments,

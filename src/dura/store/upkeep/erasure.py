@@ -3,6 +3,8 @@
 The family of a task is its children and the notices about it, and theirs. A task stays if it is live, if a member of its family stays,
 or if a task that stays needs it (see `retention`).
 
+With cutoffs, it removes nothing that a cleanup by age would leave. A member that is too young for them stays, and its parent goes without it.
+
 A cleanup that is killed must leave nothing that the same choice would not find again. So the audit is cleared first, and notices go
 before the tasks that they are about. Parents go before their children, so that nobody can requeue a parent without them. A row in the
 state namespace `dura.families` names a removed parent until its children are gone too, and any later cleanup finishes that.
@@ -26,6 +28,7 @@ from dura.store.core.state import get, put
 from dura.store.core.statement import Statement
 from dura.store.core.transaction import Transaction
 from dura.store.upkeep import retention
+from dura.store.upkeep.retention_rules import Cutoffs
 from dura.text.display import plural
 
 _PAGE: Final = 500
@@ -86,9 +89,11 @@ class Selection(NamedTuple):
     """In the order in which to remove them."""
     kept: list[tuple[Member, str]]
     """Each with the reason; live tasks come first."""
+    spared: list[tuple[Member, str]]
+    """Those that stay only because of the cutoffs, each with the reason."""
 
 
-def select(database: Backend, task_ids: Collection[str]) -> Selection:
+def select(database: Backend, task_ids: Collection[str], cutoffs: Cutoffs | None = None) -> Selection:
     """Find the families of these tasks, and decide which members can go. It only reads, in short queries."""
     notices = _notices(database) if task_ids else {}
     members: dict[str, Member] = {}
@@ -102,9 +107,16 @@ def select(database: Backend, task_ids: Collection[str]) -> Selection:
             for row in _paged(database, f"SELECT {_COLUMNS} FROM {source}", ids)  # noqa: S608 - constants
         ]
     subjects = {notice: task_id for task_id, about in notices.items() for notice in about}
-    kept = _kept(members, subjects, _paged(database, _MAY_NEED, members))
-    order = sorted(members.keys() - kept.keys(), key=lambda task_id: (task_id not in subjects, task_id))
-    return Selection([members[each] for each in order], [(members[each], why) for each, why in kept.items()])
+    needs = list(_paged(database, _MAY_NEED, members))
+    kept = _kept(members, subjects, needs)
+    ended = {task_id: each for task_id, each in members.items() if task_id not in kept}
+    spared = {} if cutoffs is None else _spared(ended, needs, cutoffs)
+    order = sorted(ended.keys() - spared.keys(), key=lambda task_id: (task_id not in subjects, task_id))
+    return Selection(
+        [members[each] for each in order],
+        [(members[each], why) for each, why in kept.items()],
+        [(members[each], why) for each, why in spared.items()],
+    )
 
 
 def remaining(database: Backend, members: Iterable[Member]) -> list[Member]:
@@ -130,8 +142,11 @@ def clear_audit(database: Backend, task_ids: Collection[str]) -> None:
         database.write(partial(_clear_entries, keys=keys[start : start + retention.BATCH]))
 
 
-def remove_members(tx: Transaction, runs: Mapping[str, str]) -> set[str]:
-    """Remove tasks, given with their latest runs, unless they have been requeued or are needed. Returns the ids of the removed ones."""
+def remove_members(tx: Transaction, runs: Mapping[str, str], *, with_descendants: bool) -> set[str]:
+    """Remove tasks, given with their latest runs, unless they have been requeued or are needed. Returns the ids of the removed ones.
+
+    `with_descendants` lets any cleanup remove the children that they leave, whatever their age.
+    """
     removed: set[str] = set()
     sql = f"SELECT t.rowid, t.task_id, t.last_attempt_run FROM {_BY_ID} WHERE {_CAN_GO}"  # noqa: S608 - constants
     # With a parent gone, its children are no longer needed.
@@ -142,7 +157,8 @@ def remove_members(tx: Transaction, runs: Mapping[str, str]) -> set[str]:
     }:
         _remove(tx, ready)
         removed |= ready.keys()
-    _note_parents(tx, removed)
+    if with_descendants:
+        _note_parents(tx, removed)
     return removed
 
 
@@ -208,6 +224,29 @@ def _kept(
                 kept[other] = why
                 staying.append(other)
     return kept
+
+
+def _spared(
+    members: Mapping[str, Member], needs: Iterable[tuple[str, str]], cutoffs: Cutoffs
+) -> dict[str, str]:
+    """Why a cleanup by age would leave these ended tasks, by their ids. `needs` are the rows of `_MAY_NEED`."""
+    spared = {
+        task_id: "it is not old enough"
+        if (each.ended_at or "") >= cutoffs.usual
+        else "its retention is not over"
+        for task_id, each in sorted(members.items())
+        if not cutoffs.removes(each.state, each.name, each.ended_at or "")
+    }
+    needed_by = defaultdict(list)
+    for task_id, holder in needs:
+        needed_by[holder].append(task_id)
+    staying = [*spared]
+    for holder in staying:  # It grows.
+        for task_id in needed_by[holder]:
+            if task_id in members and task_id not in spared:
+                spared[task_id] = f"task {holder} may still need it"
+                staying.append(task_id)
+    return spared
 
 
 def _entries(database: Backend, namespace: str) -> Iterator[tuple[str, Any]]:
