@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from collections.abc import Callable, Iterator
 from datetime import date
 from decimal import Decimal
@@ -35,6 +36,16 @@ FILES = {
     "padded": PLAIN.replace(",", ", ").encode(),
     "empty last column": PLAIN.replace("\n", ",\n").encode(),
     "header again": (PLAIN + PLAIN.partition("\n")[0]).encode(),
+    "joined": "\ufeff".join(
+        ["", *(f"sep=;\r\n{GERMAN.splitlines()[0]}\r\n{row}\r\n" for row in GERMAN.splitlines()[1:])]
+    ).encode(),
+    "title with an open quote": f'"Orders\n{PLAIN}'.encode(),
+    "empty row after each": PLAIN.replace("\n", "\r\r\n").encode(),
+    "short years": PLAIN.replace("2026-01-31", "1/31/26").replace("2026-02-03", "2/3/26 0:00").encode(),
+    "short years with dots": GERMAN.replace(".2026", ".26").encode(),
+    "short years with words": PLAIN.replace("2026-01-31", "31-Jan-26")
+    .replace("2026-02-03", "3 Feb 26")
+    .encode(),
     "american": 'order_id,name,share,due,urgent\n1,Zoë,"1,234.50",1/31/2026,y\n2,007,.25,2/3/2026 0:00,0'.encode(),
     "array": json.dumps(ROWS).encode(),
     "array on many lines": json.dumps(ROWS, indent=2).encode(),
@@ -58,6 +69,15 @@ def app(ready_store: Address) -> Iterator[Dura]:
 
     @app.task
     def needs_all(text: str, count: int | None, tags: list[str], anything) -> None: ...
+
+    @app.task
+    def mail(email: str) -> None: ...
+
+    @app.task
+    def label(item: str, text: str) -> None: ...
+
+    @app.task
+    def weigh(grams: float) -> None: ...
 
     @app.task
     def confirm(ctx: Context) -> bool:
@@ -173,6 +193,17 @@ def test_cells_are_read_by_their_types_also_when_empty_or_long(
         ("order_id,share\n1,2\n2", "line 3: it has 1 cell,"),
         ("order_id,,share\n1,x,2\n", "line 2: column 2 has a value but no name"),
         ('order_id,name\n1,"a\nb"\n2,"Bob\n3,Eve\n', "line 4: a quoted cell does not end"),
+        ("order_id\n1.23457E+15\n", "line 2: order_id: '1.23457E+15' may have lost digits"),
+        ("order_id;name\n1,23457E+11;a\n", "may have lost digits"),
+        ("order_id\n1.23E+08\n", "may have lost digits"),
+        ("order_id\n1E+15\n", "may have lost digits"),
+        ("order_id\n1.2345678901234568e+16\n", "may have lost digits"),
+        ("order_id\n9007199254740992.0\n", "may have lost digits"),
+        ("order_id,password\n1,1.23457E+15\n", "line 2: password does not fit its type"),
+        ("order_id,due\n1,1/2/26\n", "can mean 2026-01-02 or 2026-02-01"),
+        ("order_id,due\n1,1/31/45\n", "can mean the year 1945 or 2045"),
+        ("order_id,due\n1,26-01-15\n", "can begin or end with its year"),
+        ("order_id,name\n1,a\nname,order_id\n2,3\n", "line 3: it looks like a header, and so does line 1"),
         ("order_id,urgent\n1,maybe\n", "line 2: urgent must be yes or no"),
         ("order_id,password\n1,hunter2\n", "line 2: password does not fit its type"),
         ('[\n{"order_id": 1},\n{"order_id": "x"}\n]', "line 3, item 2: order_id must be"),
@@ -196,10 +227,132 @@ def test_other_columns_are_skipped_if_every_parameter_is_given(
     assert params(path) == [{"text": "a", "count": 1, "tags": [], "anything": 2}]
 
 
+@pytest.mark.sqlite
+def test_whole_numbers_that_show_all_their_digits_or_are_short_are_read(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
+    numbers = {
+        "1e+05": 100_000,
+        "2.5E+06": 2_500_000,
+        "1.234567890123E+12": 1_234_567_890_123,
+        "1234567890123456.0": 1_234_567_890_123_456,
+        "1234567890123456789": 1_234_567_890_123_456_789,
+    }
+    spawn("\n".join(["order_id", *numbers]))
+    assert [each["order_id"] for each in params(path)] == list(numbers.values())
+
+
+@pytest.mark.sqlite
+def test_a_single_column_does_not_show_what_a_dot_means(app: Dura, spawn: Spawn, path: Address) -> None:
+    assert "can mean 1250 or 1.25" in spawn("grams\n1.250\n750\n", name="weigh").err
+    spawn("grams\n1.250\n0.5\n", name="weigh")
+    spawn("sep=,\ngrams\n2.250\n", name="weigh")
+    spawn('order_id\n"1,000"\n')
+    assert params(path) == [{"grams": 1.25}, {"grams": 0.5}, {"grams": 2.25}, {"order_id": 1000}]
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    ("text", "cell"),
+    [
+        ('item,"Total\n(EUR)",text\ntea,1,hot\n', "hot"),
+        ('item,text\ntea,"[\n  {\n    ""size"": 1\n  }\n]"\n', '[\n  {\n    "size": 1\n  }\n]'),
+        ('item,text,"Price, net"\ntea,"  hot\n",1\n', "  hot\n"),
+        ('item, text\ntea , " hot "\n', " hot "),
+        ('Note;"Columns:\nitem,text\n"\nitem;text\ntea;hot\n', "hot"),
+        ('item,text\ntea,"\n{""a"": ' + "1," * 1_000_001 + '"\n', '\n{"a": ' + "1," * 1_000_001),
+    ],
+    ids=["heading", "JSON", "comma", "padded", "title", "long"],
+)
+def test_what_stands_inside_quotes_does_not_decide_how_a_file_is_read(
+    app: Dura, spawn: Spawn, path: Address, text: str, cell: str
+) -> None:
+    done = spawn(text, name="label")
+    assert (done.code, params(path)) == (0, [{"item": "tea", "text": cell}]), done.err
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (
+            "No,Address,By\n1,a@x.org,post\n2,b@x.org,email\n3,c@x.org,post\n",
+            "line 3: it names the parameter",
+        ),
+        ("No,By\n1,post\n\n2,email\n3,post\n", "If line 1 is the header, name a column email there"),
+        ("1,post\n2,email\n3,post\n", "line 2: it names the parameter email"),
+        ("Name,By\nAnn,email\nBob,post\n", "If line 2 is the header, remove the lines above it"),
+        ("Name,By\n\nAnn,email\n\nBob,post\n", "looks like a row of data"),
+        (",Name,By\n0,Ann,email\n1,Bob,post\n", "looks like a row of data"),
+        ("a@x.org,email\nb@x.org,post\n", "Add a header above the rows"),
+        ("Channel,Email\nExported,2026-01-31\n\nNo,Email\n1,a@x.org\n", "line 4: it looks like a header"),
+        ("Email,me@x.org\nName,Email\nAnn,a@x.org\n", "line 2: it looks like a header"),
+        ("No,Email\n" + "1,a@x.org\n" * 60 + "Email,No\nb@x.org,2\n", "line 62: it looks like a header"),
+        ("\ufeffemail\na@x.org\ufeffemail\nb@x.org\n", "line 2: it ends with the header"),
+        ('# mails\n{"email": "a@x.org"}\n', "1 bad line"),
+    ],
+    ids=range(12),
+)
+def test_a_header_that_is_in_doubt_is_refused(
+    app: Dura, spawn: Spawn, path: Address, text: str, words: str
+) -> None:
+    done = spawn(text, name="mail")
+    assert (done.code, words in done.err, params(path)) == (2, True, []), done.err
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Name,Email,By\nAnn,{},email\nBob,{},post\n",
+        "Report,Customers\nName,Email\nAnn,{}\nBob,{}\n",
+        "Report,Sales\n\nEmail,2026\n{},1\n{},2\n",
+        "Exported,2026-01-31\nEmail,2026\n{},1\n{},2\n",
+        "Customers\nEmail\n{}\n{}\n",
+        "Email,2025,2026-01-31\n{},1,2\n{},3,4\n",
+        "Email, private;Email\nno;{}\nno;{}\n",
+        '\ufeff"Email",No\n{},1\n\ufeff"email",no\n{},2\n',
+    ],
+)
+def test_one_parameter_is_enough_for_a_header_that_the_rows_confirm(
+    app: Dura, spawn: Spawn, path: Address, text: str
+) -> None:
+    done = spawn(text.format("a@x.org", "b@x.org"), name="mail")
+    assert (done.code, params(path)) == (0, [{"email": "a@x.org"}, {"email": "b@x.org"}]), done.err
+
+
+@pytest.mark.sqlite
+def test_notes_name_what_is_skipped_or_assumed(app: Dura, spawn: Spawn, path: Address) -> None:
+    done = spawn("Orders\norder_id,name,due\n1,1.23457E+15,31.12.99\norder_id,name,due\n")
+    assert params(path) == [{"order_id": 1, "name": "1.23457E+15", "due": "1999-12-31"}]
+    for words in ("line 2 is the header", "line 4 repeats", "has rounded them", "from 1969 to 2029"):
+        assert words in done.err
+
+
+@pytest.mark.sqlite
+def test_the_cells_of_a_wide_table_are_not_all_in_memory(
+    app: Dura, spawn: Spawn, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dura.cli.lines.MOST_LINES", 1_000)
+    spawn("email\na\n", name="mail")  # Loads the modules.
+    for text, words in (
+        ("email" + ",week" * 500 + "\n" + ("a" + ",12" * 500 + "\n") * 1_001, "more than 1,000 lines"),
+        ("email\n" + "12," * 1_000_001, "more than 1,000,000 cells"),
+    ):
+        tracemalloc.start()
+        try:
+            done = spawn(text, name="mail")
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert (words in done.err, peak < 10 * len(text)) == (True, True), (done.err, peak)
+
+
 def test_without_a_registration_an_array_is_read_and_csv_needs_force(
     engine: DurableEngine, spawn: Spawn, path: Address
 ) -> None:
     assert "--force" in spawn("id,code\n1,007\n").err
+    assert "line 3: it looks like a header" in spawn("Made by,Ann\n\nid,code\n1,007\n", "--force").err
     for text in (
         "Codes\nid,code\n1,007\n",
         '[{"id": 2}, {"id": 3}]',

@@ -20,10 +20,22 @@ from dura.forms.parts import Form, alternatives, field_form
 from dura.redaction import Redaction
 from dura.stored_json.typed_json import InvalidJson, read_json
 from dura.text.display import plural
+from dura.text.numbers import parse_number
 
 _EITHER_NUMBER: Final = re.compile(r"[-+\u2212]?[1-9]\d{0,2}([.,])\d{3}")
 _FRACTION: Final = re.compile(r"[-+\u2212]?[\d.,'\u2019\s]*([.,])\d+(?:[eE][-+]?\d+)?")
-_EITHER_DATE: Final = re.compile(r"(\d\d?)[-/](\d\d?)[-/](\d{4})(?!\d)")
+_EITHER_DATE: Final = re.compile(r"(\d\d?)[-/](\d\d?)[-/](\d{4}|\d\d)(?!\d)")
+_SHORT_YEAR: Final = re.compile(
+    r"(?i)(?:\d\d?(?P<mark>[-/.])\d\d?(?P=mark)|\d\d?[- ][a-z]{3,9}[- ]|[a-z]{3,9} \d\d?, )(?P<year>\d\d)(?![^\s,T])"
+)
+_SCIENTIFIC: Final = re.compile(r"[-+]?\d(?:[.,]\d+)?E\+\d\d")
+"""How a spreadsheet shows a number that it has rounded to fit its column."""
+
+_EITHER_CENTURY: Final = range(30, 69)
+"""Excel reads these years as 19xx, and POSIX as 20xx. They agree on the others."""
+
+_LONG_NUMBER: Final = 10**11
+"""From here on, Excel rounds numbers unless it is told not to."""
 
 _OTHER_MARK: Final = {".": ",", ",": "."}
 
@@ -34,30 +46,35 @@ class RowReader:
     """Turns the rows of one table into parameters."""
 
     def __init__(
-        self, form: Form, header: Header, rows: Sequence[Sequence[str]], assigned: Collection[str]
+        self, form: Form, header: Header, rows: Iterable[Sequence[str]], assigned: Collection[str]
     ) -> None:
         """Look at all rows, to see how they write numbers and dates. `assigned` are parameters that need no column.
 
         Raises:
             InvalidValue: The header names a column twice, or one that may be a misspelled parameter.
         """
-        self.unused = [name for name in header.names if name and field_form(form, name) is False]
-        """The columns that are not parameters."""
+        unused = [name for name in header.names if name and field_form(form, name) is False]
         lacking = [name for name in form.get("properties", ()) if name not in (*header.names, *assigned)]
-        if self.unused and lacking:
+        if unused and lacking:
             raise InvalidValue(
-                f"the task has no parameter {', '.join(map(repr, self.unused[:10]))}: remove such columns, or name each "
+                f"the task has no parameter {', '.join(map(repr, unused[:10]))}: remove such columns, or name each "
                 f"after one of {', '.join(lacking)}"
             )
-        names = Counter(name for name in header.names if name and name not in self.unused)
+        names = Counter(name for name in header.names if name and field_form(form, name) is not False)
         if repeated := [name for name, count in names.items() if count > 1]:
             raise InvalidValue(f"two columns stand for {repeated[0]}: remove one")
         self._header = header
         self._columns = {
-            index: _Column(form, name, header.separator, (row[index] for row in rows if index < len(row)))
-            for index, name in enumerate(header.names)
-            if name in names
+            index: _Column(form, name, header) for index, name in enumerate(header.names) if name in names
         }
+        for row in rows:
+            for index, column in self._columns.items():
+                if index < len(row):
+                    column.look_at(row[index].strip())
+        self.notes = [column.note for column in self._columns.values() if column.note]
+        """What is skipped or assumed, for the user to check."""
+        if unused:
+            self.notes.append(f"these columns are not parameters, and are skipped: {', '.join(unused)}")
         marks = {mark for column in self._columns.values() for mark in column.marks}
         orders = {order for column in self._columns.values() for order in column.orders}
         for column in self._columns.values():
@@ -88,7 +105,7 @@ class RowReader:
 
 
 class _Column:
-    def __init__(self, form: Form, name: str, separator: str, cells: Iterable[str]) -> None:
+    def __init__(self, form: Form, name: str, header: Header) -> None:
         field = field_form(form, name)
         field = field if isinstance(field, dict) else {}
         whole = {"$defs": form.get("$defs", {}), **field}
@@ -96,11 +113,12 @@ class _Column:
         filled = [each for each in simple if each.get("type") != "null"]
         kinds = {each.get("format") or each.get("type") for each in filled}
         self.name = name
-        self._separator = separator
+        self._header = header
         self._read = answer_reader(whole) if is_typed(field) else _untyped
         self._is_text = kinds == {"string"} and not any("enum" in each or "const" in each for each in filled)
         self._is_number = bool(kinds) and kinds <= {"integer", "number", "decimal", "seconds"}
         self._is_whole = kinds == {"integer"}
+        self._needs_digits = "integer" in kinds and kinds <= {"integer", "boolean"}
         self._is_date = bool(kinds) and kinds <= {"date", "date-time"}
         self._empty: Any = _LEFT_OUT
         if name in form.get("required", ()):
@@ -109,13 +127,20 @@ class _Column:
         """The decimal marks that its cells show."""
         self.orders: set[bool] = set()
         """For its dates that show it, whether the day comes first."""
+        self.note: str | None = None
+
+    def look_at(self, cell: str) -> None:
+        """Learn from a cell how the column is written."""
         if self._is_number:
-            self.marks = {mark for cell in cells if (mark := _decimal_mark(cell.strip()))}
+            if mark := _decimal_mark(cell):
+                self.marks.add(mark)
         elif self._is_date:
-            dates = (_EITHER_DATE.match(cell.strip()) for cell in cells)
-            self.orders = {
-                int(day[1]) > 12 for day in dates if day and (int(day[1]) > 12) != (int(day[2]) > 12)
-            }
+            if (day := _EITHER_DATE.match(cell)) and (int(day[1]) > 12) != (int(day[2]) > 12):
+                self.orders.add(int(day[1]) > 12)
+            if _SHORT_YEAR.match(cell):
+                self.note = f"{self.name} has dates that end with two digits, which are read as a year from 1969 to 2029"
+        elif _SCIENTIFIC.fullmatch(cell):
+            self.note = f"{self.name} has numbers with an exponent, as in 1.23457E+15. If they are ids, a spreadsheet has rounded them"
 
     def read(self, cell: str) -> Any:
         if not cell.strip() and self._empty != "":
@@ -132,6 +157,13 @@ class _Column:
     def _plain(self, cell: str) -> str:
         """Write a number or a date that has two readings in the one that the file uses."""
         bare = cell.strip()
+        if self._needs_digits and _may_be_rounded(bare):
+            raise InvalidValue(
+                f"{bare!r} may have lost digits when it was exported: write all digits of the number. "
+                "In a spreadsheet or in pandas, load the column from its source as text"
+            )
+        if self._is_date and (short := _SHORT_YEAR.match(bare)):
+            cell = bare = self._with_century(short)
         if self._is_number and (number := _EITHER_NUMBER.fullmatch(bare)):
             return self._plain_number(bare, number[1])
         if self._is_date and len(self.orders) == 1 and (date := _EITHER_DATE.match(bare)):
@@ -139,17 +171,47 @@ class _Column:
             return f"{date[3]}-{month}-{day}{bare[date.end() :]}"
         return cell
 
+    def _with_century(self, short: re.Match[str]) -> str:
+        text, year = short.string, int(short["year"])
+        if short["mark"] == "-" and self.orders != {False}:
+            raise InvalidValue(f"{text!r} can begin or end with its year: write the date as in 2026-01-31")
+        if year in _EITHER_CENTURY:
+            raise InvalidValue(f"{text!r} can mean the year 19{year} or 20{year}: write all four digits")
+        century = "20" if year < _EITHER_CENTURY.start else "19"
+        return text[: short.start("year")] + century + text[short.start("year") :]
+
     def _plain_number(self, text: str, mark: str) -> str:
         whole, fraction = text.replace(mark, ""), text.replace(mark, ".")
         if len(self.marks) == 1:
             return f"{fraction}0" if mark in self.marks else whole
-        if not self.marks and self._separator == "," and (mark == "," if self._is_whole else mark == "."):
+        # In a single column, only the quotes around a comma show that it is the separator.
+        has_commas = self._header.separator == "," and (self._header.shows_separator or mark == ",")
+        if not self.marks and has_commas and (mark == "," if self._is_whole else mark == "."):
             return text  # Spreadsheets that write decimal commas use another separator.
         if self._is_whole and not text.endswith("000"):
             return whole
         raise InvalidValue(
             f"{text!r} can mean {whole} or {fraction.rstrip('0').rstrip('.')}: write {whole} for the first, or {text}0 for the second"
         )
+
+
+def _may_be_rounded(text: str) -> bool:
+    """Return whether a whole number has been through a float, or leaves out digits that may not have been zeros.
+
+    Short round numbers pass: people type `2.5e6`, and R writes `1e+05`.
+    """
+    has_exponent = "e" in text.lower()
+    if not has_exponent and len(text) < len(str(2**53)):
+        return False
+    try:
+        value = parse_number(text.replace(",", ".") if has_exponent else text).copy_abs()
+    except ValueError:
+        return False
+    _, digits, exponent = value.as_tuple()
+    if value >= 2**53:
+        return has_exponent or exponent != 0
+    is_shortened = _SCIENTIFIC.fullmatch(text) is not None and any(digits[2:])
+    return int(exponent) > 0 and (value >= _LONG_NUMBER or is_shortened)
 
 
 def _decimal_mark(text: str) -> str | None:

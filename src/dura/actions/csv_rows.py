@@ -1,29 +1,51 @@
-"""Finds the table in a CSV file as spreadsheets save it: its separator, its header, and its rows."""
+"""Finds the table in a CSV file as spreadsheets save it: its separator, its header, and its rows.
+
+A cell of a title or of the data can spell a parameter by chance. So the names only propose a header, and the records around it have to
+agree: headings are words, and they stand below an empty row or above cells of another kind. A file that leaves doubt is refused.
+"""
 
 from __future__ import annotations
 
-import csv
 import re
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from enum import StrEnum, auto
 from typing import Final
 
+from dura.actions.csv_records import (
+    BYTE_ORDER_MARK,
+    SEPARATORS,
+    Record,
+    cells_of,
+    first_records,
+    records_from,
+)
 from dura.errors import InvalidValue
 
-_SEPARATORS: Final = ",;\t|"
-
-_TITLE_LINES: Final = 50
-"""How many lines that are not blank are searched for the header."""
-
-_LONGEST_HEADER: Final = 100_000
-"""Characters. The csv module takes no longer cell by default."""
-
-_LINE: Final = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
-_HINT: Final = re.compile(r'(?i)"?sep=(.)"?[,;\t]*[\r\n]')
+_HINT: Final = re.compile(r'(?i)\ufeff?"?sep=(.)"?[,;\t]*[\r\n]')
 _INDEX: Final = re.compile(r"Unnamed: \d+(\.\d+)?")
 """What pandas calls its own index after it has read it back."""
+
+
+class _Kind(StrEnum):
+    EMPTY = auto()
+    DATE = auto()
+    NUMBER = auto()
+    ADDRESS = auto()
+    CODE = auto()
+    """Other text with a digit, such as `ord_17` or `week 1`."""
+    WORD = auto()
+
+
+_PATTERNS: Final = {
+    _Kind.EMPTY: re.compile(r"\Z"),
+    _Kind.DATE: re.compile(r"\d{1,4}([-/.])\d\d?\1\d{2,4}(?!\d)"),
+    _Kind.NUMBER: re.compile(r"[-+]?\d[\d.,\s]*\Z"),
+    _Kind.ADDRESS: re.compile(r"[^\s@]+@[^\s@]+\Z|https?://"),
+    _Kind.CODE: re.compile(r"\D*\d"),
+}
+
+_VALUES: Final = frozenset({_Kind.DATE, _Kind.NUMBER, _Kind.ADDRESS})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,77 +58,208 @@ class Header:
     """As the parameters are spelled, where a column stands for one. Empty for a column without a name."""
     is_padded: bool
     """Whether spaces follow the separators."""
+    shows_separator: bool
+    """False for a single column, whose separator is only assumed."""
+    has_title: bool
+    """Whether there are lines above it that are skipped."""
 
 
-def lines_of(text: str) -> Iterator[str]:
-    """Yield the lines with their ends. Unlike `splitlines`, this splits at no character that a JSON string may hold."""
-    return (line[0] for line in _LINE.finditer(text))
+class NoHeaderError(Exception):
+    """None of the first records of a file names a parameter."""
 
 
-def find_header(text: str, parameters: Collection[str] | None) -> Header | None:
-    """Return the first row that names the most parameters; None if no row names one.
+class Table:
+    """The header of a CSV file, and the rows below it."""
 
-    If the parameters are unknown, it is the first row with several cells, or else the first row.
-    """
-    hint = _HINT.match(text)
-    lines = (
-        (place, line) for place, line in enumerate(lines_of(text), 1) if line.strip(_SEPARATORS + ' "\r\n')
-    )
-    best, most = None, 0
-    for place, line in islice(lines, bool(hint), _TITLE_LINES):
-        if len(line) > _LONGEST_HEADER:
-            continue
-        for separator in hint[1] if hint else _SEPARATORS:
-            cells = next(csv.reader([line], delimiter=separator, skipinitialspace=True))
-            names = tuple(_name(cell, parameters or ()) for cell in cells)
-            count = len({name for name in names if (name if parameters is None else name in parameters)})
-            if count > most:
-                is_padded = f"{separator} " in line or line.startswith(" ")
-                best, most = Header(line=place, separator=separator, names=names, is_padded=is_padded), count
-        if parameters is None and most > 1:
-            break
-    return best
+    def __init__(self, text: str, parameters: Collection[str] | None) -> None:
+        """Take the first record that names the most parameters for the header.
+
+        If the parameters are unknown, it is the first record with several cells, or else the first record.
+
+        Raises:
+            NoHeaderError: No record names a parameter.
+            InvalidValue: That record may be a row of data. The message begins with the line.
+        """
+        self._text = text
+        self._parameters = parameters
+        self._spellings: dict[str, list[str]] = {}
+        for parameter in parameters or ():
+            self._spellings.setdefault(_folded(parameter), []).append(parameter)
+        self.repetitions = 0
+        """How many rows `rows` has skipped because they repeat the header."""
+        self.first_repetition = 0
+        """The line of the first one."""
+        hint = _HINT.match(text)
+        readings = {
+            separator: [each for each in records if not (hint and each.line == 1)]
+            for separator, records in first_records(text, hint[1] if hint else SEPARATORS).items()
+        }
+        places = [(separator, at) for separator, records in readings.items() for at in range(len(records))]
+        separator, at = max(
+            places, key=lambda place: self._rank(readings[place[0]], place[1]), default=("", 0)
+        )
+        if not separator or not (named := self._named(readings[separator][at])):
+            raise NoHeaderError
+        above, record, below = (
+            readings[separator][:at],
+            readings[separator][at],
+            readings[separator][at + 1 :],
+        )
+        if parameters is not None and len(named) == 1:
+            _refuse_data(above, record, below, *named)
+        self.header = Header(
+            line=record.line,
+            separator=separator,
+            names=self._names(record),
+            is_padded=any(cell.startswith(" ") for cell in _outside_quotes(record).split(separator)),
+            shows_separator=bool(hint) or len(record.cells) > 1,
+            has_title=bool(above),
+        )
+
+    def rows(self) -> Iterator[Record]:
+        """Yield the records below the header, except for what joined files repeat: the header, and a line `sep=;`.
+
+        Raises:
+            InvalidValue: A record cannot be parsed, or may be another header. The message begins with the line.
+        """
+        header = self.header
+        records = records_from(self._text, header.line, header.separator, is_padded=header.is_padded)
+        heading = previous = next(records)
+        wanted = self._named(heading)
+        glued = BYTE_ORDER_MARK + heading.text.rstrip()  # After a file that lacks its last line break.
+        suspect: tuple[Record, Record] | None = None
+        for record in records:
+            if suspect and self._begins_table(*suspect, record, wanted):
+                raise self._second_header(suspect[1])
+            suspect = None
+            if _repeats(heading, record):
+                self.repetitions += 1
+                self.first_repetition = self.first_repetition or record.line
+            elif record.text.rstrip().endswith(glued, 1):
+                raise InvalidValue(
+                    f"line {record.line}: it ends with the header: add a line break before that"
+                )
+            elif not ((hint := _HINT.match(record.text)) and hint[1] == header.separator):
+                if self._may_be_header(record):
+                    if self._parameters and len(wanted) > 1 and self._named(record) >= wanted:
+                        raise self._second_header(record)
+                    suspect = previous, record
+                yield record
+            previous = record
+
+    def cells(self, record: str) -> list[str]:
+        """Return the cells in the text of a row."""
+        return cells_of(record, self.header.separator, is_padded=self.header.is_padded)
+
+    def _rank(self, records: Sequence[Record], at: int) -> tuple[int, ...]:
+        """Between the readings of one line, prefer the separator that gives the next records as many cells."""
+        record = records[at]
+        count = len(self._named(record))
+        fits = all(len(each.cells) == len(record.cells) for each in records[at + 1 : at + 4])
+        if self._parameters is None:
+            return min(count, 2), -record.line, fits, count
+        return count, -record.line, fits and len(record.cells) > 1
+
+    def _names(self, record: Record) -> tuple[str, ...]:
+        """Return the parameter that each heading such as `Order ID` stands for, or else the heading."""
+        names = ("" if _INDEX.fullmatch(cell) else cell.strip() for cell in record.cells)
+        alike = ((name, self._spellings.get(_folded(name), ())) for name in names)
+        return tuple(found[0] if name and len(found) == 1 else name for name, found in alike)
+
+    def _named(self, record: Record) -> set[str]:
+        names = set(self._names(record)) - {""}
+        return names if self._parameters is None else names.intersection(self._parameters)
+
+    def _may_be_header(self, record: Record) -> bool:
+        if self._parameters is not None:
+            folded = _folded(record.text)  # Much faster than looking at each cell.
+            if not (any(each in folded for each in self._spellings) and self._named(record)):
+                return False
+        return _VALUES.isdisjoint(map(_kind, record.cells))
+
+    def _begins_table(self, above: Record, record: Record, below: Record, wanted: set[str]) -> bool:
+        """A record that names all that the header names needs one sign, and any other needs both."""
+        is_apart = _is_apart(above, record, below)
+        heads_values = any(
+            _kind(own) is _Kind.WORD and _kind(down) in _VALUES
+            for own, down in zip(record.cells, below.cells, strict=False)
+        )
+        if self._parameters is not None and self._named(record) >= wanted:
+            return heads_values or (is_apart and len(record.cells) > 1)
+        return heads_values and is_apart
+
+    def _second_header(self, record: Record) -> InvalidValue:
+        return InvalidValue(
+            f"line {record.line}: it looks like a header, and so does line {self.header.line}. Remove a title above "
+            "the header, and give each table a file of its own. If this line is data, use JSON Lines"
+        )
 
 
-def rows_below(text: str, header: Header) -> Iterator[tuple[int, list[str]]]:
-    """Yield the first line and the cells of each row, except for empty rows and repetitions of the header.
-
-    Raises:
-        InvalidValue: A quote is misplaced. The message begins with the line.
-    """
-    lines = islice(lines_of(text), header.line - 1, None)
-    reader = csv.reader(lines, delimiter=header.separator, skipinitialspace=header.is_padded, strict=True)
-    place, heading = header.line, None
-    try:
-        with _cells_up_to(len(text)):
-            for cells in reader:
-                if heading is None:
-                    heading = cells
-                elif cells != heading and any(map(str.strip, cells)):
-                    yield place, [cell.strip() for cell in cells] if header.is_padded else cells
-                place = header.line + reader.line_num
-    except csv.Error as error:
+def _refuse_data(above: Sequence[Record], record: Record, below: Sequence[Record], name: str) -> None:
+    """Raise an error if a record in which one cell spells a parameter looks like a row of data."""
+    if sum(bool(cell.strip()) for cell in record.cells) == 1:
+        return
+    said = f"line {record.line}: it names the parameter {name}, but looks like a row of data"
+    # The header of pandas has no first cell, so that one is not counted.
+    width = sum(bool(cell.strip()) for cell in record.cells[1:])
+    wide = [each for each in above if sum(bool(cell.strip()) for cell in each.cells[1:]) >= width]
+    columns = [
+        (_shared_kind(above[-1:], index), _kind(cell), _shared_kind(below, index))
+        for index, cell in enumerate(record.cells)
+    ]
+    if wide:
+        continues = any(
+            own in _VALUES and own is up and down in (own, _Kind.EMPTY) for up, own, down in columns
+        )
+        stands_out = any(
+            own is _Kind.WORD
+            and up is not down
+            and (down in (*_VALUES, _Kind.CODE) or (up in _VALUES and down is _Kind.WORD))
+            for up, own, down in columns
+        )
+        # Rows with values above it, such as `Exported,2026-01-31`, are no better as a header.
+        has_rival = any(_VALUES.isdisjoint(map(_kind, each.cells)) for each in wide)
+        is_apart = bool(below) and _is_apart(above[-1], record, below[0])
+        if continues or (has_rival and not (stands_out or is_apart)):
+            raise InvalidValue(
+                f"{said}. If line {wide[0].line} is the header, name a column {name} there. "
+                f"If line {record.line} is the header, remove the lines above it"
+            )
+    # Numbers prove nothing here: years are common headings.
+    if any(own in (_Kind.DATE, _Kind.ADDRESS) and own is down for _, own, down in columns):
         raise InvalidValue(
-            f'line {place}: a quoted cell does not end with its quote ({error}). Close it, and write "" for a quote inside it'
-        ) from None
+            f"{said}. Add a header above the rows, or else use words for the headings that are dates or addresses"
+        )
 
 
-def _name(cell: str, parameters: Collection[str]) -> str:
-    """Return the parameter that a heading such as `Order ID` stands for, or else the heading."""
-    name = "" if _INDEX.fullmatch(cell) else cell.strip()
-    alike = [parameter for parameter in parameters if _folded(parameter) == _folded(name)]
-    return alike[0] if name and len(alike) == 1 else name
+def _repeats(heading: Record, record: Record) -> bool:
+    """In a single column, another spelling of the heading may be a value."""
+    if len(heading.cells) == 1 or len(heading.cells) != len(record.cells):
+        return record.cells == heading.cells
+    return all(_folded(one) == _folded(other) for one, other in zip(heading.cells, record.cells, strict=True))
+
+
+def _is_apart(above: Record, record: Record, below: Record) -> bool:
+    """Return whether more empty rows stand above a record than below it. Some files have one after every row."""
+    return record.line - above.last_line > below.line - record.last_line
+
+
+def _shared_kind(records: Sequence[Record], column: int) -> _Kind | None:
+    """Return the kind of all filled cells in a column; None if they differ."""
+    kinds = {_kind(each.cells[column]) for each in records if column < len(each.cells)} - {_Kind.EMPTY}
+    if kinds == {_Kind.NUMBER, _Kind.CODE}:
+        return _Kind.CODE
+    return None if len(kinds) > 1 else next(iter(kinds), _Kind.EMPTY)
+
+
+def _kind(cell: str) -> _Kind:
+    bare = cell.strip()
+    return next((kind for kind, pattern in _PATTERNS.items() if pattern.match(bare)), _Kind.WORD)
+
+
+def _outside_quotes(record: Record) -> str:
+    return re.sub(r'"[^"]*"', '""', record.text)
 
 
 def _folded(name: str) -> str:
     return re.sub(r"[\s_-]", "", name).casefold()
-
-
-@contextmanager
-def _cells_up_to(length: int) -> Iterator[None]:
-    """Raise the csv module's limit for a cell, which holds for the whole process."""
-    before = csv.field_size_limit(max(length, csv.field_size_limit()))
-    try:
-        yield
-    finally:
-        csv.field_size_limit(before)

@@ -11,7 +11,8 @@ from itertools import islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from dura.actions.csv_cells import RowReader
-from dura.actions.csv_rows import find_header, lines_of, rows_below
+from dura.actions.csv_records import first_records, lines_of
+from dura.actions.csv_rows import NoHeaderError, Table
 from dura.actions.parameters import parameters_form, read_parameters, with_assigned, with_hints
 from dura.actions.spawning import SpawnOptions, task_arguments
 from dura.cli.exits import CommandFailed, Exit
@@ -36,8 +37,8 @@ _NAMED: Final = 10
 
 _FIELD: Final = re.compile(r"\{([^{}]+)\}")
 _ARRAY: Final = re.compile(r"\s*\[\s*[{\]]")
-_JSON: Final = re.compile(r'\A\s*(?:\{|\[\s*(?:[-\d"\[{\]]|true|false|null))|^[ \t]*\{\s*"', re.MULTILINE)
-"""Also after a comment or a code fence, which is then reported as bad JSON."""
+_JSON: Final = re.compile(r'\s*(?:\{|\[\s*(?:[-\d"\[{\]]|true|false|null))')
+_OBJECT: Final = re.compile(r'^[ \t]*\{\s*"', re.MULTILINE)
 
 _SPLIT: Final = f"Divide it, for example with `split -l {MOST_LINES // 2}` if it is JSON Lines"
 
@@ -111,8 +112,7 @@ def _decode(where: str, content: bytes) -> str:
     try:
         return decode_json_file(content)
     except ValueError:
-        beginning = content[:1_000].decode("latin-1")
-        if b"\0" in content or _ARRAY.match(beginning) or _JSON.search(beginning):
+        if b"\0" in content or _is_meant_as_json(content.decode("latin-1")):
             raise
     text = decode_windows_1252(content)
     found = " ".join(sorted(each for each in set(text) if not each.isascii() and each.isprintable()))
@@ -123,6 +123,15 @@ def _decode(where: str, content: bytes) -> str:
     return text
 
 
+def _is_meant_as_json(text: str) -> bool:
+    """Also after a comment or a code fence, which is then reported as bad JSON, but not inside a quoted cell of CSV."""
+    beginning = text[:1_000]
+    if _JSON.match(beginning):
+        return True
+    lines = {beginning.count("\n", 0, found.start()) + 1 for found in _OBJECT.finditer(beginning)}
+    return bool(lines) and any(record.line in lines for record in first_records(text)[","])
+
+
 def _rows(where: str, text: str, form: str | None, assigned: Collection[str], *, force: bool) -> list[_Row]:
     if _ARRAY.match(text):
         with suppress(ValueError, RecursionError):
@@ -131,7 +140,7 @@ def _rows(where: str, text: str, form: str | None, assigned: Collection[str], *,
         if not is_json(next(filter(str.strip, lines_of(text)))):
             _refuse_array(where, text)
     first = next(filter(str.strip, lines_of(text)), None)
-    if first is None or _JSON.search(text[:1_000]) or (form is None and is_json(first)):
+    if first is None or _is_meant_as_json(text) or (form is None and is_json(first)):
         lines = ((place, line) for place, line in enumerate(lines_of(text), 1) if line.strip())
         rows = (
             _Row(f"line {place}", partial(read_parameters, form, line.rstrip("\r\n")))
@@ -175,25 +184,33 @@ def _refuse_array(where: str, text: str) -> NoReturn:
 def _table(where: str, text: str, form: str | None, assigned: Collection[str]) -> list[_Row]:
     whole = {} if form is None else with_hints(parameters_form(form))
     parameters = whole.get("properties")
-    header = find_header(text, parameters)
-    if header is None:
+    try:
+        table = Table(text, parameters)
+        # Only the text of each row is kept, since its cells take many times as much memory.
+        rows = _limited(where, ((row.line, row.text) for row in table.rows()))
+    except NoHeaderError:
         _refuse(
             f"{where} is neither JSON nor CSV with a header",
             f"Above the rows, add a line that names the task's parameters: {', '.join(parameters or ['it has none'])}",
         )
-    try:
-        rows = _limited(where, rows_below(text, header))
     except InvalidValue as error:
         _refuse(f"{where} cannot be read as CSV", str(error))
     try:
-        reader = RowReader(whole, header, [cells for _, cells in rows], assigned)
+        reader = RowReader(whole, table.header, (table.cells(row) for _, row in rows), assigned)
     except InvalidValue as error:
-        _refuse(f"{where} has a bad CSV header", f"line {header.line}: {error}")
-    if reader.unused:
-        note(
-            printable(f"note: these columns are not parameters, and are skipped: {', '.join(reader.unused)}")
-        )
-    return [_Row(f"line {place}", partial(reader.read, cells)) for place, cells in rows]
+        _refuse(f"{where} has a bad CSV header", f"line {table.header.line}: {error}")
+    if table.header.has_title:
+        note(f"note: line {table.header.line} is the header, and the lines above it are skipped")
+    if table.repetitions:
+        more = f", like {plural(table.repetitions - 1, 'later row')}" if table.repetitions > 1 else ""
+        note(f"note: line {table.first_repetition} repeats the header and is skipped{more}")
+    for each in reader.notes:
+        note(printable(f"note: {each}"))
+
+    def read(row: str) -> dict[str, Any]:
+        return reader.read(table.cells(row))
+
+    return [_Row(f"line {line}", partial(read, row)) for line, row in rows]
 
 
 def _limited(where: str, rows: Iterable[T]) -> list[T]:

@@ -1,0 +1,138 @@
+"""Splits the text of a CSV file into records, one at a time. A record has several lines if a quoted cell has line breaks."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from dura.errors import InvalidValue
+
+SEPARATORS: Final = ",;\t|"
+
+BYTE_ORDER_MARK: Final = "\ufeff"
+"""Files that were joined have one at the beginning of each part."""
+
+_FIRST_RECORDS: Final = 50
+"""How many records that are not empty are searched for the header."""
+
+_LONGEST_HEADER: Final = 100_000
+"""Characters."""
+
+_MOST_CELLS: Final = 1_000_000
+"""In one line. A short cell takes twenty times as much memory as its text."""
+
+_LINE: Final = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
+_QUOTED_OR_NOT: Final = re.compile(r'"[^"]*"?|([^"]+)')
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Record:
+    """A row that is not empty."""
+
+    line: int
+    last_line: int
+    text: str
+    cells: list[str]
+
+
+def lines_of(text: str) -> Iterator[str]:
+    """Yield the lines with their ends. Unlike `splitlines`, this splits at no character that a JSON string may hold."""
+    return (line[0] for line in _LINE.finditer(text))
+
+
+def first_records(text: str, separators: Iterable[str] = SEPARATORS) -> dict[str, list[Record]]:
+    """Return the first records as each separator divides them, without those that begin inside a quoted cell of another reading."""
+    readings = {each: list(islice(_tolerant_records(text, each), _FIRST_RECORDS)) for each in separators}
+    spans = [(each.line, each.last_line) for records in readings.values() for each in records]
+    return {
+        separator: [each for each in records if not any(first < each.line <= last for first, last in spans)]
+        for separator, records in readings.items()
+    }
+
+
+def records_from(text: str, line: int, separator: str, *, is_padded: bool) -> Iterator[Record]:
+    """Yield the records from a line on.
+
+    Raises:
+        InvalidValue: A quote is misplaced, or a line has too many cells. The message begins with the line.
+    """
+    lines = islice(lines_of(text), line - 1, None)
+    for first in lines:
+        try:
+            taken, cells = _parse(first, lines, separator, is_padded=is_padded)
+        except csv.Error as error:
+            raise InvalidValue(
+                f'line {line}: a quoted cell does not end with its quote ({error}). Close it, and write "" for a quote inside it'
+            ) from None
+        except OverflowError:
+            raise InvalidValue(
+                f"line {line}: it has more than {_MOST_CELLS:,} cells. Put each row on a line of its own"
+            ) from None
+        if any(map(str.strip, cells)):
+            yield Record(line=line, last_line=line + len(taken) - 1, text="".join(taken), cells=cells)
+        line += len(taken)
+
+
+def cells_of(record: str, separator: str, *, is_padded: bool) -> list[str]:
+    """Return the cells in the text of a record. With `is_padded`, those without quotes lose the spaces around them."""
+    lines = lines_of(record)
+    _, cells = _parse(next(lines), lines, separator, is_padded=is_padded, strict=False)
+    if not is_padded:
+        return cells
+    return [cell if '"' + cell.replace('"', '""') + '"' in record else cell.strip() for cell in cells]
+
+
+def _tolerant_records(text: str, separator: str) -> Iterator[Record]:
+    """A line with a misplaced quote is a record by itself, since a title need not be CSV. A very long record gets no cells."""
+    line, start = 1, 0
+    while found := _LINE.match(text, start):
+        taken = [found[0]]
+        cells: list[str] = []
+        if found[0].strip(f"{SEPARATORS} \r\n"):
+            rest = (each[0] for each in _LINE.finditer(text, found.end()))
+            try:
+                taken, cells = _parse(found[0], rest, separator, is_padded=True)
+            except csv.Error:
+                if len(found[0]) <= _LONGEST_HEADER:
+                    cells = cells_of(found[0], separator, is_padded=True)
+            except OverflowError:
+                pass
+        record = "".join(taken)
+        if len(record) > _LONGEST_HEADER:
+            yield Record(line=line, last_line=line + len(taken) - 1, text=taken[0][:100], cells=[])
+        elif any(map(str.strip, cells)):
+            yield Record(line=line, last_line=line + len(taken) - 1, text=record, cells=cells)
+        line, start = line + len(taken), start + len(record)
+
+
+def _parse(
+    first: str, rest: Iterator[str], separator: str, *, is_padded: bool, strict: bool = True
+) -> tuple[list[str], list[str]]:
+    """Return the lines and the cells of the record that begins with the line `first`."""
+    taken = [first]
+
+    def lines() -> Iterator[str]:
+        _check_width(first, separator)
+        yield first.lstrip(BYTE_ORDER_MARK)
+        for line in rest:
+            _check_width(f'"{line}', separator)  # Only an open quote continues a record.
+            taken.append(line)
+            yield line
+
+    before = csv.field_size_limit(2**31 - 1)  # The limit holds for the whole process.
+    try:
+        cells = next(csv.reader(lines(), delimiter=separator, skipinitialspace=is_padded, strict=strict))
+    finally:
+        csv.field_size_limit(before)
+    return taken, cells
+
+
+def _check_width(line: str, separator: str) -> None:
+    if len(line) > _MOST_CELLS and line.count(separator) > _MOST_CELLS:
+        unquoted = (part[1] for part in _QUOTED_OR_NOT.finditer(line) if part[1])
+        if sum(part.count(separator) for part in unquoted) > _MOST_CELLS:
+            raise OverflowError
