@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 
 import pytest
 from textual.widgets import Input, TextArea
@@ -137,6 +138,26 @@ async def test_emit_completes_names_that_runs_wait_for(
         await pilot.press("escape")
         await gone(pilot, "Emit an event")
     assert audit(path) == []
+
+
+async def test_extending_the_leases_of_dead_workers_warns(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    runs = []
+    for worker in (f"{socket.gethostname()}:{2**30}:1", "w1"):
+        engine.spawn_task(name="resize", params=None)
+        runs.append(claim(engine, worker_id=worker, timeout_secs=60 + len(runs)).run_id)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "2", runs[0])
+        await pilot.press("x", "enter")
+        await says(pilot, "✓ extended the lease", "! the worker of resize", "has died")
+        for run in runs:
+            await go_to(pilot, "2", run)
+            await pilot.press("space")
+        await pilot.press("x")
+        await says(pilot, "Type 2 to go on")
+        await pilot.press("2", "enter")
+        await says(pilot, "changed 2, 1 with a warning", "warning for 1: the worker of … has died")
 
 
 async def test_extend_adds_to_what_is_left_without_a_question(

@@ -15,6 +15,7 @@ from dura.presentation.attempts import run_number
 from dura.presentation.text import at_with_zone, countdown
 from dura.states import TERMINAL, State
 from dura.store.lifecycle import lookup
+from dura.store.operations.pools import has_dead_holder
 from dura.text.display import plural
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class Extend(TaskRequest):
     """When it ends. With a fixed time, two operators do not extend it twice."""
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """A lease is never shortened."""
+        """A lease is never shortened. That of a dead worker is extended too, with a warning."""
         target, now = self.target, engine.now()
         seconds = self.seconds if self.until is None else (self.until - now).total_seconds()
         if seconds <= 0:
@@ -134,7 +135,13 @@ class Extend(TaskRequest):
         )
         how = "already ends later than that," if ends_at == target.expires_at else "now ends"
         text = f"the lease of {target.title} {how} in {countdown(ends_at, engine.now())}"
-        return Outcome(text, lease_ends_at=ends_at)
+        warning = ""
+        if has_dead_holder(engine.database, target.run_id or ""):
+            warning = (
+                f"the worker of {target.title} has died, so a longer lease can only delay the task. "
+                "Release the task to let another worker take over."
+            )
+        return Outcome(text, warning=warning, lease_ends_at=ends_at)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

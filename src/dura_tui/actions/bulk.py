@@ -40,7 +40,7 @@ class BulkOrder:
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """Why targets were not changed."""
+    """Why targets were not changed, or a warning about targets that were."""
 
     text: str
     moved: bool
@@ -48,6 +48,8 @@ class Reason:
     count: int = 0
     named: tuple[str, ...] = ()
     """The first of them."""
+    warns: bool = False
+    """Whether they were changed, and the text is a warning about that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +64,7 @@ class Tally:
     refused: int = 0
     """Targets that the action does not fit."""
     reasons: tuple[Reason, ...] = ()
-    """Why targets were skipped or refused, the most frequent first."""
+    """Why targets were skipped or refused, and the warnings, the most frequent first."""
     stopped: bool = False
     """Whether the operator stopped it."""
     trouble: str = ""
@@ -82,6 +84,8 @@ class Tally:
             parts.append(f"skipped {fmt.number(self.skipped)} (moved on)")
         if self.refused:
             parts.append(f"refused {fmt.number(self.refused)}")
+        if warned := sum(reason.count for reason in self.reasons if reason.warns):
+            parts.append(f"{fmt.number(warned)} with a warning")
         if self.ended and (self.stopped or self.trouble) and self.total > self.done:
             parts.append(f"not tried {fmt.number(self.total - self.done)}")
         line = f"{ACTIONS[self.action].label}: {', '.join(parts)}"
@@ -133,6 +137,8 @@ def _one_by_one(
         counts = new_counts
         if not outcome.done:
             _note(reasons, shortened(outcome.text, target), target, moved=outcome.status is Status.SKIPPED)
+        elif outcome.warning:
+            _note(reasons, fmt.printable(outcome.warning), target, moved=False, warns=True)
         if counts.tried % BATCH == 0:
             progress(so_far())
 
@@ -182,12 +188,12 @@ def _clean_up(
     return replace(tally, stopped=stopped())
 
 
-def _note(reasons: dict[str, Reason], text: str, target: Target, *, moved: bool) -> None:
+def _note(reasons: dict[str, Reason], text: str, target: Target, *, moved: bool, warns: bool = False) -> None:
     """Count a reason, without the names that differ from target to target."""
     for part in (target.title, *map(fmt.short_id, (target.task_id or "", target.run_id or ""))):
         text = text.replace(part, "…") if part else text
     if text not in reasons and len(reasons) >= _REASONS_KEPT:
-        text = "other reasons"
-    reason = reasons.get(text) or Reason(text, moved)
+        text = "other warnings" if warns else "other reasons"
+    reason = reasons.get(text) or Reason(text, moved, warns=warns)
     named = (*reason.named, target.title) if len(reason.named) < _NAMED else reason.named
     reasons[text] = replace(reason, count=reason.count + 1, named=named)

@@ -101,7 +101,8 @@ class Operator:
                 outcome = perform(engine, self.prepare(request), self.actor, request.reason)
                 if outcome.done:
                     text = fmt.printable(action.told(request, outcome, (self._clock or system_clock)()))
-                    return Outcome(action.name, done=True, text=text)
+                    warning = fmt.printable(outcome.warning)
+                    return Outcome(action.name, done=True, text=text, warning=warning)
         except (EngineError, OSError) as error:
             text = f"{action.label} failed: {shortened(str(error), request.target)}"
             return Outcome(action.name, done=False, text=text)

@@ -33,6 +33,8 @@ class Target(request.Target):
     """What that result must look like (JSON), if it is known."""
     is_given: bool = False
     """Whether the step has been given one before."""
+    is_payload: bool = False
+    """Whether that result replaces the payload of an event."""
     converses: bool = False
     """Whether the task waits for a message, or has had one."""
     worker_gone: bool = False
@@ -110,6 +112,8 @@ class ActionRequest:
     event_name: str = ""
     payload: Any = None
     """Of the event."""
+    force: bool = False
+    """Whether to emit it although it fits the type of no waiting task."""
     until: datetime | None = None
     """When the lease should expire."""
     keep_checkpoints: bool = True
@@ -153,3 +157,5 @@ class Outcome:
     """Whether it was not done because the target has changed, or does not fit."""
     moved: bool = False
     """Whether the target has changed since it was seen."""
+    warning: str = ""
+    """What the operator must not overlook, although it was done; printable."""

@@ -92,6 +92,8 @@ class ProgressDialog(Dialog[bool]):
 
 def _lines(reason: Reason) -> list[Cell]:
     word, style = ("skipped", "yellow") if reason.moved else ("refused", "red")
+    if reason.warns:
+        word, style = "warning for", "bold yellow"
     more = reason.count - len(reason.named)
     named = ", ".join(reason.named) + (f" and {fmt.number(more)} more" if more else "")
     return [

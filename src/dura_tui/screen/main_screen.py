@@ -205,7 +205,11 @@ class MainScreen(Screen[None]):
         if self._outcome is not None:
             outcome = self._outcome[0]
             sign, style = ("✓", "green") if outcome.done else ("✗", "bold red")
-            self._status.put(message_text(self.size.width, f"{sign} {outcome.text}", style, most_lines=3))
+            told = message_text(self.size.width, f"{sign} {outcome.text}", style, most_lines=3)
+            if outcome.warning:
+                warning = message_text(self.size.width, f"! {outcome.warning}", "bold yellow", most_lines=5)
+                told = Text("\n", end="").join([told, warning])
+            self._status.put(told)
             return
         text = Text(" ", no_wrap=True, overflow="ellipsis", end="")
         if marks := self.view.describe_marks():

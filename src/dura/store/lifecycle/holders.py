@@ -12,6 +12,7 @@ from dura.ids import new_id
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
+from dura.system.processes import process_presence
 
 _DIGITS: Final = 6
 """Hexadecimal digits of a pool's number. If two pools had the same one, both would count as alive until both have ended."""
@@ -66,6 +67,13 @@ def pool_number(worker_id: str) -> str | None:
     """The number of the worker's pool; None if its id has none."""
     found = _NUMBER.search(worker_id)
     return None if found is None else found[1]
+
+
+def presence_by_id(worker_id: str) -> str:
+    """Look up the process, if the id is `host:pid:thread`."""
+    host, _, rest = worker_id.partition(":")
+    pid = rest.partition(":")[0]
+    return process_presence(host, int(pid)) if pid.isascii() and pid.isdigit() else "unknown"
 
 
 def holders(connection: Connection, after: str, limit: int) -> list[LeaseHolder]:

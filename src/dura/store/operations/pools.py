@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
+from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.holders import pool_number, presence_by_id
+from dura.stored_json.codec import decode
 
 HEARTBEAT_SECONDS: Final = 30.0
 """How often a pool without a lock renews `seen_at`."""
@@ -153,3 +157,28 @@ def prune(tx: Transaction, missed: Sequence[str], removed: Sequence[str]) -> Non
         "UPDATE dura_pools SET missed_at = ? WHERE pool_id = ?", [(tx.now, each) for each in missed]
     )
     tx.executemany("DELETE FROM dura_pools WHERE pool_id = ?", [(each,) for each in removed])
+
+
+def heartbeat_ended(connection: Connection, workers: Collection[str | None], now: str) -> dict[str, bool]:
+    """For those of the workers that belong to a pool: whether it has stopped, or has no lock and is silent."""
+    found: dict[str, bool] = {}
+    if any(workers):
+        pools = connection.execute(
+            "SELECT workers, stopped_at IS NOT NULL OR (lock_number IS NULL AND seen_at < ?) FROM dura_pools ORDER BY rowid",
+            (add_seconds(now, -SILENT_SECONDS),),
+        )
+        for ids, has_ended in pools.fetchall():
+            found |= {each: bool(has_ended) for each in decode(ids) if each in workers}
+    return found
+
+
+def has_dead_holder(database: Backend, run_id: str) -> bool:
+    """Whether the process of the worker that holds a run is known to have ended."""
+    held = "SELECT claimed_by FROM runs WHERE run_id = ? AND state = 'running'"
+    row = database.read(lambda connection: connection.execute(held, (run_id,)).fetchone())
+    if row is None or not (worker := row[0]):
+        return False
+    if (number := pool_number(worker)) is not None and number in (locks := database.living({number})):
+        return not locks[number]
+    ended = database.read(partial(heartbeat_ended, workers=[worker], now=database.now()))
+    return ended[worker] if worker in ended else presence_by_id(worker) == "gone"

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dura.store.lifecycle.holders import pool_number
+from dura.store.lifecycle.holders import pool_number, presence_by_id
 from dura.store.queries.pools import pools
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.system.processes import process_presence
 
 
 def presences(tx: ReadTransaction, worker_ids: Collection[str]) -> dict[str, str]:
@@ -28,12 +27,5 @@ def presences(tx: ReadTransaction, worker_ids: Collection[str]) -> dict[str, str
         elif registered.get(worker_id) == "unknown" and number is not None:
             found[worker_id] = "unknown"
         else:
-            found[worker_id] = "gone" if registered.get(worker_id) == "stopped" else _by_id(worker_id)
+            found[worker_id] = "gone" if registered.get(worker_id) == "stopped" else presence_by_id(worker_id)
     return found
-
-
-def _by_id(worker_id: str) -> str:
-    """Look up the process, if the id is `host:pid:thread`."""
-    host, _, rest = worker_id.partition(":")
-    pid = rest.partition(":")[0]
-    return process_presence(host, int(pid)) if pid.isascii() and pid.isdigit() else "unknown"
