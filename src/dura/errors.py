@@ -138,6 +138,8 @@ class Unfit(EngineError):
 
     subject = ""
     """The words for the value with which the message begins, if it does."""
+    wait: tuple[str, str | None] | None = None
+    """If the value is an event's payload: the step that has waited for it, and the form (JSON) that it expects."""
 
     def about(self, subject: str) -> str:
         """The message, with other words for the value."""

@@ -1,145 +1,293 @@
-"""Events, answers and items reach a task as its parameters do."""
+"""Payloads that people give to events: the check against the waiting types, and the replacement of one that has got through."""
 
 from __future__ import annotations
 
-from datetime import datetime, time, timedelta
+import asyncio
+import json
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import date, datetime
 from decimal import Decimal
-from itertools import count
-from zoneinfo import ZoneInfo
+from functools import partial
+from typing import Any, Literal, TypedDict
 
 import pytest
-from pydantic import BaseModel, field_validator
+from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from dura import AsyncContext, Context, InvalidValue, Question, TaskFailed
+from cli.shop import Done, run_command
+from dura import AsyncContext, Context, Dura, Handle, Unfit
+from dura.app.questions import read_payload
+from dura.forms.payloads import payload_objection
+from dura.testing import Sandbox
+from dura.values import codec_of, payload_form
+from support.shells import split
+from support.stores import dump, rows
 
-
-class Patch(BaseModel):
-    name: str | None = None
-    email: str | None = None
-
-
-def test_a_model_in_an_event_or_an_answer_keeps_its_unset_fields(app, sandbox):
-    @app.task
-    def ordinary(ctx: Context) -> list[dict]:
-        given = ctx.wait_for_event("changed", Patch), ctx.ask("edit", "Edit?", Patch)
-        return [each.model_dump(exclude_unset=True) for each in given]
-
-    @app.task
-    async def concurrent(ctx: AsyncContext) -> list[dict]:
-        patch = await ctx.wait_for_event("in a transaction", Patch)
-        return [patch.model_dump(exclude_unset=True), await ctx.wait_for_event("changed")]
-
-    first, second = ordinary.spawn(), concurrent.spawn()
-    app.emit("changed", Patch(name="Ada"))
-    with app.transaction() as tx:
-        tx.emit("in a transaction", Patch(email=None))
-    sandbox.drain()
-    app.answer(first, Patch(email="ada@example.org"))
-    assert first.result() == [{"name": "Ada"}, {"email": "ada@example.org"}]
-    assert second.result() == [{"email": None}, {"name": "Ada", "email": None}]
+Command = Callable[..., Done]
 
 
-def test_typed_payloads_and_parameters_are_read_as_answers_are(app, sandbox, done):
-    @app.task(name="job")
-    def job(ctx: Context, at: time) -> None:
-        done.extend([at, ctx.wait_for_event("paid", Decimal), ctx.wait_for_event("takes", timedelta)])
-
-    app.engine.spawn_task(name="job", params={"at": "14.30"})
-    app.engine.emit_event(event_name="paid", payload="12,50")
-    app.engine.emit_event(event_name="takes", payload="15m")
-    sandbox.drain()
-    assert done == [time(14, 30), Decimal("12.50"), timedelta(minutes=15)]
+@dataclass
+class Payment:
+    cents: int
+    note: str = ""
 
 
-def test_a_time_that_a_program_answers_keeps_its_zone(app, sandbox):
-    @app.task
-    def job(ctx: Context) -> datetime:
-        return ctx.ask("when", "When?", datetime)
-
-    handle, moment = job.spawn(), datetime(2026, 1, 31, 9, 30, tzinfo=ZoneInfo("Europe/Berlin"))
-    sandbox.drain()
-    app.answer(handle, moment)
-    assert repr(handle.result()) == repr(moment)
+@dataclass
+class Refund:
+    cents: int
 
 
-def contact(beginning: str) -> type[BaseModel]:
-    class Contact(BaseModel):
-        phone: str
-
-        @field_validator("phone")
-        @classmethod
-        def is_international(cls, phone: str) -> str:
-            if not phone.startswith(beginning):
-                raise ValueError(f"begin with {beginning}")
-            return phone
-
-    return Contact
+@dataclass
+class Counted:
+    note: str = ""
+    total: int = field(init=False, default=0)
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_an_answer_that_a_validator_refuses_is_asked_for_again_with_the_reason(is_async, app, sandbox):
-    questions = [Question(name, f"Phone at {name}?", contact("+")) for name in ("home", "work", "sea")]
+@dataclass
+class Tree:
+    branches: list[Tree]
 
-    @app.task
-    def ordinary(ctx: Context) -> list[str]:
-        return [each.phone for each in ctx.ask_all(*questions)]
 
-    @app.task
-    async def concurrent(ctx: AsyncContext) -> list[str]:
-        return [each.phone for each in await ctx.ask_all(*questions)]
+class Tags(TypedDict):
+    cents: int
 
-    handle = (concurrent if is_async else ordinary).spawn()
-    sandbox.drain()
-    for name, phone in {"home": "01", "work": "+2", "sea": "03"}.items():
-        app.answer(handle, {"phone": phone}, question=name)
-    for name, phone in {"home": "+1", "sea": "+3"}.items():
+
+class Model(BaseModel):
+    cents: int
+    note: str = ""
+
+
+class Aliased(BaseModel):
+    model_config = ConfigDict(populate_by_name=True)
+    cents: int = Field(alias="amount")
+
+
+class Lenient(BaseModel):
+    cents: int
+
+    @model_validator(mode="before")
+    @classmethod
+    def from_anything(cls, value: Any) -> Any:
+        return value if isinstance(value, dict) else {"cents": 0}
+
+
+EXACT = [
+    None, bool, int, float, str, bytes, date, datetime, Decimal, Literal["red", 1], int | None, set[int], tuple[int, str],
+    dict[str, float], Payment, list[Payment], Tags,
+]  # fmt: skip
+"""Types of which the check knows all."""
+
+OTHERS = [
+    Any,
+    Tree,
+    Counted,
+    str | date,
+    Payment | Refund,
+    Model,
+    Aliased,
+    Lenient,
+    list[Lenient],
+    Model | None,
+]
+
+PAYLOADS = [
+    None, True, 1, 2.5, 10**400, "yes", "7", "red", "AA==", "NaN", "2026-01-31", "2026-01-31 12:00", "2026-01-31T12:00:00[_dura-fold=1]",
+    [], [1, 1], [True, "a"], [None], [{"cents": 1, "note": "", "more": 1}], {}, {"cents": True}, {"cents": "7"}, {"cents": 7.0},
+    {"cents": None}, {"amount": 7}, {"cents": 1, "noet": ""}, {"cents": 1, "note": "", "more": 1}, {"total": 1},
+    {"cents": "1 000", "note": "", "more": 1}, {"$date": "2026-01-31"}, {"$Refund": {"cents": 1}}, {"$value": 1, "$dura": {}},
+    {"branches": []},
+]  # fmt: skip
+
+
+def is_read(kind: Any, payload: Any) -> bool:
+    try:
+        read_payload(codec_of(kind), payload)
+    except Unfit:
+        return False
+    return True
+
+
+def objection(kind: Any, payload: Any) -> str | None:
+    return payload_objection(filter(None, [payload_form(kind)]), payload)
+
+
+@pytest.mark.parametrize("kind", [*EXACT, *OTHERS], ids=str)
+def test_no_payload_is_refused_that_the_type_reads(kind: Any) -> None:
+    read = [each for each in PAYLOADS if is_read(kind, each)]
+    assert read
+    assert [each for each in read if objection(kind, each)] == []
+
+
+@pytest.mark.parametrize("kind", EXACT, ids=str)
+def test_a_payload_is_refused_that_a_plain_type_cannot_read(kind: Any) -> None:
+    assert [each for each in PAYLOADS if not is_read(kind, each) and not objection(kind, each)] == []
+
+
+@pytest.mark.parametrize("payload", [None, 7, {}, {"cents": None}, {"note": "x"}])
+def test_a_model_needs_an_object_with_its_fields(payload: Any) -> None:
+    assert objection(Model, payload)
+
+
+@pytest.fixture
+def dura(app: Dura, capsys: pytest.CaptureFixture[str]) -> Command:
+    return lambda name, *words: run_command(capsys, name, app.engine.db_path, *words)
+
+
+@pytest.fixture(params=["ordinary", "async"])
+def waiting(request: pytest.FixtureRequest, app: Dura, sandbox: Sandbox) -> Callable[..., Handle[Any]]:
+    """Spawns a task that waits for `paid`, as the type that is the first of a list at the time."""
+    lists: list[list[Any]] = []
+
+    def ordinary(ctx: Context, number: int, timeout: int | None) -> str:
+        return repr(ctx.scope("eu west").wait_for_event("paid", lists[number][0], timeout=timeout))
+
+    async def in_loop(ctx: AsyncContext, number: int, timeout: int | None) -> str:
+        return repr(await ctx.scope("eu west").wait_for_event("paid", lists[number][0], timeout=timeout))
+
+    task = app.task(name="order")(ordinary if request.param == "ordinary" else in_loop)
+
+    def spawn(kinds: list[Any], timeout: int | None = None) -> Handle[Any]:
+        lists.append(kinds)
+        handle = task.spawn(len(lists) - 1, timeout)
         sandbox.drain()
-        [asked] = app.engine.open_questions()
-        assert asked.question.startswith(f"Phone at {name}? (The last answer was refused: ")
-        assert "phone: Value error, begin with +" in asked.question
-        app.answer(handle, {"phone": phone}, question=asked)
-    assert handle.result() == ["+1", "+2", "+3"]
-    assert app.engine.recent_failures() == []
+        return handle
+
+    return spawn
 
 
-def test_an_answer_that_the_task_has_acted_on_is_not_asked_for_again(app, sandbox):
-    kinds = [contact("0")]
+def test_a_payload_that_fits_no_waiting_task_is_not_emitted(
+    app: Dura, sandbox: Sandbox, dura: Command, waiting: Callable[..., Handle[Any]]
+) -> None:
+    handle, _ = waiting([bool]), waiting([Payment])
+    before = dump(app.engine.db_path)
+    refused = dura("emit", "paid")
+    assert (refused.code, refused.out) == (2, "")
+    assert all(each in refused.err for each in ("must be true or false, not null", "cents", "--force"))
+    assert dump(app.engine.db_path) == before
+    assert dura("emit", "paid", "--payload", "true").code == 0
+    assert "emitted before" in dura("emit", "paid").err
+    sandbox.drain()
+    assert handle.result() == "True"
+
+
+def test_nothing_is_refused_while_one_task_takes_anything(
+    dura: Command, waiting: Callable[..., Handle[Any]]
+) -> None:
+    waiting([bool])
+    waiting([Any])
+    assert "woke 2 tasks" in dura("emit", "paid").out
+
+
+def test_a_wait_whose_deadline_has_passed_does_not_count(
+    app: Dura, dura: Command, waiting: Callable[..., Handle[Any]]
+) -> None:
+    waiting([bool], timeout=60)
+    app.engine.database.write(
+        lambda tx: tx.execute("UPDATE waits SET timeout_at = '2001' || substr(timeout_at, 5)")
+    )
+    assert dura("emit", "paid").code == 0
+
+
+def test_force_emits_the_type_of_a_deploy_that_the_task_has_not_seen(
+    sandbox: Sandbox, dura: Command, waiting: Callable[..., Handle[Any]]
+) -> None:
+    handle = waiting(kinds := [bool])
+    kinds[0] = Refund
+    assert dura("emit", "paid", "--payload", '{"cents": 5}').code == 2
+    assert dura("emit", "paid", "--payload", '{"cents": 5}', "--force").code == 0
+    sandbox.drain()
+    assert handle.result() == "Refund(cents=5)"
+
+
+@pytest.mark.parametrize("later", [Refund, Any])
+def test_a_replay_records_the_type_of_a_deploy(
+    app: Dura, sandbox: Sandbox, dura: Command, later: Any
+) -> None:
+    kinds: list[Any] = [bool]
 
     @app.task
-    def job(ctx: Context) -> None:
-        ctx.step("call", str, ctx.ask("phone", "Phone?", kinds[-1]).phone)
-        ctx.sleep("pause", 60)
+    async def order(ctx: AsyncContext) -> None:
+        await asyncio.gather(ctx.wait_for_event("paid", kinds[0]), ctx.sleep("remind", 60))
 
-    handle = job.spawn()
+    handle = order.spawn()
     sandbox.drain()
-    app.answer(handle, {"phone": "01"})
+    kinds[0] = later
+    sandbox.advance(minutes=2)
+    assert dura("emit", "paid", "--payload", '{"cents": 5}').code == 0
     sandbox.drain()
-    kinds.append(contact("+"))
-    sandbox.advance(seconds=60)
-    assert (handle.status(), app.engine.open_questions()) == ("sleeping", [])
-    kinds.pop()
-    sandbox.advance(minutes=5)
     assert handle.status() == "completed"
 
 
-def test_endless_items_are_refused(app, sandbox, monkeypatch):
-    monkeypatch.setattr("dura.stored_json.bounds.MOST_ITEMS", 100)
-    item = app.task(name="item")(lambda number: number)
+@pytest.mark.posix(reason="the command is read as sh reads it")
+def test_the_command_that_why_prints_replaces_a_payload(
+    app: Dura,
+    sandbox: Sandbox,
+    dura: Command,
+    waiting: Callable[..., Handle[Any]],
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    handle = waiting([bool])
+    assert app.emit("paid", None)
+    sandbox.advance(minutes=2)
+    assert "`dura why` prints" in json.dumps(dura("status", "--json").json["problems"])
+    advice = dura("why", handle.task_id, "--json").json["advice"]
+    assert "JSON is true or false" in advice
+    _, *words, _ = split(re.findall("`(.*)`", advice)[0])
+    give = partial(run_command, capsys, *words)
+    refused = give("7")
+    assert refused.code == 2
+    assert "must be true or false" in refused.err
+    assert give("false").code == give("true").code == 0
+    sandbox.drain()
+    assert handle.result() == "True"
+    assert rows(app.engine.db_path, "SELECT payload FROM events") == [("null",)]
+
+
+def test_a_payload_is_replaced_although_other_branches_have_gone_on(
+    app: Dura, sandbox: Sandbox, dura: Command, done: list[object]
+) -> None:
+    @app.task
+    async def order(ctx: AsyncContext) -> int:
+        async with asyncio.TaskGroup() as group:
+            paid = group.create_task(ctx.wait_for_event("paid", int))
+            try:
+                await asyncio.wait([paid])
+            finally:
+                await asyncio.shield(ctx.step("log", done.append, "log"))
+        return paid.result()
+
+    handle = order.spawn()
+    sandbox.drain()
+    app.emit("paid", "much")
+    sandbox.advance(minutes=2)
+    assert done == ["log"]
+    assert dura("set-result", handle.task_id, "paid", "--value", "5").code == 0
+    sandbox.drain()
+    assert (handle.result(), done) == (5, ["log"])
+
+
+@pytest.mark.parametrize("refused_at_first", [False, True])
+def test_a_payload_that_earlier_code_has_used_is_never_replaced(
+    app: Dura, sandbox: Sandbox, dura: Command, refused_at_first: bool
+) -> None:
+    kinds: list[Any] = [Refund if refused_at_first else int]
 
     @app.task
-    def job(ctx: Context) -> None:
-        ctx.map("all", item, count())
+    def order(ctx: Context) -> None:
+        ctx.step("ship", repr, ctx.wait_for_event("paid", kinds[0]))
+        ctx.sleep("transit", "1h")
 
-    with pytest.raises(TaskFailed, match="more than 100 items"):
-        job.spawn().result()
-    with pytest.raises(InvalidValue, match="more than 100 items"):
-        app.engine.spawn_many({"name": "item", "params": number} for number in count())
-
-
-def test_a_huge_value_in_place_of_a_name_is_refused_with_a_short_message(app):
-    shared: list[object] = []
-    for _ in range(100):
-        shared = [shared, shared]
-    with pytest.raises(InvalidValue, match=r"must be a str, not list: \[\[") as refused:
-        app.emit(shared)
-    assert len(str(refused.value)) < 200
+    app.emit("paid", 5)
+    handle = order.spawn()
+    sandbox.drain()
+    kinds[0] = int
+    sandbox.advance(minutes=2)
+    give = partial(dura, "set-result", handle.task_id, "paid", "--value", '{"cents": 6}')
+    assert "never overwritten" in give().err
+    kinds[0] = Refund
+    sandbox.advance(minutes=60)
+    why = dura("why", handle.task_id, "--json").json
+    assert why["why"][0]["cause"] == "cannot_run"
+    assert "payload" not in why["advice"]
+    assert "never overwritten" in give().err

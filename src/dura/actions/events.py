@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dura.actions.request import By, Outcome, Request, Status, person
+from dura.checks import check_unreserved_name
+from dura.store.operations.payloads import expected_forms
 from dura.text.display import plural
 
 if TYPE_CHECKING:
@@ -19,10 +22,14 @@ class Emit(Request):
     name = "emit"
 
     payload: Any = None
+    force: bool = False
+    """Whether to emit a payload that fits none of the types that the waiting tasks have recorded."""
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """The first write wins: a second one is skipped."""
         target = self.target
+        if not self.force and (why := self._objection(engine)):
+            return Outcome(f"no task that waits for {target.title} can read this: {why}", Status.REFUSED)
         emitted = engine.emit_event(
             event_name=target.event_name or "",
             payload=self.payload,
@@ -34,6 +41,15 @@ class Emit(Request):
             text = f"{target.title} was already emitted, and the first write wins: nothing changed"
             return Outcome(text, Status.SKIPPED, emitted=emitted)
         return Outcome(f"emitted {target.title}: woke {plural(len(emitted.woken), 'run')}", emitted=emitted)
+
+    def _objection(self, engine: DurableEngine) -> str | None:
+        name = check_unreserved_name(self.target.event_name or "", "an event's name")
+        forms = engine.database.read(partial(expected_forms, event=name, now=engine.database.now()))
+        if not forms:
+            return None
+        from dura.forms.payloads import payload_objection  # Most commands need no forms.
+
+        return payload_objection(forms, self.payload)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
-from dura.app.questions import NO_DEFAULT, Question, read_payload
+from dura.app.questions import NO_DEFAULT, Question, read_event
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import SKIP, Stop
 from dura.app.running.async_calls import Calls
@@ -26,7 +26,7 @@ from dura.records.outcomes import Stored
 from dura.reserved import SLEEP_EVENT
 from dura.stored_json.bounds import as_list
 from dura.text.durations import Duration
-from dura.values import codec_of
+from dura.values import codec_of, payload_form
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -164,8 +164,9 @@ class AsyncContext(BaseContext):
         """
         codec = codec_of(kind)
         name = self._name(check_unreserved_name(event, "an event's name"))
-        stored = await self._wait(name, "event", event, timeout_of(timeout))
-        return self._payload(name, stored, default, partial(read_payload, codec))
+        form = payload_form(kind)
+        stored = await self._wait(name, "event", event, timeout_of(timeout), payload_form=form)
+        return self._payload(name, stored, default, partial(read_event, codec, name, form))
 
     @overload
     async def receive(self, name: str, *, topic: str = "default", timeout: Duration | None = None) -> Any: ...

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
-from dura.app.questions import NO_DEFAULT, Question, read_payload
+from dura.app.questions import NO_DEFAULT, Question, read_event
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import ENDED, SKIPPED, Stop
 from dura.app.running.attempt import Attempt
@@ -28,7 +28,7 @@ from dura.reserved import SLEEP_EVENT
 from dura.store.operations.events import Wait
 from dura.stored_json.bounds import as_list
 from dura.text.durations import Duration
-from dura.values import codec_of, returns
+from dura.values import codec_of, payload_form, returns
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -218,7 +218,7 @@ class Context(BaseContext):
 
         Args:
             event: Its name, which is also the step's.
-            kind: The type of its payload.
+            kind: The type of its payload. While the task waits, `dura emit` and the monitor check payloads against it.
             timeout: How long to wait; by default without end.
             default: What to return when the time is over.
 
@@ -231,8 +231,9 @@ class Context(BaseContext):
         codec = codec_of(kind)
         name = self._name(check_unreserved_name(event, "an event's name"))
         self._run.begin(name, "event")
-        stored = self._run.wait(name, event, timeout_of(timeout))
-        return self._payload(name, stored, default, partial(read_payload, codec))
+        form = payload_form(kind)
+        stored = self._run.wait(name, event, timeout_of(timeout), payload_form=form)
+        return self._payload(name, stored, default, partial(read_event, codec, name, form))
 
     @overload
     def receive(self, name: str, *, topic: str = "default", timeout: Duration | None = None) -> Any: ...

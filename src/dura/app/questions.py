@@ -73,6 +73,15 @@ def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
         raise run.pause() from error
 
 
+def read_event(codec: Codec, step: str, form: str | None, payload: Any) -> Any:
+    """`read_payload` for a wait. Its error names the step, so that an operator can replace the payload."""
+    try:
+        return read_payload(codec, payload)
+    except Unfit as error:
+        error.wait = step, form
+        raise
+
+
 def read_payload(codec: Codec, payload: Any) -> Any:
     """The payload of an event. People may have typed it, so it may be spelled as an answer may."""
     try:

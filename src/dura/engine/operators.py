@@ -278,8 +278,9 @@ class OperatorCalls(OpenedStore):
     ) -> TaskRef:
         """Give a step its result by hand, and let the task resume with it. A failed task is requeued.
 
-        The failures of its other steps stay. The step must be between two attempts, have failed the task, poll, wait for a rate, or be in doubt. A result that was given this way
-        can be corrected until the task has gone on with it.
+        The failures of its other steps stay. The step must be between two attempts, have failed the task, poll, wait for a rate, be in doubt,
+        or have received an event whose payload the code refuses. A result that was given this way can be corrected until the task has gone
+        on with it.
 
         Args:
             task_id: The task.

@@ -278,7 +278,7 @@ def _unfinished(name: str, failed: Sequence[FailedCall]) -> Fact:
     )
 
 
-def why_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
+def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
     """The chain of a task, the line of code at its end, and what helps. Empty if the summary says it all."""
     if why.is_plain(detail.why):
         return []
@@ -286,7 +286,7 @@ def why_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
     lines = [why.sentence(detail.why, now)]
     if end.stack:
         lines.append((("  at ", FAINT), *why.where(end.stack)))
-    if advice := why.task_advice(detail):
+    if advice := why.task_advice(detail, path):
         lines.append(cell(f"  → {advice}", FAINT))
     return lines
 

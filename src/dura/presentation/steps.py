@@ -199,6 +199,7 @@ def givable_steps(detail: TaskDetail) -> list[str]:
     failed = [name for name, step in reversed(ended.items()) if step.failed and task.state == State.FAILED]
     latest = takewhile(lambda step: step.given_by or not step.is_step, reversed(detail.checkpoints))
     names = [
+        *([detail.unfit_payload.step_name] if detail.unfit_payload else ()),
         *failed,
         *(name for name in unfinished if name not in ended),
         *(step.name for step in latest if step.given_by),

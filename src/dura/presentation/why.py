@@ -11,12 +11,13 @@ from dura.presentation import pacing
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.steps import givable_steps
 from dura.presentation.text import ago, countdown, worker_process
-from dura.records import Cause, Reason, StackFrame, TaskDetail
+from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
 from dura.records.conversation import MOST_UNREAD
+from dura.records.reasons import UNFIT_PAYLOAD
 from dura.states import State
 from dura.text.display import number, plural, printable, short_id
 from dura.text.durations import duration
-from dura.text.shell import quoted
+from dura.text.shell import quoted, quoted_path
 
 _MOST_LINKS: Final = 8
 """Of a longer chain, the middle is left out."""
@@ -86,6 +87,10 @@ def advice(reason: Reason) -> str:
         return "raise the rate, spawn fewer tasks at once, or give them a later deadline"
     if reason.cause is Cause.CANNOT_RUN and reason.note.startswith("the undo step"):
         return "start a worker with code that fits"  # Cancelling changes nothing while it is undone.
+    if reason.cause is Cause.CANNOT_RUN and reason.note.removeprefix("for example, ").startswith(
+        UNFIT_PAYLOAD
+    ):
+        return "replace the payload with the command that `dura why` prints for that task, or start a worker with code that fits"
     if reason.cause is Cause.CANNOT_RUN and reason.note:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
     if reason.cause is Cause.MESSAGE:
@@ -93,8 +98,10 @@ def advice(reason: Reason) -> str:
     return _ADVICE.get(reason.cause, "")
 
 
-def task_advice(detail: TaskDetail) -> str:
-    """`advice` for one task, also for one that has failed in a step."""
+def task_advice(detail: TaskDetail, path: str) -> str:
+    """`advice` for one task of the store at `path`, also for one that has failed in a step."""
+    if detail.unfit_payload is not None:
+        return _replacing_advice(detail.task.task_id, detail.unfit_payload, path)
     chain, steps = detail.why, givable_steps(detail)
     if steps and detail.task.state == State.FAILED:
         return printable(f"requeue it, or give step {steps[0]!r} its result with `dura set-result`")
@@ -102,6 +109,17 @@ def task_advice(detail: TaskDetail) -> str:
     if is_given and chain and chain[0].cause is Cause.CANNOT_RUN and chain[0].note:
         return "correct the result with `dura set-result`, or start a worker with code that fits"
     return advice(chain[-1]) if chain else ""
+
+
+def _replacing_advice(task_id: str, payload: ResultForm, path: str) -> str:
+    from dura.forms.payloads import describe_payload  # Most commands need no forms.
+
+    step = quoted(payload.step_name)
+    words = f"--value JSON -- {step}" if payload.step_name.startswith("-") else f"{step} --value JSON"
+    return printable(
+        f"replace the payload with `dura set-result {quoted_path(path)} {task_id} {words}`, "
+        f"where JSON is {describe_payload(payload.form)}; or start a worker with code that fits"
+    )
 
 
 def _sending_advice(reason: Reason) -> str:

@@ -269,10 +269,13 @@ class TaskDetail:
     """Of the steps that have no result of their own, as far as their types are known."""
     app: str | None = None
     """Where its application is imported from, as `MODULE:APP`; None if no pool has registered that."""
+    unfit_payload: ResultForm | None = None
+    """The step whose event has brought a payload that the code refuses, if an operator may replace it; with `{}` for an unknown form."""
 
     def result_form(self, step: str) -> str | None:
         """The form (JSON text) of a step's result, if it is known."""
-        return next((each.form for each in self.result_forms if each.step_name == step), None)
+        forms = (self.unfit_payload, *self.result_forms)
+        return next((each.form for each in forms if each and each.step_name == step), None)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -31,7 +31,7 @@ from dura.records.rows import (
     WorkerRow,
 )
 from dura.records.state import AuditRow, NamespaceRow, StateRow
-from dura.records.steps import RetryingTasks
+from dura.records.steps import ResultForm, RetryingTasks
 from dura.records.store_file import StoreFile
 from dura.records.write_faults import WriteFault
 
@@ -121,6 +121,8 @@ class Snapshot:
     """None also if the event was not emitted."""
     event_waits: AwaitedEvent | None = None
     """Which runs wait for the event; None also if none does."""
+    event_forms: tuple[ResultForm, ...] = ()
+    """The different forms that their payloads must have; empty unless tasks wait, and all have recorded a form."""
     waiting: int | None = None
     """Number of open questions, and of runs that sleep on an event."""
     waiting_capped: bool = False

@@ -6,8 +6,17 @@ for which this is impossible is refused at the first call.
 
 from __future__ import annotations
 
-from dura.values.builder import as_json, as_payload, codec_of
+from dura.values.builder import as_json, as_payload, codec_of, payload_form
 from dura.values.codecs import Codec
 from dura.values.functions import Parameters, parameters, returns
 
-__all__ = ["Codec", "Parameters", "as_json", "as_payload", "codec_of", "parameters", "returns"]
+__all__ = [
+    "Codec",
+    "Parameters",
+    "as_json",
+    "as_payload",
+    "codec_of",
+    "parameters",
+    "payload_form",
+    "returns",
+]

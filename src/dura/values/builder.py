@@ -33,6 +33,7 @@ from typing import (
 
 from dura.errors import InvalidValue, NotStorable, raised_by_dura
 from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_stack
+from dura.stored_json.codec import encode
 from dura.stored_json.natives import native, native_type
 from dura.stored_json.notes import without_notes
 from dura.values.annotations import Unreadable, fields_of_class
@@ -40,7 +41,7 @@ from dura.values.classes import Field, fields_codec, typed_dict_codec
 from dura.values.codecs import Codec
 from dura.values.containers import dict_codec, in_fixed_order, list_codec, tuple_codec, union_codec
 from dura.values.custom import registered_codec, scalar_codec
-from dura.values.models import is_of_pydantic, pydantic_codec
+from dura.values.models import OUTLINE, is_of_pydantic, outline_of, pydantic_codec
 from dura.values.parts import parts_of
 from dura.values.plain import AS_IS, JSON, plain_codec
 from dura.values.registry import registered
@@ -93,6 +94,24 @@ def _build(annotation: Any) -> Codec:
 def forget_annotations() -> None:
     """Forget the codecs that were built, since a type has got another one."""
     _kept_codec_of.cache_clear()
+    _kept_payload_form.cache_clear()
+
+
+def payload_form(annotation: Any) -> str | None:
+    """Return the form (JSON) that a wait records for a payload of this type; None if the type takes any value, or has no form."""
+    try:
+        return _kept_payload_form(annotation)
+    except TypeError:  # It cannot be a key.
+        return _kept_payload_form.__wrapped__(annotation)
+
+
+@lru_cache(1024)
+def _kept_payload_form(annotation: Any) -> str | None:
+    try:
+        form = _PayloadBuilder().codec(annotation).schema()
+        return encode(form, "the form of a payload") if form else None
+    except Exception:  # noqa: BLE001 - the classes of the application make it
+        return None
 
 
 def is_built_in(cls: type) -> bool:
@@ -245,6 +264,21 @@ class _Builder:
                 fields.append(Field(field, self.codec(hints.get(field, Any)), *details))
             except InvalidValue as error:
                 raise InvalidValue(f"{name}.{field}: {error}") from None
+        return codec
+
+
+class _PayloadBuilder(_Builder):
+    """Makes codecs whose forms also say where a class reads more than its form describes (see `dura.forms.payloads`)."""
+
+    def _class(self, annotation: Any, cls: Any, arguments: tuple[Any, ...]) -> Codec:
+        codec = super()._class(annotation, cls, arguments)
+        schema = codec.schema
+        if is_of_pydantic(cls):
+            codec.schema = lambda: schema() | {OUTLINE: outline_of(annotation)}
+        elif dataclasses.is_dataclass(cls) and not all(field.init for field in dataclasses.fields(cls)):
+            codec.schema = lambda: (
+                schema() | {"additionalProperties": True}
+            )  # Its form leaves those fields out.
         return codec
 
 

@@ -21,6 +21,9 @@ _SPELLINGS: Final = (
 )
 """How a value is written. The first one that comes back is stored."""
 
+OUTLINE: Final = "x-outline"
+"""In the form of a payload: the keyword under which a type of pydantic has its `outline_of`."""
+
 
 def is_of_pydantic(annotation: Any) -> bool:
     """Whether an annotation is a model, a dataclass or another type of pydantic. Only then is pydantic used."""
@@ -97,6 +100,34 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
 
     is_dict = isinstance(cls, type) and issubclass(cls, BaseModel) and not issubclass(cls, RootModel)
     return Codec(wanted, DICT if is_dict else JSON, convert, restore, lambda: _schema(adapter))
+
+
+def outline_of(cls: Any) -> Schema:
+    """Return a form that every value fits which a type of pydantic reads.
+
+    Its own form is too strict for that, since pydantic converts values, reads aliases, and lets validators change the input. Of a model
+    without such a validator, it is at least known that it needs an object with certain fields.
+    """
+    from pydantic import TypeAdapter
+
+    model: Any = TypeAdapter(cls).core_schema
+    while model["type"] in ("definitions", "function-after"):
+        model = model["schema"]
+    if model["type"] != "model" or model.get("custom_init") or model["schema"]["type"] != "model-fields":
+        return {}
+    fields = {
+        name: each["schema"]["type"]
+        for name, each in model["schema"]["fields"].items()
+        if "validation_alias" not in each
+    }
+    scalar = {"anyOf": [{"type": "number"}, {"type": "string"}]}
+    return {
+        "type": "object",
+        "required": [name for name, kind in fields.items() if kind != "default"],
+        "properties": {
+            name: scalar for name, kind in fields.items() if kind in ("bool", "int", "float", "str")
+        },
+    }
 
 
 def _why(error: BaseException | None) -> str:

@@ -52,12 +52,12 @@ class _Emit(Action):
 
     def prepare(self, request: ActionRequest) -> Request:
         event = Target(event_name=request.event_name, waiting_run_id=_seen_waiting(request))
-        return events.Emit(target=event, payload=request.payload)
+        return events.Emit(target=event, payload=request.payload, force=request.force)
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         seen = _seen_waiting(request)
         options = [f"--payload={as_json(request.payload)}", *([f"--run={seen}"] if seen else [])]
-        return [request.event_name], options
+        return [request.event_name], options + ["--force"] * request.force
 
 
 class _Answer(Action):
@@ -190,6 +190,8 @@ class _SetResult(Action):
         return None
 
     def effect(self, target: Target) -> str:
+        if target.is_payload:
+            return "The task resumes with this payload. The event keeps the one that was emitted."
         how = "is requeued" if target.state == State.FAILED else "resumes"
         return f"The task {how}, and does not call the step again."
 

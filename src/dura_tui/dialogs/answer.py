@@ -138,7 +138,7 @@ class AnswerDialog(ActionDialog):
 
     def _next_line(self) -> Widget | None:
         """The line of a form below that with the focus."""
-        return dict(pairwise(self._answer.query(_Line))).get(cast("_Line", self.focused))
+        return _line_after(self._answer, self.focused)
 
     @property
     def _is_untouched(self) -> bool:
@@ -175,20 +175,26 @@ class AnswerDialog(ActionDialog):
 # --- what an answer is typed into -------------------------------------------------------------------------------------
 
 
-def _answer_for(form: Form) -> _Choices | _Line | _Rows | _Json:
-    """The widget that takes the answer.
+def _answer_for(form: Form, noun: str = "answer") -> _Choices | _Line | _Rows | _Json:
+    """The widget that takes the answer, or what `noun` names.
 
     Each can `read` it, focus its `first` field, and say what is wrong. There are four: a list of choices, a line for each field, a single
     line, and an editor for JSON.
     """
+    one = f"an {noun}" if noun[0] in "aeiou" else f"a {noun}"
     if form.get("type") == "boolean":
-        return _YesOrNo({"yes": True, "no": False})
+        return _YesOrNo({"yes": True, "no": False}, "Press y or n.")
     if form.get("enum"):
-        return _Choices(shown_choices(form))
+        return _Choices(shown_choices(form), f"Choose {one}.")
     if form.get("type") == "object" and form.get("properties"):
         return _Rows(form)
     is_json = not form.keys() & {"type", "anyOf", "oneOf", "const"} or {"object", "array"} & _types(form)
-    return _Json(form) if is_json else _Line(form)
+    return _Json(form) if is_json else _Line(form, f"the {noun}", f"Type {one}.")
+
+
+def _line_after(answer: Widget, line: Widget | None) -> Widget | None:
+    """The line of a form below this one."""
+    return dict(pairwise(answer.query(_Line))).get(cast("_Line", line))
 
 
 def _types(form: Form) -> set[str]:
@@ -201,15 +207,15 @@ def _types(form: Form) -> set[str]:
 class _Choices(OptionList):
     """One of several answers. None is chosen at first, so that Enter alone answers nothing."""
 
-    HOW: ClassVar[str] = "Choose an answer."
-    """What to say as long as none is chosen."""
     KEYS: ClassVar[str] = "↓ ↑ choose"
 
-    def __init__(self, choices: Mapping[str, Any]) -> None:
+    def __init__(self, choices: Mapping[str, Any], how: str) -> None:
+        """`how` is what to say as long as none is chosen."""
         super().__init__(
             *(Option(fmt.printable(name)) for name in choices), id="answers", compact=True, markup=False
         )
         self._names, self._values = list(choices), list(choices.values())
+        self._how = how
         self.highlighted = None
 
     @property
@@ -219,7 +225,7 @@ class _Choices(OptionList):
 
     def read(self) -> tuple[Any, Cell]:
         if self.highlighted is None:
-            return None, cell(self.HOW, FAINT)
+            return None, cell(self._how, FAINT)
         return self._values[self.highlighted], EMPTY
 
     def first(self) -> Widget:
@@ -230,7 +236,6 @@ class _Choices(OptionList):
 
 
 class _YesOrNo(_Choices):
-    HOW: ClassVar[str] = "Press y or n."
     KEYS: ClassVar[str] = "y or n chooses"
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("y", "choose(0)", show=False),
@@ -246,13 +251,13 @@ class _YesOrNo(_Choices):
 class _Line(Entry):
     """An answer on one line."""
 
-    def __init__(self, form: Form, what: str = "the answer") -> None:
+    def __init__(self, form: Form, what: str, how: str = "") -> None:
         super().__init__(compact=True)
-        self._form, self._what = form, what
+        self._form, self._what, self._how = form, what, how
 
     def read(self) -> tuple[Any, Cell]:
         if not self.value:
-            return None, cell("Type an answer.", FAINT)
+            return None, cell(self._how or f"Type {self._what}.", FAINT)
         try:
             return _with_zone(read_answer(self._form, self.value), self.value), EMPTY
         except ValueError as error:

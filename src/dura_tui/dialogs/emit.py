@@ -1,7 +1,12 @@
-"""Emit an event: its name with completion, a payload to begin with, checked as JSON, and the runs it would wake."""
+"""Emit an event: its name with completion, its payload, and the runs it would wake.
+
+If the waiting tasks expect one type, the payload is typed into the form that an answer of that type has. Otherwise it is JSON, with a
+template to begin with.
+"""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
 from dataclasses import replace
@@ -11,10 +16,13 @@ from typing import Any, ClassVar, Final
 from rich.text import Text
 from textual import on
 from textual.binding import Binding, BindingType
+from textual.containers import Vertical
 from textual.suggester import SuggestFromList
 from textual.widget import Widget
 from textual.widgets import Input
 
+from dura.forms import describe
+from dura.forms.payloads import describe_payload, payload_objection
 from dura.presentation.cells import Cell, cell
 from dura.presentation.printing import lines
 from dura.records import AwaitedEvent, EventRow, PayloadTemplate, Snapshot, Waiter, Want
@@ -23,6 +31,7 @@ from dura_tui import format as fmt
 from dura_tui.actions.payload import GAP, beginnings, first_gap, keys_of, values_of
 from dura_tui.actions.requests import ActionRequest, Target
 from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.answer import _answer_for, _Choices, _Json, _Line, _line_after, _Rows
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.widgets.editor import JsonEditor, harmless
 from dura_tui.widgets.entry import Entry
@@ -32,6 +41,7 @@ _NAMES_SHOWN: Final = 4
 _WOKEN_SHOWN: Final = 4
 _NAME_CELLS: Final = 40
 """Longer names are cut in the middle: a name must not push the buttons off the screen."""
+_WANTED_CELLS: Final = 120
 
 
 class EmitDialog(ActionDialog):
@@ -41,8 +51,8 @@ class EmitDialog(ActionDialog):
         Binding("down", "complete(1)", show=False),
         Binding("up", "complete(-1)", show=False),
         Binding("ctrl+t", "template", show=False),
+        Binding("ctrl+f", "force", show=False, priority=True),
     ]
-    field_keys = "enter goes on · ^t another template · tab moves · esc leaves"
 
     _event_name = ""
     """The event's name; of many events that begin alike, the first."""
@@ -57,9 +67,20 @@ class EmitDialog(ActionDialog):
     _template: PayloadTemplate | None = None
     _offered = GAP
     """What was last put into the editor: as long as it is unchanged, a template may replace it."""
+    _forms: Sequence[str] = ()
+    """The forms (JSON) of which the payload should fit one."""
+    _form: _Choices | _Line | _Rows | None = None
+    """The widget for the only one of them, unless that is a form for JSON."""
+    _form_of: tuple[str, str | None] = ("", None)
+    """The event and the form for which that widget was made."""
+    _in_form = False
+    """Whether that widget is shown in place of the editor."""
+    _force = False
 
     def fields(self) -> Sequence[Widget]:
         self._editor = JsonEditor(id="payload")
+        self._form_box = Vertical(id="form")
+        self._form_box.display = False
         self._events: set[str | None] = set()
         self._from = Paragraph(id="template", classes="label")
         if self.selection is not None:
@@ -77,6 +98,7 @@ class EmitDialog(ActionDialog):
             self._event_line,
             self._names,
             self._from,
+            self._form_box,
             self._editor,
             self.error,
             self._preview,
@@ -116,6 +138,8 @@ class EmitDialog(ActionDialog):
             self._read_for = None if "event" in snapshot.truncated else self._event_name
             self._awaited = [event.event_name for event in snapshot.awaited if event.event_name.isprintable()]
             self._event_line.suggester = SuggestFromList(self._awaited)
+            if self._read_for is not None:
+                self._take_forms([each.form for each in snapshot.event_forms])
         template = snapshot.template
         if template is None or template.event_name == self._event_name:
             before, self._template = self._template, template
@@ -130,18 +154,73 @@ class EmitDialog(ActionDialog):
     def fault(self) -> Cell:
         if self.selection is None and not self._event_name:
             return cell("Give the event a name.", "bright_black")
-        self._payload, fault = self._editor.read()
+        self._payload, fault = self._input.read()
+        if not (fault or self._force) and (why := payload_objection(self._forms, self._payload)):
+            return cell(f"✗ {fmt.printable(why)}. ^f emits it anyway.", "red")
         return fault
 
     def go_to_fault(self) -> None:
         if self.selection is None and not self._event_name:
             self._event_line.focus()
         else:
-            self._editor.go_to_fault()
+            self._input.go_to_fault()
 
     def complete(self, request: ActionRequest) -> ActionRequest:
         name = self._event_name if self.selection is None else request.target.event_name or ""
-        return replace(request, event_name=name, payload=self._payload)
+        return replace(request, event_name=name, payload=self._payload, force=self._force)
+
+    # --- the form ----------------------------------------------------------------------------------------------------
+
+    @property
+    def _input(self) -> _Choices | _Line | _Rows | JsonEditor:
+        """What the payload is typed into."""
+        return self._form if self._in_form and self._form is not None else self._editor
+
+    def _take_forms(self, forms: Sequence[str]) -> None:
+        """A form stays when its tasks stop waiting, so that nothing that was typed is lost."""
+        self._forms = forms
+        wanted = self._event_name, forms[0] if len(forms) == 1 else None
+        if wanted != self._form_of and (forms or wanted[0] != self._form_of[0]):
+            self._form_of = wanted
+            self.call_later(self._replace_form, wanted[1])
+
+    async def _replace_form(self, form: str | None) -> None:
+        self._show_form(shown=False)
+        self._form = None
+        await self._form_box.remove_children()
+        if form is not None and not isinstance(made := _answer_for(json.loads(form), "payload"), _Json):
+            await self._form_box.mount(made)
+            self._form = made
+            self._show_form(shown=self._editor.text == self._offered and not self._force)
+
+    def _show_form(self, *, shown: bool) -> None:
+        has_focus = self._input.has_focus_within
+        self._in_form = self._form_box.display = shown
+        self._editor.display = not shown
+        if has_focus:
+            self._focus_payload()
+        self.redraw()
+
+    def _focus_payload(self) -> None:
+        shown = self._input
+        self.set_focus(shown if isinstance(shown, JsonEditor) else shown.first())
+
+    @on(Input.Submitted)
+    def _enter_in_line(self, event: Input.Submitted) -> None:
+        if (following := _line_after(self._form_box, event.input)) is not None:
+            event.prevent_default()
+            event.stop()
+            following.focus()
+
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
+        """In a list of choices, `y` may be the first letter of a word."""
+        return action != "yes" or not isinstance(self.focused, _Choices)
+
+    def action_force(self) -> None:
+        """Turn the check off or on. The types may be outdated, so a payload without the check is typed as JSON."""
+        self._force = not self._force
+        self._refuse("")
+        self._show_form(shown=False)
 
     # --- the payload -------------------------------------------------------------------------------------------------
 
@@ -150,16 +229,30 @@ class EmitDialog(ActionDialog):
         self._offered = self._editor.text
 
     def action_template(self) -> None:
-        """Begin with the next template."""
+        """Begin with the next template. The form comes after the last one."""
         ways = [harmless(way) for way in beginnings(self._template)]
         place = ways.index(self._editor.text) + 1 if self._editor.text in ways else 0
+        if self._in_form:
+            place = 0
         self._offer(ways[place % len(ways)])
+        self._show_form(shown=place == len(ways) and self._form is not None and not self._force)
 
     def _payload_label(self) -> Cell:
         label = "Payload" if self.selection is None else "Payload of each"
         template, text = self._template, self._editor.text
+        if self._force:
+            return cell(f"{label}, as JSON; its type is not checked (^f)", "bold yellow")
+        if isinstance(line := self._input, _Line):
+            wanted = describe(json.loads(self._form_of[1] or "{}"))
+            return cell("; ".join(filter(None, (f"{label}: {fmt.printable(wanted)}", line.reading()))))
+        if isinstance(choices := self._input, _Choices) and choices.chosen:
+            # While a button has the focus, the list hardly shows which one is chosen.
+            return ((f"{label}: ", ""), (choices.chosen, "bold yellow"))
+        if self._in_form:
+            return cell(label)
         if template is None or text == "null":
-            return cell(f"{label}, as JSON")
+            wanted = "; or ".join(dict.fromkeys(map(describe_payload, self._forms)))
+            return cell(f"{label}, as JSON{wanted and ': '}{fmt.clip(fmt.printable(wanted), _WANTED_CELLS)}")
         name = fmt.clip_middle(fmt.printable(template.taken_from), _NAME_CELLS)
         when = f", {fmt.ago(template.at, self.now)} ago" if template.at else ""
         if text == harmless(values_of(template)):
@@ -174,6 +267,8 @@ class EmitDialog(ActionDialog):
 
     @on(Input.Changed, "#event")
     def _typed(self) -> None:
+        if self._event_name != self._event_line.value:
+            self._forms, self._force = (), False
         self._event_name = self._event_line.value
         self.redraw()
         self.post_message(self.WantChanged())
@@ -182,7 +277,7 @@ class EmitDialog(ActionDialog):
     def _name_done(self, event: Input.Submitted) -> None:
         event.prevent_default()
         event.stop()
-        self._editor.focus()
+        self._focus_payload()
 
     def action_complete(self, step: int) -> None:
         """Put the next awaited name into the name's line."""
@@ -195,6 +290,7 @@ class EmitDialog(ActionDialog):
             self._event_line.cursor_position = len(self._event_line.value)
 
     def draw_fields(self) -> None:
+        self.field_keys = f"enter goes on · ^t {'as JSON' if self._in_form else 'another template'} · tab moves · esc leaves"
         self._from.update(lines([self._payload_label()]))
         if self.selection is not None:
             return

@@ -12,6 +12,7 @@ from textual.widget import Widget
 from dura.actions.parameters import read_parameters
 from dura.errors import InvalidValue
 from dura.forms import describe
+from dura.forms.payloads import describe_payload, payload_objection
 from dura.forms.results import fit_result
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.steps import givable_steps
@@ -53,6 +54,8 @@ class ResultDialog(ActionDialog):
         title, *effect = super().facts()
         form = target.result_form
         wanted = "not known; null if it returns nothing" if form is None else describe(json.loads(form))
+        if form is not None and target.is_payload:
+            wanted = describe_payload(form)
         step = (("  step ", FAINT), (fmt.printable(target.step or ""), "bold"))
         return [(*title, *step), *effect, (("Its type: ", FAINT), (fmt.printable(wanted), ""))]
 
@@ -61,6 +64,9 @@ class ResultDialog(ActionDialog):
 
     def fault(self) -> Cell:
         target, fault = self.targets[0], self._editor.read()[1]
+        if not fault and target.is_payload:
+            why = payload_objection(filter(None, [target.result_form]), self._value())
+            return cell(f"✗ {fmt.printable(why)}", "red") if why else fault
         # A correction may need another type than the one that was recorded, so only the engine judges it.
         if not fault and target.result_form is not None and not target.is_given:
             try:

@@ -35,6 +35,7 @@ from dura.records import Condition, Conversation, Progress, TaskDetail, TaskQuer
 from dura.states import State
 from dura.text.display import printable, prose_lines
 from dura_tui.actions.requests import Target
+from dura_tui.running_app import dura_app
 from dura_tui.views import timeline
 from dura_tui.views.task_panes import Contents, TaskPanes
 from dura_tui.views.view import Hint, View
@@ -232,7 +233,7 @@ class DetailView(View):
             self.table.move_to(key)
 
     def _draw_why(self, detail: TaskDetail, now: datetime) -> None:
-        sentence, *rest = why_lines(detail, now) or [EMPTY]
+        sentence, *rest = why_lines(detail, now, dura_app(self).operator.path) or [EMPTY]
         self._why.display = bool(sentence)
         if sentence:
             wrapped = wrap(sentence, max(self.size.width - 2, 20))
@@ -335,6 +336,7 @@ class DetailView(View):
             # Unless the operator has chosen another step, the key is for the one that holds the task up.
             is_chosen = step is not None and (self._in_times or self.table.key != self._led_to)
             step = None if is_chosen else next(iter(givable), None)
+        unfit = self._last.unfit_payload
         return replace(
             target,
             question=under_cursor or next(asked, None),
@@ -342,6 +344,7 @@ class DetailView(View):
             step=step,
             result_form=self._last.result_form(step or ""),
             is_given=any(each.given_by for each in self._last.checkpoints if each.name == step),
+            is_payload=unfit is not None and unfit.step_name == step,
         )
 
     def shown_task(self) -> TaskDetail | None:

@@ -188,6 +188,6 @@ class DryStore(RunStore):
         # An async function spawns before it gets the outcomes of its other branches, which may not fit.
         self._trace.pretend(step, is_spawn=True, may_stop=run is not None and run.loop is None)
 
-    def defer(self, why: str) -> float:  # noqa: ARG002
+    def defer(self, why: Exception) -> float:  # noqa: ARG002
         """End the run of a task that does not fit."""
         raise Stop

@@ -695,7 +695,7 @@ class TaskRun:
         if self._unfit is None:
             self.note_owed()  # A function that a value has stopped has not come to all its undo steps.
             return self._settlement
-        delay = self.store.defer(str(self._unfit))
+        delay = self.store.defer(self._unfit)
         logger.warning(
             "%s: task %s is left to other workers for %.1f s: %s", task.name, task.task_id, delay, self._unfit
         )

@@ -22,7 +22,7 @@ from dura.app.steps import StepCall, retry_delay
 from dura.clock import FOREVER, add_seconds
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
-from dura.errors import EngineError, LeaseLost, NotStorable, StoreError
+from dura.errors import EngineError, LeaseLost, NotStorable, StoreError, Unfit
 from dura.log import logger_of
 from dura.records import FullTaskInfo
 from dura.records.outcomes import CANCELLED, Attempts, Ending, Entry, History, Owed, Stored, of_write
@@ -45,6 +45,7 @@ from dura.store.operations import (
     history,
     messages,
     operators,
+    payloads,
     positions,
     rates,
     streams,
@@ -840,9 +841,16 @@ class RunStore:
         with suppress(*_LOST):
             self.engine.database.write(lambda tx: history.note_owed(tx, self._held(tx), owed))
 
-    def defer(self, why: str) -> float:
+    def defer(self, why: Exception) -> float:
         """Leave the run to other workers. Returns for how many seconds. Errors are raised as they are."""
-        delay = self.engine.defer_run(run_id=self.holder.run_id, claim_token=self.holder.token, unfit=why)
+        run_id, token, _ = self.holder
+        if isinstance(why, Unfit) and why.wait is not None and token is not None:
+            known, seems_used = self.replay.history, self.replay.has_used(why.wait[0])
+            delay = self.engine.database.write(
+                lambda tx: payloads.defer(tx, run_id, token, why, known, seems_used=seems_used)
+            )
+        else:
+            delay = self.engine.defer_run(run_id=run_id, claim_token=token, unfit=str(why))
         self.claim.ended = True
         return delay
 

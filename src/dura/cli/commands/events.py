@@ -58,6 +58,9 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     arguments.add(
         parser, "--run", "RUN", "a run that you saw waiting; refused if it no longer waits for the event"
     )
+    parser.add_argument(
+        "--force", action="store_true", help="emit a payload that fits the type of no waiting task"
+    )
     arguments.operator(parser)
 
 
@@ -67,7 +70,8 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     summary="emit an event and wake the tasks that wait for it",
     about=(
         "An event can be emitted only once. If the name was emitted before, nothing changes and the "
-        "exit code is 1."
+        "exit code is 1. If tasks wait for it, all have recorded a type, and the payload fits none of these, "
+        "nothing is emitted and the exit code is 2."
     ),
     takes="EVENT",
     arguments=_emit_arguments,
@@ -92,8 +96,13 @@ def emit(args: Namespace) -> Exit:
     require_permission(args)
     payload = read_value("payload", args.payload, args.payload_file)
     event = Target(event_name=args.event, waiting_run_id=args.run)
-    emitted = act(args, Emit(target=event, payload=payload)).emitted
-    assert emitted is not None
+    outcome = act(args, Emit(target=event, payload=payload, force=args.force))
+    if (emitted := outcome.emitted) is None:
+        raise CommandFailed(
+            f"{printable(outcome.text)}.\n"
+            "Nothing was emitted. Correct --payload, or add --force if a deploy has changed the type since the tasks last ran.",
+            Exit.USAGE,
+        )
     if args.json:
         say_json(document(emitted))
     if not emitted.first:

@@ -145,7 +145,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: in
         page.line(*progress)
     if family := family_progress(found.family):
         page.line(*family)
-    for line in detail.why_lines(found, now):
+    for line in detail.why_lines(found, now, snapshot.file.path):
         page.line(*line)
     page.line()
     for line in (error := error_lines(found, now)):

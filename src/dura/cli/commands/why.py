@@ -50,7 +50,7 @@ def why(args: Namespace) -> Exit:
         task.state == State.FAILED or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)
     ):
         text = (*text, (f", after {printable(task.error)}", ""))
-    advice = words.task_advice(snapshot.task)
+    advice = words.task_advice(snapshot.task, snapshot.file.path)
     if args.json:
         facts = {"task_id": task_id, "state": task.state, "text": plain(text), "advice": advice}
         say_json(document(taken_at=now, **facts, why=chain, truncated=snapshot.truncated))

@@ -73,6 +73,8 @@ class Wait:
     """When the wait is over, if that is a fixed time. `timeout_seconds` is then how far away it was."""
     question: str | None = None
     """JSON: what a person is asked, if the step waits for an answer. `event` is then a new name, for a question that is new."""
+    payload_form: str | None = None
+    """JSON: the form of the payload that the step expects, if it waits for an event and names a type."""
     together: str = ""
     """Steps with the same text here wait for all of their events; empty: the step waits for its own."""
     is_gathered: bool = False
@@ -270,7 +272,7 @@ def _ending(tx: Transaction, wanted: Wait, run: Run) -> tuple[_Ending | None, st
             return _Ending("", 0, known, is_new=False), wanted.event, None
         forget(tx, wanted.task_id, wanted.step)
     registered = tx.execute(
-        "SELECT event_name, timeout_at, question, gathered FROM waits WHERE task_id = ? AND step_name = ?",
+        "SELECT event_name, timeout_at, question, gathered, payload_form FROM waits WHERE task_id = ? AND step_name = ?",
         (wanted.task_id, wanted.step),
     ).fetchone()
     event_name = wanted.event
@@ -310,8 +312,8 @@ def _ending(tx: Transaction, wanted: Wait, run: Run) -> tuple[_Ending | None, st
         over = FIRED if wanted.is_timer else Stored("null") if wanted.kind is WaitKind.SLEEP else TIMED_OUT
         return _Ending(deadline, ALL_ROWS, over), event_name, None
     tx.execute(
-        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, question, asked_at) VALUES (?, ?, ?, ?, ?, ?, ?) "
-        "ON CONFLICT (task_id, step_name) DO NOTHING",
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, question, asked_at, payload_form) "
+        "VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (task_id, step_name) DO NOTHING",
         (
             wanted.run_id,
             wanted.step,
@@ -320,8 +322,14 @@ def _ending(tx: Transaction, wanted: Wait, run: Run) -> tuple[_Ending | None, st
             deadline,
             wanted.question,
             tx.now if is_sleep or wanted.question else None,
+            wanted.payload_form,
         ),
     )
+    if registered is not None and registered[4] != wanted.payload_form:  # A deploy has changed the type.
+        tx.execute(
+            "UPDATE waits SET payload_form = ? WHERE task_id = ? AND step_name = ?",
+            (wanted.payload_form, wanted.task_id, wanted.step),
+        )
     if registered is not None and registered[3] and not wanted.is_gathered:
         tx.execute(
             "UPDATE waits SET gathered = NULL WHERE task_id = ? AND step_name = ?",

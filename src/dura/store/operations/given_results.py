@@ -2,6 +2,8 @@
 
 The store knows a step only once it has failed, waits, or is slow, so only such a step can be given a result: any other name might be a
 typing error, and its result would never be used. A running task is refused, because its run has read the history already.
+
+An event is emitted once, so a payload that the waiting code refuses can be replaced too, for that task alone.
 """
 
 from __future__ import annotations
@@ -11,8 +13,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dura.clock import add_seconds
 from dura.errors import InvalidValue
+from dura.forms.payloads import payload_objection
 from dura.forms.results import fit_result
 from dura.records import TaskRef
 from dura.records.outcomes import Stored
@@ -28,7 +30,8 @@ from dura.store.operations import streams
 from dura.store.operations.asked import doubted_call
 from dura.store.operations.cancelling import Seen, Task, find_task
 from dura.store.operations.operators import requeue, shortened
-from dura.store.operations.pools import SILENT_SECONDS
+from dura.store.operations.payloads import UnfitPayload, unfit_payload
+from dura.store.operations.pools import heartbeat_ended
 from dura.store.operations.rewinding import Past, Rewind
 from dura.stored_json.codec import decode, encode
 
@@ -75,6 +78,8 @@ class _Step:
     outcome: _Outcome | None = None
     has_function: bool = True
     """False for a wait, and for a step of which only the outcome is known."""
+    unfit: UnfitPayload | None = None
+    """Set if its outcome is a payload that the code refuses, and has never used."""
 
 
 def stray_workers(connection: Connection, task_id: str, now: str) -> dict[str, bool]:
@@ -83,15 +88,7 @@ def stray_workers(connection: Connection, task_id: str, now: str) -> dict[str, b
         "SELECT abandoned_by FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
     )
     workers = {worker for (worker,) in rows} | set(_interrupted(connection, task_id).values())
-    found = dict.fromkeys(filter(None, workers), False)
-    if found:
-        pools = connection.execute(
-            "SELECT workers, stopped_at IS NOT NULL OR (lock_number IS NULL AND seen_at < ?) FROM dura_pools ORDER BY rowid",
-            (add_seconds(now, -SILENT_SECONDS),),
-        )
-        for ids, has_ended in pools.fetchall():
-            found |= {each: bool(has_ended) for each in decode(ids) if each in found}
-    return found
+    return dict.fromkeys(filter(None, workers), False) | heartbeat_ended(connection, workers, now)
 
 
 def set_result(
@@ -112,7 +109,7 @@ def set_result(
         raise task.refused(action, why)
     text = encode(_fitted(step, value, is_strict=not _is_unfit(tx, task)), f"the result of step {name!r}")
     before: str = task.state
-    if step.outcome is not None and step.outcome.given_by is not None:
+    if step.outcome is not None and (step.outcome.given_by is not None or step.unfit is not None):
         (old,) = tx.execute("SELECT state FROM checkpoints WHERE rowid = ?", (step.outcome.row,)).fetchone()
         before = _audited(step, old)
     ref = _resume(tx, task, step)
@@ -181,6 +178,8 @@ def _steps(tx: Transaction, task: Task) -> list[_Step]:
     for name, _, question in waits:
         if begun_at := doubted_call(question):
             _join_doubt(steps, name, begun_at, is_parked=task.sleep_cause == SleepCause.EVENT)
+    if (unfit := unfit_payload(tx.connection, task.run.run_id)) is not None and unfit.step in steps:
+        steps[unfit.step].unfit = unfit
     (declared,) = tx.execute("SELECT steps FROM tasks WHERE task_id = ?", ids).fetchone()
     unfinished = (name for name in decode(declared) or () if name not in steps or not steps[name].outcome)
     if (task.state == State.FAILED or task.run.attempt > 1) and (name := next(unfinished, None)) is not None:
@@ -239,7 +238,7 @@ def _interrupted(connection: Connection, task_id: str) -> dict[str, str | None]:
 
 def _unknown(tx: Transaction, task: Task, steps: list[_Step]) -> str:
     names = [repr(each.name) for each in steps if _objection(tx, task, each, steps) is None]
-    finished = [repr(each.name) for each in steps if each.outcome and each.outcome.kind is None]
+    finished = [repr(each.name) for each in steps if each.outcome and not (each.outcome.kind or each.unfit)]
     text = "it has no such step, or has not begun it. "
     text += (
         f"These can be given a result: {_listed(names)}."
@@ -263,7 +262,7 @@ def _objection(tx: Transaction, task: Task, step: _Step, steps: list[_Step]) -> 
         if kind in (WaitKind.POLL, WaitKind.RATE) or step.in_doubt:
             return None
         return f"this step {_INSTEAD.get(kind, 'sleeps, or waits for other tasks')}."
-    if outcome is None:
+    if outcome is None or step.unfit is not None:
         return None
     if outcome.given_by is not None:
         is_used = _has_gone_on(tx, task, outcome, steps)
@@ -320,6 +319,8 @@ def _fitted(step: _Step, value: Any, *, is_strict: bool) -> Any:
         and (value is None or value is False)
     ):
         raise InvalidValue(f"step {step.name!r} polls until it has an answer, and null and false are none")
+    if step.unfit is not None and step.unfit.form and (why := payload_objection([step.unfit.form], value)):
+        raise InvalidValue(f"the value does not fit step {step.name!r}: {why}")
     if step.form is None:
         return value
     try:

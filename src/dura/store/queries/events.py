@@ -13,8 +13,9 @@ from itertools import groupby
 from typing import Final
 
 from dura.clock import FOREVER
-from dura.records import Approval, AwaitedEvent, Condition, EventRow, PayloadTemplate, Waiter
+from dura.records import Approval, AwaitedEvent, Condition, EventRow, PayloadTemplate, ResultForm, Waiter
 from dura.reserved import RESERVED, RESERVED_END
+from dura.store.operations.payloads import EXPECTED_FORMS
 from dura.store.queries.conditions import PARKED, matches
 from dura.store.queries.questions import Wait, open_questions, question_in
 from dura.store.queries.read_transaction import (
@@ -22,6 +23,7 @@ from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,
     ReadTransaction,
     declared_steps,
+    json_of,
     record,
     shortened,
 )
@@ -78,6 +80,16 @@ def awaited_events(tx: ReadTransaction, limit: int, part: str | None) -> tuple[A
 def awaited_event(tx: ReadTransaction, name: str) -> AwaitedEvent | None:
     """Return which runs wait for the event with exactly this name; None if none does."""
     return None if name.startswith(RESERVED) else next(iter(_awaited(tx, [name])), None)
+
+
+def event_forms(tx: ReadTransaction, name: str) -> tuple[ResultForm, ...]:
+    """Return the forms of which an event's payload should fit one; none unless tasks wait, all were read, and all have a form."""
+    rows = tx.rows(EXPECTED_FORMS, {"event": name, "now": tx.now, "most": _MOST_READ})
+    is_whole = not tx.truncated and sum(row["waits"] for row in rows) < _MOST_READ
+    if not is_whole or not all(isinstance(json_of(row["payload_form"]), dict) for row in rows):
+        return ()
+    found = (ResultForm(step_name=str(row["step_name"]), form=row["payload_form"]) for row in rows)
+    return tuple(sorted(found, key=lambda each: each.form))
 
 
 def _awaited(tx: ReadTransaction, names: Sequence[str]) -> tuple[AwaitedEvent, ...]:

@@ -15,6 +15,7 @@ from dura.store.queries.events import (
     awaited_events,
     count_waiting,
     event,
+    event_forms,
     events,
     payload_template,
     questions,
@@ -83,6 +84,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         with tx.part("event"):
             parts["event"] = event(tx, want.event)
             parts["event_waits"] = awaited_event(tx, want.event)
+            parts["event_forms"] = event_forms(tx, want.event)
     if want.waiting or want.approvals:
         read("waiting", count_waiting)
         parts["waiting"], parts["waiting_capped"], parts["waiting_questions"] = parts["waiting"]

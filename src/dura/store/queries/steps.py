@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
-from dura.states import TERMINAL, SleepCause
+from dura.states import TERMINAL, SleepCause, State
 from dura.store.core.connection import Row
+from dura.store.operations.payloads import UNFIT_PAYLOAD_OF_RUN
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
@@ -143,6 +144,17 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
         if (name := names.get(row["step_name"], row["step_name"]))
         and isinstance(json_of(row["result_form"]), dict)
     )[:_MOST_SHOWN]
+
+
+def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:
+    """Return the step whose payload holds a task up, if an operator may replace it."""
+    is_waiting = task.state in (State.PENDING, State.SLEEPING) and task.ending is None
+    row = tx.first(UNFIT_PAYLOAD_OF_RUN, (task.run_id,)) if is_waiting else None
+    match json_of(row["unfit_payload"]) if row else None:
+        case {"step": str(step), "form": form, "claim": claim} if row and claim == row["claim_token"]:
+            return ResultForm(step_name=step, form=form if isinstance(json_of(form), dict) else "{}")
+        case _:
+            return None
 
 
 def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:

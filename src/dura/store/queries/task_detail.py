@@ -47,7 +47,7 @@ from dura.store.queries.read_transaction import (
     shortened,
 )
 from dura.store.queries.runs import awaited_event, loss_of
-from dura.store.queries.steps import abandoned_steps, result_forms, retries_of
+from dura.store.queries.steps import abandoned_steps, result_forms, retries_of, unfit_payload
 from dura.store.queries.tasks import StepTotals, chosen_tasks, task_rows
 
 _DETAIL_VALUE_LIMIT: Final = 256 * 1024
@@ -131,6 +131,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         failed_calls=failed_calls(tx, task_id, attempts),
         other_arguments=other_arguments(tx, task_id),
         result_forms=result_forms(tx, task_id),
+        unfit_payload=unfit_payload(tx, tasks[0]),
         app=next((each.app for each in registered_tasks(tx) if each.name == tasks[0].name), None),
     )
 
