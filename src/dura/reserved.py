@@ -54,6 +54,8 @@ class StateNamespace(StrEnum):
     """The schedules of the applications' code."""
     SCHEMA = "dura.schema"
     """The version of the schema, and the report of an upgrade."""
+    SLOTS = "dura.slots"
+    """The slots of limits that the functions of cancelled tasks still hold."""
     WAKES = "dura.wakes"
     """Events that have not woken all of their runs yet."""
 

@@ -41,6 +41,8 @@ def costs(statement: str, step: str) -> bool:
         return not SORTS_ONE_TASK.search(statement)
     if statement.startswith("SELECT count(*)") and step.endswith("USING INDEX runs_running"):
         return False  # There are as many running runs as workers.
+    if step == "SCAN dura_pools":
+        return False  # It has the living pools, and at most a hundred others.
     first_row_decides = statement.lstrip().startswith("SELECT EXISTS (") and "USING INDEX" in step
     return "SCAN" in step and not OWN_ROWS.search(step) and not first_row_decides
 

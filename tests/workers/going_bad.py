@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from dura import AsyncContext, Context, Dura, RetryStrategy, Step
+from dura import AsyncContext, Context, Dura, Limit, RetryStrategy, Step
 from workers.appending import append
 from workers.program import exists
 
@@ -111,3 +111,10 @@ def spill() -> None:
 def patient(ctx: Context) -> None:
     spill.spawn()
     ctx.step("wait", wait_to_go)
+
+
+@app.task(limit=Limit("site"))
+def publish(hangs: bool) -> None:
+    note_survivors()
+    note("hangs" if hangs else "published")
+    time.sleep(600 * hangs)

@@ -66,6 +66,19 @@ def test_the_retry_and_the_undo_step_begin_when_the_hung_process_and_its_program
 
 
 @not_on_macos
+@pytest.mark.crash
+def test_a_process_is_replaced_whose_cancelled_function_holds_a_slot_that_is_wanted(worker, store, ledger):
+    old = store.spawn_task(name="publish", params={"hangs": True}).task_id
+    program = worker("--supervise", "--grace=0")
+    ledger.wait_for("hangs")
+    store.cancel_task(old)
+    store.spawn_task(name="publish", params={"hangs": False})
+    program.wait_for(f"is replaced: the function of task publish {old}")
+    ledger.wait_for("published")
+    stop(program)
+
+
+@not_on_macos
 @pytest.mark.sqlite
 def test_the_programs_of_an_async_step_end_at_its_timeout(worker, store, ledger):
     task = store.spawn_task(name="clip", params={}).task_id

@@ -212,6 +212,11 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             return cell(f"cannot be run by any worker: {cannot_run(reason)}", "bold red")
         case Cause.DEADLOCK:
             return cell(f"a deadlock{f', until a timeout in {left}' if left else ''}", "bold red")
+        case Cause.KEY if reason.note:
+            return (
+                *_link(reason),
+                (f" the cancelled task {short_id(note)}, whose function has not returned yet", ""),
+            )
         case Cause.KEY | Cause.QUEUE_LIMIT | Cause.WORKERS_BUSY | Cause.LOOP | Cause.CHILDREN | Cause.TASK:
             return (*_link(reason), (" a task that was not read", FAINT))
         case Cause.UNKNOWN:

@@ -68,7 +68,8 @@ class Reason:
     subject: str = ""
     """The key, event, topic, step, worker or operator that the cause is about."""
     note: str = ""
-    """The text of a question, the error before a retry, the worker of an abandoned step, why no worker can run the task, or the topics of unread messages."""
+    """The text of a question, the error before a retry, the worker of an abandoned step, a cancelled task that holds a slot,
+    why no worker can run the task, or the topics of unread messages."""
     since: datetime | None = None
     until: datetime | None = None
     """When it ends at the latest."""

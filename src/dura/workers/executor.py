@@ -22,6 +22,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, cast
 
@@ -40,9 +41,10 @@ from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import failure_reasons, transitions
+from dura.store.lifecycle import failure_reasons, held_slots, transitions
 from dura.store.lifecycle.lookup import is_cancelled
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
+from dura.store.lifecycle.waking import LIMITED
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, claim_notes
 from dura.store.operations.insisting import LastingError, Tries, is_final, is_outage, may_last
 from dura.store.operations.task_info import is_last_attempt
@@ -119,9 +121,13 @@ class Settling:
         Raises:
             StoreError: It could not be written.
         """
-        lost = cast("DurableEngine", self.claim.engine).settle(self.settlement)
+        engine, task = cast("DurableEngine", self.claim.engine), self.claim.task
+        lost = engine.settle(self.settlement)
+        # A run that has overrun its time is settled while its thread still executes.
+        if lost is not None and task.linked == LIMITED and not self.claim.thread:
+            engine.database.write(partial(held_slots.note_return, run_id=task.run_id, token=task.claim_token))
         if lost is not None:
-            report_lost(self.claim.task, lost)
+            report_lost(task, lost)
         return lost is None
 
     def try_once(self) -> bool:
@@ -230,12 +236,17 @@ def run_handler(
 
 
 def give_back_runs(
-    engine: DurableEngine, tasks: Sequence[ClaimedTask], patience: float, *, have_begun: bool = True
+    engine: DurableEngine,
+    tasks: Sequence[ClaimedTask],
+    patience: float,
+    *,
+    have_begun: bool = True,
+    still_execute: bool = False,
 ) -> None:
     """Give back unfinished runs in one transaction, and log what becomes of them.
 
     If the store cannot be written within `patience` seconds, they stay claimed until their leases run out or their process has
-    ended.
+    ended. `still_execute`: whether their functions go on until then.
     """
 
     def give_back(tx: Transaction, task: ClaimedTask) -> EngineError | bool:
@@ -244,6 +255,8 @@ def give_back_runs(
         try:
             transitions.give_back(tx, task.run_id, task.claim_token)
         except NO_LONGER_HELD as error:
+            if not still_execute:
+                held_slots.note_return(tx, task.run_id, task.claim_token)
             return error
         return not was_undoing and is_cancelled(tx.connection, task.task_id)
 

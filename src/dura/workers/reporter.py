@@ -12,6 +12,7 @@ from dura.workers.journal import write_journals
 from dura.workers.offering import Offering
 from dura.workers.recorder import Recorder
 from dura.workers.registration import Registration
+from dura.workers.slot_keeper import SlotKeeper
 from dura.workers.slow_steps import SlowSteps
 from dura.workers.worker import WorkerOptions
 
@@ -36,6 +37,7 @@ class Reporter:
         self._recorder = Recorder(options.engine)
         self._offering = Offering(options.engine, frozenset(options.runnable_names))
         self._deadlines = DeadlineWatch(options.engine)
+        self._slots = SlotKeeper(options)
 
     def report(self) -> None:
         """Write what has changed; call it about once a second. What cannot be written now is left to the next call."""
@@ -47,3 +49,5 @@ class Reporter:
             self._recorder.turn()
         with suppress(StoreError):
             self._deadlines.turn()
+        with suppress(StoreError):
+            self._slots.turn()

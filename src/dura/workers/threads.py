@@ -263,6 +263,8 @@ def give_back(workers: list[Worker], process: int, patience: float = GIVE_BACK_S
                 worker.claim_lock.release()
         if tasks := _held_by(workers):
             with workers[0].engine.database.reconnecting_until(lambda: time.monotonic() >= deadline):
-                give_back_runs(workers[0].engine, tasks, max(deadline - time.monotonic(), 0))
+                give_back_runs(
+                    workers[0].engine, tasks, max(deadline - time.monotonic(), 0), still_execute=True
+                )
     finally:
         signal.signal(signal.SIGINT, signal.SIG_DFL if before is None else before)

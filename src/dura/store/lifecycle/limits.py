@@ -10,6 +10,8 @@ A task with `limit_only_running` has a place only while it is pending or running
 attempt, and goes to the end of the line when it is due again. It needs a place after its deadline too, since it may have steps to undo;
 `deadlines` ends it in the line.
 
+The function of a cancelled task may hold its place a little longer (see `held_slots`).
+
 Limits per queue are a matter of claims (see `claim`).
 """
 
@@ -18,7 +20,7 @@ from __future__ import annotations
 from typing import Final
 
 from dura.clock import FOREVER
-from dura.reserved import LIMIT_EVENT, LIMIT_STEP
+from dura.reserved import LIMIT_EVENT, LIMIT_STEP, StateNamespace
 from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
@@ -36,6 +38,9 @@ PLACE_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 TH
 IS_PLACE_WANTED: Final = f"""(t.limit_only_running IS NOT NULL AND (
     SELECT 1 FROM waits w WHERE w.event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1) IS NOT NULL)"""  # noqa: S608 - a constant
 """`is_place_wanted` as SQL about the task `t`."""
+
+HELD_FOR_KEY: Final = f"namespace = '{StateNamespace.SLOTS}' AND CASE WHEN json_valid(value) THEN json_extract(value, '$.limit_key') END"
+"""The rows of `state` that hold places of a key, as SQL. A comparison with the key has to follow."""
 
 
 def take_place(tx: Transaction, task_id: str) -> None:
@@ -111,7 +116,10 @@ def _stop_waiting(tx: Transaction, task_id: str) -> None:
 
 def _taken(tx: Transaction, key: str) -> int:
     found = tx.execute(
-        "SELECT count(*) FROM tasks INDEXED BY tasks_with_place WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL",
-        (key,),
+        f"""
+        SELECT count(*) + (SELECT count(*) FROM state WHERE {HELD_FOR_KEY} = ?)
+        FROM tasks INDEXED BY tasks_with_place WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL
+        """,  # noqa: S608 - a constant
+        (key, key),
     )
     return int(found.fetchone()[0])

@@ -40,6 +40,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import held_slots
 from dura.store.lifecycle.lookup import is_restricted
 from dura.store.lifecycle.transitions import (
     NO_LONGER_HELD,
@@ -151,6 +152,7 @@ def _settle(tx: Transaction, settlement: Settlement) -> EngineError | None:
         else:
             fail_settled(tx, require_held(tx, settlement.run_id, settlement.token), settlement)
     except NO_LONGER_HELD as error:
+        held_slots.note_return(tx, settlement.run_id, settlement.token)
         return error
     return None
 

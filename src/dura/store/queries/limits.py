@@ -7,6 +7,7 @@ from typing import Final
 from dura.records import KeyLimit
 from dura.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.limits import HELD_FOR_KEY
 from dura.store.queries.read_transaction import ReadTransaction, record
 
 _MOST_HOLDERS: Final = 10
@@ -37,7 +38,16 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
     return record(
         KeyLimit,
         row,
-        holders=tuple(str(holder[0]) for holder in holders),
+        holders=(*(str(holder[0]) for holder in holders), *cancelled_holders(tx, row["key"]))[:_MOST_HOLDERS],
         ahead=ahead,
         ahead_capped=ahead == _MOST_COUNTED,
     )
+
+
+def cancelled_holders(tx: ReadTransaction, key: str) -> list[str]:
+    """Some of the cancelled tasks whose functions still hold slots of a key."""
+    rows = tx.rows(
+        f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?",  # noqa: S608 - a constant
+        (key, _MOST_HOLDERS),
+    )
+    return sorted(str(row[0]) for row in rows)

@@ -25,6 +25,7 @@ from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.counts import wrong
 from dura.store.core.damage import Stream, any_text, damaged
+from dura.store.lifecycle.limits import HELD_FOR_KEY
 
 COUNTERS: Final = "the counters agree with the tasks"
 """The only rule that `dura check --repair` can restore, from the rest of the store."""
@@ -122,7 +123,8 @@ _EXCEPTIONS: Final = {
         SELECT task_id FROM tasks WHERE limit_only_running = 1 AND has_place = 1 AND state = 'sleeping'""",
     "a task waits for a place only while another one has it": f"""
         SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = '{LIMIT_STEP}' AND NOT EXISTS (
-            SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)""",  # noqa: S608 - constants
+            SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
+        AND (SELECT 1 FROM state WHERE {HELD_FOR_KEY} = t.limit_key LIMIT 1) IS NULL""",  # noqa: S608 - constants
     "a wait for a rate limit has a turn, and knows its rate": f"""
         SELECT task_id || '/' || step_name FROM waits WHERE event_name LIKE '{RATE_EVENT}%' AND (timeout_at IS NULL OR rate IS NULL)""",  # noqa: S608 - constants
     "a debounced task knows its longest delay, and how many spawns it stands for": """

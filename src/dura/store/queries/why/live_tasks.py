@@ -14,6 +14,7 @@ from dura.reserved import ALL_EVENTS, LIMIT_STEP, WaitKind, wait_target
 from dura.states import SleepCause, State
 from dura.store.core.connection import Row
 from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.queries.limits import cancelled_holders
 from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
 from dura.store.queries.questions import question_in
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
@@ -85,7 +86,7 @@ class LiveTasks:
         )  # fmt: skip
         self.nodes = {lease.task_id: Node([wait]) for lease, wait in waits}
         self._asked: set[str] = {_UNREAD}
-        self._holders: dict[str, list[str]] = {}
+        self._holders: dict[str, tuple[list[str], str]] = {}
         self._members: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         """The live children that were read, by parent and step."""
         self._sampled: list[tuple[str, str]] = []
@@ -206,8 +207,9 @@ class LiveTasks:
             return Wait(reason, self._members[reason.task_id, subject], needs_all=True)
         if kind is WaitKind.LIMIT:
             count = task["limit_count"] if isinstance(task["limit_count"], int) else None
+            holders, cancelled = self._holders_of(subject)
             return Wait(
-                replace(reason, since=moment_of(task["enqueue_at"]), count=count), self._holders_of(subject)
+                replace(reason, since=moment_of(task["enqueue_at"]), count=count, note=cancelled), holders
             )
         if kind is WaitKind.RATE:
             return Wait(replace(reason, rate=None if wait is None else rate_in(wait)))
@@ -217,13 +219,17 @@ class LiveTasks:
             reason = replace(reason, note=question.text, since=question.asked_at)
         return Wait(reason)
 
-    def _holders_of(self, key: str) -> list[str]:
+    def _holders_of(self, key: str) -> tuple[list[str], str]:
+        """The live tasks that hold slots of a key, and a cancelled one whose function still does; empty if there is none."""
         if key not in self._holders:
             rows = self._tx.rows(
                 "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL LIMIT ?",
                 (key, _MOST_WAITS),
             )
-            self._holders[key] = sorted(row[0] for row in rows) + [_UNREAD] * (len(rows) == _MOST_WAITS)
+            # The chain ends at a cancelled task. If that was requeued, its node would not be about the old function.
+            cancelled = next(iter(cancelled_holders(self._tx, key)), "")
+            has_others = bool(cancelled) or len(rows) == _MOST_WAITS
+            self._holders[key] = sorted(row[0] for row in rows) + [_UNREAD] * has_others, cancelled
         return self._holders[key]
 
 

@@ -1,0 +1,115 @@
+"""The slots of tasks that were cancelled while their functions executed.
+
+Nothing can stop a thread. So if such a task has a slot of a limit, a row in the state namespace `dura.slots` goes on holding that slot
+(see `limits`). The row belongs to the function's call and not to the task, which may be requeued or removed meanwhile.
+
+The worker frees the slot when the function has returned. Any pool frees it when the worker's process has ended, or when the row is ten
+seconds old. A supervised process renews its rows, since it can be replaced (`workers/slot_keeper.py`).
+
+Only the workers of pools hold slots in this way. A program that claims runs itself never says when it has stopped.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from dura.clock import add_seconds
+from dura.errors import UNREADABLE, raised_by_dura
+from dura.reserved import LIMIT_EVENT, StateNamespace
+from dura.store.core import state
+from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.holders import pool_number
+from dura.store.lifecycle.limits import fill_places
+
+HELD_SECONDS: Final = 10.0
+"""How long a slot is held at most, unless it is renewed."""
+
+
+class HeldSlot(NamedTuple):
+    """A row of `dura.slots`. Of a damaged one, only the run is known."""
+
+    run_id: str
+    renewed_at: str = ""
+    limit_key: str = ""
+    worker: str = ""
+    token: int = 0
+
+    def is_older(self, seconds: float, now: str) -> bool:
+        """Whether it was renewed at least so long ago, or the clock was set back that far since."""
+        return not add_seconds(now, -seconds) < self.renewed_at < add_seconds(now, seconds)
+
+
+def hold(tx: Transaction, run_id: str) -> None:
+    """Keep the slot of a running run that is about to be cancelled, if it has one."""
+    row = tx.execute(
+        """
+        SELECT t.limit_key, t.task_id, r.claimed_by, r.claim_token FROM runs r JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.run_id = ? AND t.has_place + 0 = 1 AND r.claim_expires_at > ?
+        """,
+        (run_id, tx.now),
+    ).fetchone()
+    if row is not None and _is_of_pool(tx.connection, row[2]):
+        value = dict(zip(("limit_key", "task_id", "worker", "token"), row, strict=True))
+        state.put(tx, StateNamespace.SLOTS, [(run_id, json.dumps(value, ensure_ascii=False))])
+
+
+def held(connection: Connection) -> list[HeldSlot]:
+    """All slots that are held. There are no more than functions can execute at once."""
+    rows = fetch(
+        connection, "SELECT key, updated_at, value FROM state WHERE namespace = ?", (StateNamespace.SLOTS,)
+    )
+    return [_slot(*row) for row in rows]
+
+
+def is_wanted(connection: Connection, slot: HeldSlot) -> bool:
+    """Whether a task waits for a slot of this key."""
+    found = connection.execute(
+        "SELECT 1 FROM waits WHERE event_name = ? LIMIT 1", (f"{LIMIT_EVENT}{slot.limit_key}",)
+    )
+    return bool(found.fetchall())
+
+
+def renew(tx: Transaction, slots: Sequence[HeldSlot]) -> None:
+    """Let the time of these slots begin anew, unless they were freed."""
+    tx.executemany(
+        "UPDATE state SET updated_at = ? WHERE namespace = ? AND key = ?",
+        [(tx.now, StateNamespace.SLOTS, slot.run_id) for slot in slots],
+    )
+
+
+def free(tx: Transaction, slot: HeldSlot) -> None:
+    """Pass a slot on to the task that has waited longest."""
+    tx.lock_name(f"{LIMIT_EVENT}{slot.limit_key}")
+    if state.delete(tx, StateNamespace.SLOTS, slot.run_id):
+        fill_places(tx, slot.limit_key)
+
+
+def note_return(tx: Transaction, run_id: str, token: int | None) -> None:
+    """Free the slot of a cancelled run whose function has returned. The holder of an earlier claim changes nothing."""
+    value = state.get(tx.connection, StateNamespace.SLOTS, run_id)
+    if value is not None and (slot := _slot(run_id, "", value)).token == token:
+        free(tx, slot)
+
+
+def _is_of_pool(connection: Connection, worker: str) -> bool:
+    if pool_number(worker) is not None:
+        return True
+    # A pool without a lock has no number.
+    found = connection.execute(
+        "SELECT 1 FROM dura_pools WHERE instr(workers, ?) > 0 LIMIT 1", (json.dumps(worker),)
+    )
+    return bool(found.fetchall())
+
+
+def _slot(run_id: str, renewed_at: str, value: str) -> HeldSlot:
+    try:
+        found = json.loads(value)
+        return HeldSlot(
+            run_id, str(renewed_at), str(found["limit_key"]), str(found["worker"]), int(found["token"])
+        )
+    except raised_by_dura(*UNREADABLE):
+        return HeldSlot(run_id)
