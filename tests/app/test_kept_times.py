@@ -279,6 +279,31 @@ def test_a_sleep_keeps_its_end_if_a_step_fails_beside_it(
     assert calendar.in_the_end() == [30]
 
 
+@pytest.mark.parametrize("undo", [True, False])
+def test_a_sleep_keeps_its_end_if_its_task_is_cancelled_in_a_step_beside_it(
+    app: Dura, sandbox: Sandbox, calendar: Calendar, undo: bool
+) -> None:
+    cancellations = [lambda: app.engine.cancel_task(handle.task_id, undo=undo)]
+
+    def remind() -> None:
+        if cancellations:
+            cancellations.pop()()
+
+    @app.task
+    async def trial(ctx: AsyncContext) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(ctx.sleep("free month", "30d"))
+            await ctx.sleep("ten days", "10d")
+            await ctx.step("remind", remind)
+        await ctx.step("bill", calendar.mark)
+
+    handle = trial.spawn()
+    sandbox.advance(days=11)
+    assert (handle.status(), calendar.planned(handle.task_id)) == ("cancelled", None)
+    app.engine.requeue_task(handle.task_id)
+    assert calendar.in_the_end() == [30]
+
+
 def test_a_task_begins_with_the_first_of_its_parallel_sleeps(
     app: Dura, sandbox: Sandbox, calendar: Calendar
 ) -> None:
