@@ -444,3 +444,23 @@ def test_a_cancellation_names_the_tasks_below_an_ended_child_and_how_to_cancel_t
     follow(done.err)
     sandbox.advance(days=1)
     assert world.done == ["withdraw"]
+
+
+def test_a_second_cancellation_says_that_the_child_of_an_undo_step_goes_on(app, sandbox, world, mail):
+    def flaky() -> None:
+        raise OSError("down")
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("release", flaky)
+        ctx.on_failure("refund", lambda: mail.spawn("refund") and None)
+        ctx.sleep("rest", "1d")
+
+    handle = order.spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert fates(plan_of(app, handle, Cancel)) == [("mail", Fate.GOES_ON)]
+    assert not act(app, handle, Cancel).warning
+    sandbox.advance(days=1)
+    assert world.done == ["refund"]

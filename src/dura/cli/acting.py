@@ -195,7 +195,8 @@ def _confirmed(
 
 def _planned(engine: DurableEngine, requests: list[TaskRequest]) -> tuple[list[TaskRequest], list[Plan]]:
     """The requests with their plans, and those plans. A refusal is reported when its request is tried."""
-    planned, plans = list(requests), []
+    planned = list(requests)
+    plans: list[Plan] = []
     with progress("planning", lambda: f"{number(len(plans))} of {plural(len(requests), 'task')}"):
         for place, request in enumerate(requests):
             with suppress(ActionRefused):

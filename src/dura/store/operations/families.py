@@ -25,7 +25,7 @@ _ENDS: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, *FAILED_ENDS)
 _CAUSED_BY_CHILDREN: Final = (TaskFailed.__name__, DeadlineExceeded.__name__)
 
 _MEMBERS: Final = """
-    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, ending, owed FROM tasks
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo, ending, owed FROM tasks
 """
 
 
@@ -39,6 +39,7 @@ class Member(NamedTuple):
     undoes: int
     parent_step: str | None
     cancellation: str | None
+    spawned_by_undo: int | None
     ending: dict[str, Any] | None
     """How it ends, or has ended, if it has begun to undo its steps."""
     owed: str | None

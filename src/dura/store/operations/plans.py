@@ -265,7 +265,8 @@ def _cancelled_children(
     live = {each.task_id: each for each in families.children(connection, parent_id, "terminal_at IS NULL")}
     found = []
     for each in (parents | live).values():
-        is_taken = is_reached and each.state not in TERMINAL and not (undo and each.ending is not None)
+        is_spared = undo and (each.ending is not None or each.spawned_by_undo)
+        is_taken = is_reached and each.state not in TERMINAL and not is_spared
         plan = _cancelled(connection, each, undo=undo) if is_taken else _left_alone(each)
         found.append((plan, each.task_id in parents))
     return found
