@@ -32,6 +32,7 @@ from dura.store.operations.events import Wait, wait_for_any
 from dura_tui.actions import operators
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.app import DuraApp
+from dura_tui.dialogs import plan
 from dura_tui.reading import feed
 from dura_tui.reading.feed import Feed
 from dura_tui.settings.config import Settings
@@ -48,6 +49,7 @@ share_parsed_rules()
 
 # The tests press keys sooner after one another than people do, and mean each.
 typeahead._TEXT_SECONDS = 0.0  # type: ignore[misc]
+plan._NOTICE_SECONDS = 0.0  # type: ignore[misc]
 # However busy the machine is, an action gets the store, and a read ends before the monitor does.
 operators.BUSY_TIMEOUT_MS = round(1000 * LONGEST)  # type: ignore[misc]
 feed._STOP_SECONDS = LONGEST  # type: ignore[misc]
@@ -242,7 +244,7 @@ async def caught_up(pilot: Screen) -> None:
 
 def _is_idle(app: DuraApp) -> bool:
     # What is wanted no more is told with the next second only.
-    reads, acts = app.store.feed, {f"dura-tui-{name}" for name in ACTIONS}
+    reads, acts = app.store.feed, {f"dura-tui-{name}" for name in (*ACTIONS, "plan")}
     reads.want(app._want())
     return (
         not app.typing

@@ -182,9 +182,9 @@ async def test_extend_adds_to_what_is_left_without_a_question(
 @pytest.mark.parametrize(
     ("downs", "kept", "forecast"),
     [
-        (0, ["load", "parse"], "kept: load, parse; next: store"),
-        (2, ["load"], "kept: load; next: parse"),
-        (3, [], "no step is kept; next: load"),
+        (0, ["load", "parse"], "keeping the finished steps 'load' and 'parse'"),
+        (2, ["load"], "may run the finished step 'parse' again"),
+        (3, [], "It will start from the beginning"),
     ],
 )
 async def test_requeue_offers_which_steps_to_keep(
@@ -223,7 +223,7 @@ async def test_requeue_says_that_a_task_goes_on_undoing(
         await pilot.press("R")
         await says(pilot, "go on undoing")
         await pilot.press("y")
-        await says(pilot, "✓ requeued", "attempt 2 undoes its steps")
+        await says(pilot, "✓ requeued", "may run an undo step before step 'ship'")
 
 
 async def test_cancel_asks_with_cancel_focused_and_escape_changes_nothing(
@@ -415,7 +415,12 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
             await go_to(pilot, "0", "default")
         await pilot.press(ACTIONS[name].hotkey)
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
-        known = {"answer": "Refund it?", "emit": "Wakes 1 run", "requeue": "kept: load", "set": "as JSON"}
+        known = {
+            "answer": "Refund it?",
+            "emit": "Wakes 1 run",
+            "requeue": "keeping the finished",
+            "set": "as JSON",
+        }
         known |= {"spawn": "Type the name", "rerun": "Parameters", "send": "This one is kept"}
         known |= {"set-result": "Result, as JSON"}
         await says(pilot, known.get(name, "dura "))

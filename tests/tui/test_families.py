@@ -151,7 +151,7 @@ async def test_the_dialog_can_let_the_children_go_on(store: Store, clock: Manual
     async with running(store.path, clock) as pilot:
         await go_to(pilot, "4", store.parent)
         await pilot.press("c")
-        await says(pilot, "6 live tasks")
+        await says(pilot, "tab goes to the choice", "descendants named page")
         await pilot.press("tab", "down")
         # The dialog has no room for all of a command with a long address.
         await pilot.press("ctrl+o")

@@ -103,7 +103,7 @@ async def test_a_step_that_failed_is_repeated_and_not_kept(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("R")
-        await says(pilot, "kept: fetch; next: parse")
+        await says(pilot, "keeping the finished step 'fetch', and retry 'parse'")
 
 
 async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(

@@ -196,7 +196,7 @@ async def test_what_was_typed_outlasts_a_refusal(
             await says(pilot, "Wakes 1 run")
             await pilot.press(*'"yes"', "ctrl+s")
         elif name == "requeue":
-            await says(pilot, "kept: load, parse")
+            await says(pilot, "keeping the finished")
             await pilot.press("enter")
         elif name == "cleanup":
             monitor(pilot).screen.query_one("#age", Input).value = "1m"

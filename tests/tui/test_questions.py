@@ -210,7 +210,7 @@ async def test_cancel_asks_whether_steps_are_undone_first(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", handle.task_id)
         await pilot.press("c")
-        await says(pilot, "finished: charge. It runs once more to undo what it can", "cancel at once")
+        await says(pilot, "It already finished step 'charge'", "and then be cancelled", "cancel at once")
         if not undone:
             await pilot.press("down", "ctrl+o")
             await until(pilot, lambda: "--no-undo" in pilot.app.clipboard)

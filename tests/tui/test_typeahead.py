@@ -69,6 +69,8 @@ async def test_keys_for_a_row_wait_until_it_has_been_read(
     async with running(path, clock) as pilot:
         for key in ("7", "R", "down", "down", "1", "enter"):
             monitor(pilot).post_message(Key(key, key if len(key) == 1 else None))
+        await says(pilot, "Nothing was done yet")
+        await pilot.press("enter")
         await says(pilot, "requeue: changed 1")
     assert rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", shop.failed) == [("load",)]
 

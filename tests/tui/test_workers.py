@@ -162,7 +162,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
             pilot, "after step charge for 4m", "its worker has died: another can take over within 1m 00s"
         )
         await pilot.press("c")
-        await says(pilot, "Cancel this task?", "Its worker has died.", "finished: charge")
+        await says(pilot, "Cancel this task?", "Its worker has died.", "finished step 'charge'")
         assert "stopped at its next step" not in text(pilot)
         await pilot.press("escape")
         clock.advance(60)

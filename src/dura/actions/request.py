@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, ClassVar
 
 from dura.errors import ActionRefused, EngineError
-from dura.records import BulkAction, Emitted, SentMessage, TaskRef, UndoStatus
+from dura.records import BulkAction, Emitted, SentMessage, TaskRef
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
@@ -28,8 +28,6 @@ class Target:
     state: str | None = None
     expires_at: datetime | None = None
     """When the lease of a running run expires."""
-    undo: UndoStatus | None = None
-    """How far a task that has ended got with undoing its steps."""
     event_name: str | None = None
     """The event that it is about, or that the run waits for."""
     waiting_run_id: str | None = None

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from dura.actions.request import By, Outcome, Request, Status, person
-from dura.errors import ActionRefused, TaskNotFound
+from dura.errors import ActionRefused, StoreError, TaskNotFound
 from dura.presentation.attempts import run_number
 from dura.presentation.text import at_with_zone, countdown
 from dura.states import TERMINAL, State
@@ -239,7 +239,9 @@ class Cancel(PlannedRequest):
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """A task that undoes its steps has not ended when this returns."""
-        target, plan = self.target, self.confirmed_plan(engine)
+        target, plan = self.target, None
+        with suppress(StoreError):  # Its plan only informs, so a failed read must not keep the task running.
+            plan = self.confirmed_plan(engine)
         engine.cancel_task(
             self.task_id,
             actor=actor,

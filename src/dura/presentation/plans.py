@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -20,6 +21,8 @@ _MOST_SENTENCES: Final = 12
 _MOST_PARENTS: Final = 20
 
 _CANCELLED: Final = "will be cancelled"
+
+_CANCELLING: Final = (Fate.UNDOES, Fate.CANCELLED)
 
 
 class Sentence(NamedTuple):
@@ -47,7 +50,8 @@ def sentences(
     groups: dict[tuple[bool, str, Sentence], list[TaskPlan]] = {}
     for task in (named | family).values():
         is_told = is_done and task.task_id in named and not _has_details(task)
-        for phrase in list(phrases(task, now))[is_told:]:
+        worded = replace(task, kept=()) if is_done and task.fate in _CANCELLING else task
+        for phrase in list(phrases(worded, now))[is_told:]:
             groups.setdefault((task.task_id in named, task.name, phrase), []).append(task)
     found = []
     for (is_named, _, phrase), tasks in groups.items():
@@ -72,6 +76,15 @@ def sentences(
 def phrases(task: TaskPlan, now: datetime) -> Iterator[Sentence]:
     """What will happen to a task, as sentences without a subject and a full stop. The first one says what becomes of it."""
     yield Sentence(f"will {_fate(task, now)}")
+    if task.kept and task.fate in _CANCELLING:
+        stays = f", which {'stay' if len(task.kept) > 1 else 'stays'} done" * (task.fate is Fate.CANCELLED)
+        yield Sentence(f"already finished {_steps(task.kept)}{stays}")
+    if task.not_awaited:
+        text = f"may run an undo step before {_steps(task.not_awaited)} can take effect"
+        yield Sentence(f"{text}, so make sure that nothing still executes", is_warning=True)
+    elif task.runs_first is not None:
+        text = f"will call step {task.runs_first!r} only because the undo steps need its result"
+        yield Sentence(f"{text}, so make sure that this is safe", is_warning=True)
     if task.repeated:
         keys = "new" if task.fate is Fate.REPLACED else "the same"
         text = f"may run the finished {_steps(task.repeated)} again, with {keys} idempotency keys"
@@ -119,7 +132,7 @@ def _fate(task: TaskPlan, now: datetime) -> str:
 
 def _has_details(task: TaskPlan) -> bool:
     """Whether the first sentence about a task says more than the closing line of its action."""
-    if task.fate in (Fate.UNDOES, Fate.CANCELLED):
+    if task.fate in _CANCELLING:
         return bool(task.undo_steps)
     return task.fate is not Fate.REPLACED
 

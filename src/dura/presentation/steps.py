@@ -21,7 +21,6 @@ from dura.records import (
     StepInProgress,
     StepRetry,
     TaskDetail,
-    UndoStatus,
 )
 from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind, State
@@ -165,17 +164,6 @@ def abandonment(step: AbandonedStep) -> Cell:
     calls = f" ({plural(step.calls, 'call')})" if step.calls > 1 else ""
     text = printable(f"{how} {worker_process(step.worker_id)}, abandoned{calls}")
     return cell(text, FAINT if step.presence == "gone" else "yellow")
-
-
-def after_requeue(undo: UndoStatus) -> str:
-    """What a task does after a requeue, if it has begun to undo its steps: `undoes the rest of its steps`."""
-    if undo.done:
-        return "begins from scratch as a new task, since its steps were undone"
-    if undo.unknown:
-        steps = ", ".join(map(repr, undo.unknown))
-        return printable(f"undoes its steps without waiting for step {steps}, whose outcome is unknown")
-    first = "" if undo.needs is None else f"runs step {undo.needs!r}, which is new to it, then "
-    return printable(f"{first}undoes the rest of its steps")
 
 
 def givable_steps(detail: TaskDetail) -> list[str]:

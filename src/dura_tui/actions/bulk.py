@@ -191,7 +191,9 @@ def _clean_up(
 def _note(reasons: dict[str, Reason], text: str, target: Target, *, moved: bool, warns: bool = False) -> None:
     """Count a reason, without the names that differ from target to target."""
     for part in (target.title, *map(fmt.short_id, (target.task_id or "", target.run_id or ""))):
-        text = text.replace(part, "…") if part else text
+        # A command in backticks must stay whole.
+        words, *rest = text.split("`")
+        text = "`".join([words.replace(part, "…") if part else words, *rest])
     if text not in reasons and len(reasons) >= _REASONS_KEPT:
         text = "other warnings" if warns else "other reasons"
     reason = reasons.get(text) or Reason(text, moved, warns=warns)

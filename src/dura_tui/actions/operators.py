@@ -6,7 +6,7 @@ mouse ask `why_not` first, and `carry_out` asks once more.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Final
 from dura.actions.perform import perform
 from dura.actions.permission import write_objection
 from dura.actions.request import Request, Status
+from dura.actions.tasks import PlannedRequest, read_plans
 from dura.actor import present_actor
 from dura.address import without_password
 from dura.checks import absolute
 from dura.clock import Clock, system_clock
-from dura.errors import EngineError
+from dura.errors import ActionRefused, EngineError
 from dura.records import Snapshot
 from dura.redaction import MARK, holds_mark
 from dura.text.shell import quoted
@@ -30,6 +31,7 @@ from dura_tui.actions.requests import ActionRequest, Outcome, Selection, Target
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
+    from dura.records.plans import Plan
 
 BUSY_TIMEOUT_MS: Final = 5_000
 """How long an action waits for the write lock: less than a worker would, since a person is waiting."""
@@ -89,6 +91,13 @@ class Operator:
         """The `dura` commands that do the same, one per line; None if no command line can hold the names."""
         actor = None if self.actor == present_actor() else self.actor
         return commands.commands(requests, absolute(self.path), actor)
+
+    def read_plans(
+        self, requests: Sequence[ActionRequest], goes_on: Callable[[int], bool]
+    ) -> list[Plan | ActionRefused | None]:
+        """What each request would do, as `dura.actions.tasks.read_plans` reads it."""
+        planned = [each for each in map(self.prepare, requests) if isinstance(each, PlannedRequest)]
+        return read_plans(self._address, planned, self._clock or system_clock, goes_on)
 
     def carry_out(self, request: ActionRequest) -> Outcome:
         """Open an engine, do the action, and return the outcome. Never raises: an error is an outcome too."""

@@ -162,6 +162,7 @@ class _Requeue(Action):
             keep_checkpoints=request.keep_checkpoints,
             from_step=request.from_step,
             children=request.failed_children,
+            seen_plan=request.seen_plan,
         )
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
@@ -196,7 +197,12 @@ class _SetResult(Action):
         return f"The task {how}, and does not call the step again."
 
     def prepare(self, request: ActionRequest) -> Request:
-        return tasks.SetResult(target=request.target, step=request.target.step or "", value=request.value)
+        return tasks.SetResult(
+            target=request.target,
+            step=request.target.step or "",
+            value=request.value,
+            seen_plan=request.seen_plan,
+        )
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         return [_run(request.target), request.target.step or ""], [f"--value={as_json(request.value)}"]
@@ -249,7 +255,9 @@ class _Cancel(Action):
         return "Its worker is stopped at its next step. What it does until then is not stored."
 
     def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Cancel(target=request.target, undo=request.undo, children=request.children)
+        return tasks.Cancel(
+            target=request.target, undo=request.undo, children=request.children, seen_plan=request.seen_plan
+        )
 
     def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
         options = {"--no-undo": not request.undo, "--keep-children": not request.children}

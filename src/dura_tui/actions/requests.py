@@ -8,13 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.actions import request
 from dura.actions.spawning import SpawnOptions
 from dura.actions.tasks import Children
 from dura.records import Question, RegisteredTask, Snapshot, Want
 from dura_tui import format as fmt
+
+if TYPE_CHECKING:
+    from dura.records.plans import Plan
 
 TITLE_CELLS: Final = 60
 """Longer names are cut in the middle."""
@@ -124,6 +127,8 @@ class ActionRequest:
     """Whether a task that is cancelled undoes its steps first, if it can."""
     children: bool = True
     """Whether its children are cancelled with it."""
+    seen_plan: Plan | None = field(default=None, compare=False)
+    """What the dialog showed that the action would do."""
     value: Any = None
     """The new value of the state key, the answer, the message, or the step's result."""
     topic: str = "default"

@@ -123,6 +123,10 @@ class ActionDialog(Dialog[bool]):
         """What has to be chosen, and what is known about it."""
         return ()
 
+    def above_buttons(self) -> Sequence[Widget]:
+        """What stays in sight while the fields scroll."""
+        return ()
+
     def begin_fields(self) -> None:
         """Fill the fields when the dialog opens."""
 
@@ -190,6 +194,7 @@ class ActionDialog(Dialog[bool]):
         yield self._reason
         yield self._command
         with Vertical(classes="below"):
+            yield from self.above_buttons()
             yield self._refusal
             if self._filtered is not None:
                 yield Paragraph(Text(f"* for {self._filtered.title}"), classes="label")
@@ -436,6 +441,15 @@ class ActionDialog(Dialog[bool]):
 
     @on(Button.Pressed, "#yes")
     def action_yes(self) -> None:
+        if not self._yes.disabled:
+            self.confirmed()
+
+    def confirmed(self) -> None:
+        """The operator has said yes."""
+        self.begin()
+
+    def begin(self) -> None:
+        """Carry the action out, unless something is missing."""
         if self._yes.disabled:
             return
         requests = self.requests()

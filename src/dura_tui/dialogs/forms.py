@@ -23,6 +23,7 @@ from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.answer import AnswerDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.emit import EmitDialog
+from dura_tui.dialogs.plan import PlanDialog
 from dura_tui.dialogs.requeue import RequeueDialog
 from dura_tui.dialogs.result import ResultDialog
 from dura_tui.dialogs.send import SendDialog
@@ -30,25 +31,22 @@ from dura_tui.dialogs.spawn import RerunDialog, SpawnDialog
 from dura_tui.dialogs.state import DeleteDialog, EditDialog
 from dura_tui.widgets.entry import Entry
 
-_STEPS_NAMED: Final = 4
-
 _DEFAULT_SECS: Final = "120"
 _MOST_SECS: Final = 7 * 24 * 3600
 _DEFAULT_AGE: Final = "30d"
 
 
-class _CancelDialog(ActionDialog):
-    """Says what stays done, and asks whether a task that can undo its steps does so first, and whether its children go on."""
+class _CancelDialog(PlanDialog):
+    """Asks whether a task that can undo its steps does so first, and whether its children go on."""
 
     field_keys = "r reason · y does it · n or esc leaves"
+    waits_for_plan = False
 
     _undoes = False
-    _finished: tuple[str, ...] = ()
-    """The steps that the task has finished."""
+    _progress: object = None
+    """What the task and its family had done when the task was last read."""
     _key = ""
     """Its idempotency key."""
-    _live = 0
-    """How many of its descendants have not ended."""
 
     def fields(self) -> Sequence[Widget]:
         if self.selection is not None:
@@ -78,17 +76,15 @@ class _CancelDialog(ActionDialog):
     def fill_in(self, snapshot: Snapshot) -> None:
         if self.selection is None and snapshot.task and snapshot.task.task.task_id == self.targets[0].task_id:
             family = snapshot.task.family
-            self._live = family.live if family else 0
-            self._family.display |= self._live > 0
+            self._family.display |= bool(family and family.live)
             task = snapshot.task.task
             self._key = task.idempotency_key or ""
             self.targets[0] = replace(self.targets[0], worker_gone=snapshot.task.worker_gone)
-            self._finished = tuple(
-                fmt.printable(step.name)
-                for step in snapshot.task.checkpoints
-                if step.is_step and not step.failed
-            )
-            begun = task.state == State.RUNNING or bool(self._finished)
+            steps = snapshot.task.checkpoints
+            before, self._progress = self._progress, (task.state, len(steps), family)
+            if before not in (None, self._progress):
+                self.read_plan()
+            begun = task.state == State.RUNNING or any(step.is_step and not step.failed for step in steps)
             if task.undoes and begun and not self._undoes:
                 self._undoes = self._ways.display = True
                 # The task may have been read before the first focus has taken effect.
@@ -99,23 +95,11 @@ class _CancelDialog(ActionDialog):
         found = super().facts()
         if self._key:
             found[0] = (*found[0], (f"  key {fmt.printable(self._key)}", "bright_black"))
-        if self._finished:
-            more = len(self._finished) - _STEPS_NAMED
-            names = ", ".join(self._finished[:_STEPS_NAMED]) + (f" and {more} more" if more > 0 else "")
-            stays = (
-                "It runs once more to undo what it can." if self._undoes else "What is finished stays done."
-            )
-            found.append((("finished: ", "bright_black"), (names, "bold"), (f". {stays}", "yellow")))
-        if self._live:
-            found.append(
-                cell(
-                    f"Its family has {fmt.plural(self._live, 'live task')}; tab goes to that choice.",
-                    "yellow",
-                )
-            )
+        if self.selection is None and self._family.display:
+            found.append(cell("tab goes to the choice about its children", "bright_black"))
         return found
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
+    def choose(self, request: ActionRequest) -> ActionRequest:
         if self.selection is not None:
             return request
         return replace(request, undo=self._ways.highlighted != 1, children=self._family.highlighted != 1)

@@ -13,14 +13,10 @@ from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
 from dura.actions.tasks import Children
-from dura.presentation.error import failed_step
-from dura.presentation.steps import after_requeue
-from dura.records import CheckpointRow, Snapshot, StepCount, TaskDetail, TaskRow, Want
-from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL
+from dura.records import Snapshot, StepCount, TaskDetail, TaskRow, Want
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
-from dura_tui.dialogs.action import ActionDialog
-from dura_tui.dialogs.dialog import Paragraph, put
+from dura_tui.dialogs.plan import PlanDialog
 
 _ASKED: Final = 2_000
 """Tasks whose finished steps are counted."""
@@ -36,7 +32,7 @@ _CHILDREN: Final[dict[Children, str]] = {
 }
 
 
-class RequeueDialog(ActionDialog):
+class RequeueDialog(PlanDialog):
     """Asks which finished steps the new run keeps. For one task, `y` keeps all, and a digit begins again from a step."""
 
     field_keys = "y does it · 1-9 from that step · enter goes on · esc leaves"
@@ -51,11 +47,10 @@ class RequeueDialog(ActionDialog):
 
     def fields(self) -> Sequence[Widget]:
         self._ways = OptionList(id="ways", compact=True, markup=False)
-        self._forecast = Paragraph(id="forecast")
         self._family = OptionList(*_CHILDREN.values(), id="family", compact=True, markup=False)
         self._family.highlighted = 0
         self._family.display = False
-        return self._ways, self._forecast, self._family
+        return self._ways, self._family
 
     def begin_fields(self) -> None:
         """Until the steps are read, offer the two ways that need none."""
@@ -95,6 +90,11 @@ class RequeueDialog(ActionDialog):
             before, self._detail = self._detail, detail
             if before is None or before.checkpoints != detail.checkpoints:
                 self._offer()
+            if before is not None and (before.task.run_id, before.family) != (
+                detail.task.run_id,
+                detail.family,
+            ):
+                self.read_plan()
 
     def _offer(self) -> None:
         ways, chosen = self._ways, self._way()
@@ -119,14 +119,14 @@ class RequeueDialog(ActionDialog):
         ways.highlighted = ids.index(chosen) if chosen in ids else 0
 
     def on_key(self, event: Key) -> None:
-        """Begin again from the step with this digit."""
+        """Begin again from the step with this digit. Like `--from-step`, it needs no confirmation."""
         typing = isinstance(self.focused, Input)
         if self.selection is None and not typing and event.key in _DIGITS:
             event.stop()
             name = dict(enumerate(self._finished(), start=1)).get(int(event.key))
             if name is not None:
                 self._ways.highlighted = self._ways.get_option_index(_STEP + name)
-                self.action_yes()
+                self.begin()
 
     def _without(self, step: StepCount) -> str:
         """How many tasks cannot begin again from a step."""
@@ -149,66 +149,13 @@ class RequeueDialog(ActionDialog):
         return (self._ways.get_option_at_index(place).id if place is not None else None) or _KEEP
 
     def draw_fields(self) -> None:
-        if self.selection is not None:
-            put(self._forecast, Text(self._about_undoing()))
-            return
         family = self._detail.family if self._detail and not self._undoing() else None
         self._family.display = (
             bool(family and (family.failed or family.cancelled)) and self._way() != _SCRATCH
         )
-        if self._detail is None:
-            self._forecast.update("Reading its steps …")
-            return
-        if self._detail.task.undo is not None:
-            self._forecast.update(Text(f"It {after_requeue(self._detail.task.undo)}."))
-            return
-        way, steps = self._way(), tuple(step for step in self._detail.checkpoints if step.is_step)
-        if way != _KEEP:
-            first = 0 if way == _SCRATCH else self._finished().index(way.removeprefix(_STEP))
-            repeated, steps = steps[first:], steps[:first]
-        else:
-            repeated = self._last_failures(steps)
-        kept = [step.name for step in steps if step not in repeated]
-        following = next((name for name in self._detail.steps if name not in kept), None)
-        if following is None and repeated:
-            following = repeated[0].name
-        text = f"kept: {', '.join(map(fmt.printable, kept))}" if kept else "no step is kept"
-        self._forecast.update(Text(f"{text}; next: {fmt.printable(following)}" if following else text))
 
-    def _about_undoing(self) -> str:
-        """What becomes of those of many tasks to which the choice of steps does not apply."""
-        done = [bool(task.undo and task.undo.done) for task in self._undoing()]
-        least = "at least " * (len(self.targets) > _ASKED)
-        kinds = {
-            "undone, to begin from scratch under a new id": sum(done),
-            "to go on undoing": done.count(False),
-        }
-        return "; ".join(
-            f"{least}{fmt.plural(count, 'task')} {what}" for what, count in kinds.items() if count
-        )
-
-    def _last_failures(self, steps: Sequence[CheckpointRow]) -> tuple[CheckpointRow, ...]:
-        """The steps that the task has failed in. A failure that was followed by a success is kept: the function has handled it."""
-        assert self._detail is not None
-        if not self._detail.task.undoes:
-            return ()
-        successes = [
-            place for place, step in enumerate(steps) if step.kind not in (*DROPPED_BY_REQUEUE, *NEUTRAL)
-        ]
-        last, named = max(successes, default=-1), failed_step(self._detail)
-        return tuple(
-            step
-            for place, step in enumerate(steps)
-            if step.kind in DROPPED_BY_REQUEUE and (place > last or step.name == named)
-        )
-
-    def complete(self, request: ActionRequest) -> ActionRequest:
+    def choose(self, request: ActionRequest) -> ActionRequest:
         way = self._way()
         step = way.removeprefix(_STEP) if way.startswith(_STEP) else None
-        target = (
-            request.target if self._detail is None else replace(request.target, undo=self._detail.task.undo)
-        )
         children = list(_CHILDREN)[self._family.highlighted or 0]
-        return replace(
-            request, target=target, keep_checkpoints=way != _SCRATCH, from_step=step, failed_children=children
-        )
+        return replace(request, keep_checkpoints=way != _SCRATCH, from_step=step, failed_children=children)

@@ -17,17 +17,25 @@ from dura.forms.results import fit_result
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.steps import givable_steps
 from dura.records import Snapshot, Want
+from dura.states import State
 from dura_tui import format as fmt
 from dura_tui.actions.requests import ActionRequest
-from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph
+from dura_tui.dialogs.plan import PlanDialog
 from dura_tui.widgets.editor import JsonEditor
 
 
-class ResultDialog(ActionDialog):
+class ResultDialog(PlanDialog):
     """Asks for the result as JSON, and says what it must look like."""
 
+    shows_only_warnings = True
+
     _round: int | None = None
+
+    @property
+    def has_plan(self) -> bool:
+        """Only a failed task is requeued."""
+        return self.targets[0].state == State.FAILED
 
     def fields(self) -> Sequence[Widget]:
         self._editor = JsonEditor(id="result")
@@ -79,4 +87,4 @@ class ResultDialog(ActionDialog):
         self._editor.go_to_fault()
 
     def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(request, value=self._value())
+        return replace(super().complete(request), value=self._value())

@@ -207,7 +207,7 @@ class MainScreen(Screen[None]):
             sign, style = ("✓", "green") if outcome.done else ("✗", "bold red")
             told = message_text(self.size.width, f"{sign} {outcome.text}", style, most_lines=3)
             if outcome.warning:
-                warning = message_text(self.size.width, f"! {outcome.warning}", "bold yellow", most_lines=5)
+                warning = message_text(self.size.width, f"! {outcome.warning}", "bold yellow", most_lines=8)
                 told = Text("\n", end="").join([told, warning])
             self._status.put(told)
             return

@@ -17,7 +17,7 @@ from typing import Final
 
 from textual.app import App
 from textual.dom import DOMNode
-from textual.events import Event, Key, Paste
+from textual.events import Event, Key, MouseDown, Paste
 from textual.message import Message
 from textual.timer import Timer
 
@@ -51,6 +51,9 @@ class Typeahead(App[None]):
             self.number = number
             self.rounds = rounds
 
+    pressed_at = 0.0
+    """When the key or the mouse button that is being handled was pressed, by the clock of Textual's messages."""
+
     _typed: deque[Key | Paste]
     _number = 0
     _busy = True
@@ -70,6 +73,8 @@ class Typeahead(App[None]):
         if isinstance(event, Key | Paste) and not self.screen_stack:
             # The app is ending.
             return
+        if isinstance(event, MouseDown) and not self._busy:
+            self.pressed_at = event.time
         if not isinstance(event, Key | Paste) or event.is_forwarded:
             await super().on_event(event)
             return
@@ -116,6 +121,7 @@ class Typeahead(App[None]):
             event, target = self._typed.popleft(), self.focused or self.screen
             if self._is_dropped(event):
                 continue
+            self.pressed_at = event.time
             await super().on_event(event)
             if not (isinstance(event, Paste) or target.check_consume_key(event.key, event.character)):
                 self._busy = True

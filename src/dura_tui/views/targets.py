@@ -47,7 +47,6 @@ def _task(row: TaskRow) -> Target:
         event_name=_emitted(row.wake_event),
         waiting_run_id=row.run_id if _emitted(row.wake_event) else None,
         expires_at=row.due_at if row.state == State.RUNNING else None,
-        undo=row.undo,
         acknowledged=row.acknowledged,
     )
 

@@ -1,0 +1,303 @@
+"""What the dialogs of requeue, cancel and set-result share: they show the action's plan for the options that are chosen.
+
+The plan stays above the buttons while the fields scroll, and its warnings come first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from math import inf
+from threading import Event, Thread
+from typing import ClassVar, Final
+
+from rich.text import Text
+from textual.binding import Binding, BindingType
+from textual.containers import VerticalScroll
+from textual.message import Message
+from textual.widget import Widget
+
+from dura.checks import absolute
+from dura.errors import ActionRefused, EngineError
+from dura.presentation.cells import Cell, cell
+from dura.presentation.plans import sentences
+from dura.presentation.printing import lines
+from dura.records.plans import Fate, Plan, TaskPlan
+from dura_tui import format as fmt
+from dura_tui.actions.operators import shortened
+from dura_tui.actions.requests import ActionRequest, Outcome, Target
+from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.dialog import Paragraph, put
+from dura_tui.running_app import dura_app
+
+_NOTICE_SECONDS: Final = 0.5
+"""A key that comes sooner after a warning has appeared was on its way before anybody could read it."""
+
+_PROGRESS_EVERY: Final = 200
+
+
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    """What was read for one choice of options."""
+
+    plans: Mapping[str, Plan] = field(default_factory=dict)
+    """By the id of the task."""
+    risks: frozenset[tuple[str, str]] = frozenset()
+    warnings: Sequence[Cell] = ()
+    others: Sequence[Cell] = ()
+    has_failed: bool = False
+
+
+class PlanDialog(ActionDialog):
+    """Reads the plan on a thread. Only a key that was pressed after its warnings appeared confirms a plan that has risks."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("pagedown", "scroll_plan(1)", show=False, priority=True),
+        Binding("pageup", "scroll_plan(-1)", show=False, priority=True),
+    ]
+
+    waits_for_plan: ClassVar[bool] = True
+    """Whether the action is only carried out once its plan is known."""
+    shows_only_warnings: ClassVar[bool] = False
+
+    class Progress(Message):
+        """So many targets have been planned."""
+
+        def __init__(self, count: int) -> None:
+            super().__init__()
+            self.count = count
+
+    class Read(Message):
+        """The thread has ended."""
+
+        def __init__(self, reading: _Reading) -> None:
+            super().__init__()
+            self.reading = reading
+
+    _choice: ActionRequest | None = None
+    """The request for the first target, which the plan is about; None if there is no plan to read."""
+    _reading: _Reading | None = None
+    _abandon: Event | None = None
+    """Stops the read that is under way. There is only one at a time."""
+    _reads_again = False
+    _planned = 0
+    _warned_at = inf
+    """When the present risks were drawn, by the clock of Textual's messages."""
+    _confirmed_at: float | None = None
+    """When the key was pressed that waits for the plan."""
+    _was_early = False
+
+    # --- what an action adds -----------------------------------------------------------------------------------------
+
+    def choose(self, request: ActionRequest) -> ActionRequest:
+        """Add the options that the plan depends on."""
+        return request
+
+    @property
+    def has_plan(self) -> bool:
+        """Whether the action has a plan for these targets."""
+        return True
+
+    # --- reading -----------------------------------------------------------------------------------------------------
+
+    def redraw(self) -> None:
+        super().redraw()
+        self._follow_choice()
+        self._draw_plan()
+
+    def _follow_choice(self) -> None:
+        choice = self._request(self.targets[0]) if self.found and self.targets and self.has_plan else None
+        if choice != self._choice:
+            self._choice, self._reading, self._confirmed_at = choice, None, None
+            self._planned, self._was_early = 0, False
+            if self._abandon is not None:
+                self._abandon.set()
+            self.read_plan()
+
+    def _request(self, target: Target) -> ActionRequest:
+        return self.choose(ActionRequest(action=self.act.name, target=target))
+
+    def read_plan(self) -> None:
+        """Read the plan anew. The one that is shown stays until then."""
+        self._reads_again = self._abandon is not None
+        if self._choice is not None and not self._reads_again:
+            self._abandon = abandon = Event()
+            requests = [self._request(target) for target in self.targets]
+            Thread(target=self._read, args=(requests, abandon), name="dura-tui-plan", daemon=True).start()
+
+    def _read(self, requests: Sequence[ActionRequest], abandon: Event) -> None:
+        def goes_on(count: int) -> bool:
+            if count and count % _PROGRESS_EVERY == 0:
+                self.post_message(self.Progress(count))
+            return not abandon.is_set()
+
+        try:
+            found = self.store.operator.read_plans(requests, goes_on)
+            reading = _Reading() if abandon.is_set() else self._worded(requests, found)
+        except (EngineError, OSError) as error:
+            text = fmt.printable(f"✗ The plan cannot be read: {error}")
+            reading = _Reading(warnings=[cell(text, "red")], has_failed=True)
+        self.post_message(self.Read(reading))
+
+    def _worded(
+        self, requests: Sequence[ActionRequest], found: Sequence[Plan | ActionRefused | None]
+    ) -> _Reading:
+        plans = [each for each in found if isinstance(each, Plan)]
+        told = sentences(plans, absolute(self.store.path), self.store.now())
+        warnings = [cell(f"! {each.text}", "yellow") for each in told if each.is_warning]
+        return _Reading(
+            plans={plan.task.task_id: plan for plan in plans},
+            risks=frozenset(risk for plan in plans for risk in plan.risks),
+            warnings=[*warnings, *_without_plan(requests, found)],
+            others=[cell(each.text) for each in told if not (each.is_warning or self.shows_only_warnings)],
+        )
+
+    def on_plan_dialog_progress(self, message: Progress) -> None:
+        message.stop()
+        if self._abandon is not None and not self._abandon.is_set():
+            self._planned = message.count
+            self._draw_plan()
+
+    def on_plan_dialog_read(self, message: Read) -> None:
+        """Show the plan, and take up the key that has waited for it."""
+        message.stop()
+        is_stale = self._abandon is None or self._abandon.is_set()
+        self._abandon = None
+        if self._reads_again:
+            self.read_plan()
+        if is_stale:
+            return
+        before, self._reading = self._reading, message.reading
+        if before is None or not self._reading.risks <= before.risks:
+            self._warned_at = inf
+            self._scroll.scroll_home(animate=False)
+            self.call_after_refresh(self._note_drawn, self._reading.risks)
+        confirmed_at, self._confirmed_at = self._confirmed_at, None
+        if confirmed_at is not None and not self._reading.has_failed and self.app.screen is self:
+            self._confirm(confirmed_at)
+        self._draw_plan()
+
+    def _note_drawn(self, risks: frozenset[tuple[str, str]]) -> None:
+        if self._reading is not None and self._reading.risks <= risks:
+            self._warned_at = Message().time
+
+    def on_unmount(self) -> None:
+        if self._abandon is not None:
+            self._abandon.set()
+
+    # --- drawing -----------------------------------------------------------------------------------------------------
+
+    def above_buttons(self) -> Sequence[Widget]:
+        self._plan, self._more_lines, self._notice = Paragraph(), Paragraph(classes="hint"), Paragraph()
+        self._scroll = VerticalScroll(self._plan, id="plan", can_focus=False)
+        return self._scroll, self._more_lines, self._notice
+
+    def on_mount(self) -> None:
+        self.set_class(self.counted, "-many")
+        for name in ("virtual_size", "scroll_y"):
+            self.watch(self._scroll, name, self.on_resize)
+
+    def on_resize(self) -> None:
+        self.call_after_refresh(self._draw_more)
+
+    def _draw_plan(self) -> None:
+        reading = self._reading
+        if reading is not None:
+            shown = [*reading.warnings, *reading.others]
+        else:
+            count = f" {fmt.number(self._planned)} of {fmt.number(len(self.targets))}" * bool(self._planned)
+            shown = [cell(f"Working out the plan …{count}", "bright_black")] if self._choice else []
+        self._plan.update(lines(shown))
+        self._scroll.display = bool(shown)
+        notice = ""
+        if self._confirmed_at is not None:
+            notice = "It will be done as soon as the plan is known to be harmless."
+        elif self._was_early:
+            key = "enter" if self.counted else "y"
+            notice = f"Nothing was done yet. Read the warning, then press {key}."
+        put(self._notice, Text(notice, "bold"))
+
+    def _draw_more(self) -> None:
+        scroll, text = self._scroll, ""
+        if scroll.display and scroll.max_scroll_y:
+            below = scroll.max_scroll_y - round(scroll.scroll_y)
+            text = f"pgdn shows {fmt.plural(below, 'more line')}" if below else "pgup goes back"
+        put(self._more_lines, Text(text))
+
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
+        """If the whole plan is in sight, the fields keep their keys."""
+        return action != "scroll_plan" or self._more_lines.display
+
+    def action_scroll_plan(self, pages: int) -> None:
+        self._scroll.scroll_relative(y=pages * self._scroll.size.height, animate=False)
+
+    # --- doing it ----------------------------------------------------------------------------------------------------
+
+    def confirmed(self) -> None:
+        self._follow_choice()
+        self._confirm(dura_app(self).pressed_at)
+        self._draw_plan()
+
+    def _confirm(self, pressed_at: float) -> None:
+        reading = self._reading
+        if self._choice is None or not self.waits_for_plan:
+            self.begin()
+        elif reading is None or reading.has_failed:
+            self._confirmed_at = pressed_at
+            if self._abandon is None:
+                self.read_plan()
+        elif reading.risks and pressed_at < self._warned_at + _NOTICE_SECONDS:
+            self._was_early = True
+        else:
+            self._was_early = False
+            self.begin()
+
+    def complete(self, request: ActionRequest) -> ActionRequest:
+        """Add the options, and the plan that is shown for them."""
+        request, reading, target = self.choose(request), self._reading, request.target
+        if reading is None or reading.has_failed:
+            return request
+        return replace(request, seen_plan=reading.plans.get(target.task_id or "") or _unchanged(target))
+
+    def begin(self) -> None:
+        self._follow_choice()
+        super().begin()
+
+    def ended(self, outcome: Outcome) -> None:
+        """After a refusal, show what the action would do now."""
+        super().ended(outcome)
+        if not outcome.done and self in self.app.screen_stack:
+            self.read_plan()
+
+
+def _without_plan(
+    requests: Sequence[ActionRequest], found: Sequence[Plan | ActionRefused | None]
+) -> list[Cell]:
+    """The targets that the action would leave as they are."""
+    refusals = [
+        shortened(str(each), request.target)
+        for request, each in zip(requests, found, strict=True)
+        if isinstance(each, ActionRefused)
+    ]
+    if len(requests) == 1:
+        texts = ["This task has changed since you saw it, or was replaced."] if found[0] is None else refusals
+    else:
+        texts = [f"{fmt.plural(len(refusals), 'task')} will be refused: {text}" for text in refusals[:1]]
+        if count := found.count(None):
+            undoing = ", or began to undo steps" if requests[0].from_step else ""
+            texts.append(
+                f"{fmt.plural(count, 'task')} changed or got replaced{undoing}, and will be left out."
+            )
+    return [cell(f"✗ {text}", "red") for text in texts]
+
+
+def _unchanged(target: Target) -> Plan:
+    """What was shown of a target without a plan. If the action has become possible since, it must not risk anything."""
+    task = TaskPlan(
+        task_id=target.task_id or "",
+        run_id=target.run_id or "",
+        name=target.name,
+        state=target.state or "",
+        fate=Fate.STAYS_ENDED,
+    )
+    return Plan(task=task)

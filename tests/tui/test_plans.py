@@ -1,0 +1,306 @@
+"""The dialogs of requeue, cancel and set-result show the plan, and no key confirms a risk before it was on the screen."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from textual.events import Key
+
+from dura import Context, Dura, DurableEngine, GiveUp, Step, StepFailed, StoreBusy, process_task
+from dura.actions.tasks import Cancel, Requeue
+from dura_tui.actions import bulk, operators
+from dura_tui.actions.requests import Target
+from dura_tui.dialogs import plan
+from support.clocks import ManualClock
+from support.stores import Address, rows
+from tui.harness import Screen, caught_up, go_to, in_dialog, monitor, running, says, table, unbroken, until
+from tui.settling import LONGEST
+
+pytestmark = pytest.mark.server_screen
+
+REFUNDED = "will go on past the failure of 'ship', although step 'refund' ran after that failure."
+
+
+class Shop:
+    """Orders whose shipping fails until it is repaired. The ledger has their effects."""
+
+    def __init__(self, path: Address, engine: DurableEngine) -> None:
+        self.path, self.engine, self.app = path, engine, Dura(path)
+        self.app.use(engine)
+        self.ledger: list[str] = []
+        self.broken = True
+        effect = self.ledger.append
+
+        def ship() -> None:
+            if self.broken:
+                raise GiveUp("no van")
+            effect("ship")
+
+        @self.app.task
+        def plain(ctx: Context) -> None:
+            ctx.step("charge", effect, "charge")
+            ctx.step("ship", ship)
+
+        @self.app.task
+        def refunding(ctx: Context, number: int = 0) -> None:
+            ctx.step("charge", effect, "charge")
+            try:
+                ctx.step(Step("ship", attempts=1), ship)
+            except StepFailed:
+                ctx.step("refund", effect, "refund")
+                raise
+
+        @self.app.task
+        def undone(ctx: Context) -> None:
+            ctx.step("charge", effect, "charge")
+            ctx.on_failure("refund", effect, "refund")
+            ctx.step("ship", ship)
+
+        @self.app.task
+        def waiting(ctx: Context) -> None:
+            ctx.step("charge", effect, "charge")
+            ctx.on_failure("refund", effect, "refund")
+            ctx.sleep("rest", 3600)
+
+        @self.app.task
+        def parent(ctx: Context) -> None:
+            ctx.map("children", refunding, [1])
+
+        self.tasks = {each.name: each for each in (plain, refunding, undone, waiting, parent)}
+
+    def run(self, name: str) -> str:
+        task_id: str = self.tasks[name].spawn().task_id
+        self.drain()
+        return task_id
+
+    def drain(self) -> None:
+        while claimed := self.engine.claim_task(worker_id="w"):
+            process_task(self.engine, handlers=self.app.handlers(), task=claimed)
+
+    def states(self) -> list[str]:
+        return [state for (state,) in rows(self.path, "SELECT state FROM tasks ORDER BY task_id")]
+
+
+@pytest.fixture
+def orders(path: Address, engine: DurableEngine) -> Shop:
+    return Shop(path, engine)
+
+
+@pytest.fixture
+def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
+    """The dialogs read no plan while it is closed, as it is at first."""
+    opened, read = threading.Event(), operators.read_plans
+
+    def held(*arguments: Any) -> Any:
+        assert opened.wait(LONGEST)
+        return read(*arguments)
+
+    monkeypatch.setattr(operators, "read_plans", held)
+    yield opened
+    opened.set()
+
+
+def type_ahead(pilot: Screen, *keys: str) -> None:
+    for key in keys:
+        monitor(pilot).post_message(Key(key, key if len(key) == 1 else None))
+
+
+async def shows(pilot: Screen, *words: str) -> None:
+    """Wait until the dialog shows these words, wherever it breaks its lines."""
+    await until(pilot, lambda: len(pilot.app.screen_stack) > 1 and all(w in in_dialog(pilot) for w in words))
+
+
+@pytest.mark.parametrize(
+    ("name", "warning"),
+    [
+        ("refunding", f"It {REFUNDED}"),
+        ("parent", REFUNDED),
+        ("undone", "It may run the finished step 'charge' again, with new idempotency keys."),
+    ],
+)
+async def test_keys_typed_ahead_do_not_confirm_a_risk(
+    name: str, warning: str, orders: Shop, clock: ManualClock
+) -> None:
+    task_id = orders.run(name)
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        type_ahead(pilot, "R", "y", "y")
+        await shows(pilot, warning, "Nothing was done yet")
+        await caught_up(pilot)
+        assert set(orders.states()) == {"failed"}
+        await pilot.press("y")
+        await says(pilot, "✓ ")
+        assert warning in unbroken(pilot)
+    assert "pending" in orders.states()
+
+
+async def test_a_key_right_after_the_warning_is_too_early_and_a_click_in_time_is_not(
+    orders: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task_id = orders.run("refunding")
+    monkeypatch.setattr(plan, "_NOTICE_SECONDS", 3600.0)
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("R", "y")
+        await shows(pilot, "Nothing was done yet")
+        monkeypatch.setattr(plan, "_NOTICE_SECONDS", 0.0)
+        await pilot.click("#yes")
+        await says(pilot, "✓ requeued")
+
+
+async def test_a_harmless_requeue_that_was_typed_ahead_waits_for_its_plan_and_asks_nothing(
+    orders: Shop, clock: ManualClock, gate: threading.Event
+) -> None:
+    task_id = orders.run("plain")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        type_ahead(pilot, "R", "y")
+        await shows(pilot, "Working out the plan", "as soon as the plan is known to be harmless")
+        assert orders.states() == ["failed"]
+        gate.set()
+        await says(pilot, "✓ requeued")
+    orders.broken = False
+    orders.drain()
+    assert orders.ledger == ["charge", "ship"]
+
+
+async def test_a_waiting_key_and_a_stale_plan_do_not_pass_to_another_choice(
+    orders: Shop, clock: ManualClock, gate: threading.Event
+) -> None:
+    task_id = orders.run("plain")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        type_ahead(pilot, "R", "y")
+        await shows(pilot, "again from step charge", "known to be harmless")
+        type_ahead(pilot, "down")
+        await until(pilot, lambda: "harmless" not in in_dialog(pilot))
+        gate.set()
+        await shows(pilot, "may run the finished step 'charge' again")
+        await pilot.press("up")
+        await shows(pilot, "keeping the finished step 'charge'")
+        assert "may run" not in in_dialog(pilot)
+    assert orders.states() == ["failed"]
+
+
+async def test_a_digit_requeues_at_once_and_the_warning_follows(
+    orders: Shop, clock: ManualClock, gate: threading.Event
+) -> None:
+    task_id = orders.run("plain")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        type_ahead(pilot, "R")
+        await shows(pilot, "again from step charge")
+        type_ahead(pilot, "1")
+        await says(pilot, "✓ requeued", "may run the finished step 'charge' again")
+        assert not gate.is_set()
+
+
+async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
+    orders: Shop, clock: ManualClock, gate: threading.Event
+) -> None:
+    first, *_ = [orders.run(name) for name in ("plain", "refunding", "refunding", "undone")]
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", first)
+        type_ahead(pilot, "asterisk", "R")
+        await shows(pilot, "Type 4")
+        type_ahead(pilot, "4", "enter")
+        await shows(pilot, "known to be harmless")
+        gate.set()
+        await shows(pilot, f"2 tasks named refunding {REFUNDED}", "with new idempotency keys", "press enter")
+        await shows(pilot, "To confirm 4", "pgdn shows")
+        assert set(orders.states()) == {"failed"}
+        await pilot.press("pagedown", "pagedown")
+        await shows(pilot, "will start from scratch under a new id")
+        await pilot.press("enter")
+        await shows(pilot, "changed 4", "3 with a warning", "although step 'refund' ran")
+
+
+def test_the_report_of_many_keeps_the_command_of_a_warning_whole() -> None:
+    target = Target(task_id="0123456789abcdef", name="order")
+    reasons: dict[str, bulk.Reason] = {}
+    text = "A failure may fail order 89abcdef again. Run `dura requeue s.db 0123456789abcdef`."
+    bulk._note(reasons, text, target, moved=False, warns=True)
+    assert list(reasons) == ["A failure may fail … again. Run `dura requeue s.db 0123456789abcdef`."]
+
+
+async def test_a_risk_that_arises_after_the_plan_was_shown_is_refused(
+    orders: Shop, clock: ManualClock, gate: threading.Event
+) -> None:
+    task_id = orders.run("parent")
+    [(child,)] = rows(orders.path, "SELECT task_id FROM tasks WHERE task_name = 'refunding'")
+    orders.engine.requeue_task(child, keep_checkpoints=False)
+    gate.set()
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("R")
+        await shows(pilot, "will go on.")
+        gate.clear()
+        orders.drain()
+        type_ahead(pilot, "y")
+        await shows(pilot, "more steps may run again than were shown")
+        gate.set()
+        await shows(pilot, REFUNDED)
+    assert orders.states() == ["failed", "failed"]
+
+
+async def test_a_plan_that_cannot_be_read_holds_up_a_requeue_but_no_cancellation(
+    orders: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise StoreBusy("the store is busy")
+
+    failed, waiting = orders.run("plain"), orders.run("waiting")
+    monkeypatch.setattr(Cancel, "plan", fail)
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", waiting)
+        await pilot.press("c")
+        await shows(pilot, "The plan cannot be read: the store is busy")
+        await pilot.press("y")
+        await says(pilot, "then it is cancelled")
+        await go_to(pilot, "4", failed)
+        with monkeypatch.context() as patched:
+            patched.setattr(Requeue, "plan", fail)
+            await pilot.press("R", "y")
+            await shows(pilot, "The plan cannot be read")
+        assert orders.engine.get_task(failed).state == "failed"
+        await pilot.press("y")
+        await says(pilot, "✓ requeued")
+
+
+async def test_a_cancellation_does_not_wait_for_its_plan(
+    orders: Shop, clock: ManualClock, gate: threading.Event
+) -> None:
+    task_id = orders.run("waiting")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        type_ahead(pilot, "c", "y")
+        await says(pilot, "then it is cancelled")
+        assert not gate.is_set()
+
+
+async def test_the_plan_of_a_cancellation_follows_the_choice(orders: Shop, clock: ManualClock) -> None:
+    task_id = orders.run("waiting")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("c")
+        await shows(pilot, "It will run the undo step 'refund', and then be cancelled.")
+        await pilot.press("down")
+        await shows(pilot, "without running the undo step 'refund'", "step 'charge', which stays done")
+        await pilot.press("y")
+        await says(pilot, "✓ cancelled")
+    orders.drain()
+    assert orders.ledger == ["charge"]
+
+
+async def test_a_result_for_a_refunded_order_is_warned_about(orders: Shop, clock: ManualClock) -> None:
+    task_id = orders.run("refunding")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("enter")
+        table(pilot).move_to("step\0ship")
+        await pilot.press("H")
+        await shows(pilot, REFUNDED)
+        assert "keeping" not in in_dialog(pilot)
