@@ -305,12 +305,33 @@ def _ending(tx: Transaction, wanted: Wait, run: Run) -> tuple[_Ending | None, st
         # A function that calls a sleep again which it has cancelled wants a new one.
         if kept is not None and known is None and not _clock_was_set(kept, tx.now):
             deadline = kept
+            # If it is over, another branch's outcome may still come first. The next look must find this end again.
+            _register(tx, wanted, event_name, deadline, is_sleep=True)
     if event is not None and (registered is None or deadline is None or event.at <= deadline):
         return event._replace(deadline=deadline), event_name, None
     fired = wanted.is_timer and (wanted.timeout_seconds or 0) <= 0
     if deadline is not None and (tx.now >= deadline or event is not None or fired):
         over = FIRED if wanted.is_timer else Stored("null") if wanted.kind is WaitKind.SLEEP else TIMED_OUT
         return _Ending(deadline, ALL_ROWS, over), event_name, None
+    _register(tx, wanted, event_name, deadline, is_sleep=is_sleep)
+    if registered is not None and registered[4] != wanted.payload_form:  # A deploy has changed the type.
+        tx.execute(
+            "UPDATE waits SET payload_form = ? WHERE task_id = ? AND step_name = ?",
+            (wanted.payload_form, wanted.task_id, wanted.step),
+        )
+    if registered is not None and registered[3] and not wanted.is_gathered:
+        tx.execute(
+            "UPDATE waits SET gathered = NULL WHERE task_id = ? AND step_name = ?",
+            (wanted.task_id, wanted.step),
+        )
+    if registered is None and wanted.question is not None:
+        report_question(tx, wanted.task_id, run.name, wanted.step, wanted.question)
+    return None, event_name, deadline
+
+
+def _register(
+    tx: Transaction, wanted: Wait, event_name: str, deadline: str | None, *, is_sleep: bool
+) -> None:
     tx.execute(
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, question, asked_at, payload_form) "
         "VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (task_id, step_name) DO NOTHING",
@@ -325,19 +346,6 @@ def _ending(tx: Transaction, wanted: Wait, run: Run) -> tuple[_Ending | None, st
             wanted.payload_form,
         ),
     )
-    if registered is not None and registered[4] != wanted.payload_form:  # A deploy has changed the type.
-        tx.execute(
-            "UPDATE waits SET payload_form = ? WHERE task_id = ? AND step_name = ?",
-            (wanted.payload_form, wanted.task_id, wanted.step),
-        )
-    if registered is not None and registered[3] and not wanted.is_gathered:
-        tx.execute(
-            "UPDATE waits SET gathered = NULL WHERE task_id = ? AND step_name = ?",
-            (wanted.task_id, wanted.step),
-        )
-    if registered is None and wanted.question is not None:
-        report_question(tx, wanted.task_id, run.name, wanted.step, wanted.question)
-    return None, event_name, deadline
 
 
 def _deadline(tx: Transaction, wanted: Wait) -> str | None:

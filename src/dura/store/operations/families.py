@@ -25,7 +25,8 @@ _ENDS: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, *FAILED_ENDS)
 _CAUSED_BY_CHILDREN: Final = (TaskFailed.__name__, DeadlineExceeded.__name__)
 
 _MEMBERS: Final = """
-    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo, ending, owed FROM tasks
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo, restarts, ending, owed
+    FROM tasks
 """
 
 
@@ -40,6 +41,7 @@ class Member(NamedTuple):
     parent_step: str | None
     cancellation: str | None
     spawned_by_undo: int | None
+    restarts: int
     ending: dict[str, Any] | None
     """How it ends, or has ended, if it has begun to undo its steps."""
     owed: str | None
@@ -111,17 +113,30 @@ def needed_children(
     return found
 
 
-def taken_children(parent: Member, candidates: Iterable[Member], dropped: Sequence[Outcome]) -> list[Member]:
-    """Those of its children that were cancelled with a parent, unless the parent forgets their spawns and so spawns them again."""
+def taken_children(
+    connection: Connection,
+    parent: Member,
+    candidates: Iterable[Member],
+    past: Past,
+    dropped: Sequence[Outcome],
+) -> list[Member]:
+    """Those of its children that were cancelled with a parent, unless this requeue or an earlier one lets it forget their spawns."""
     if parent.cancellation is None:
         return []
-    # The children of a transaction and of a group are known by their step. Other steps may have the name of a spawn of an earlier round.
-    forgotten = {_group(each) if each.kind == OutcomeKind.GROUP else each.step for each in dropped}
-    return [
-        each
-        for each in candidates
-        if each.cancellation == parent.cancellation and each.parent_step not in forgotten
-    ]
+    gone = set(dropped)
+    # The children of a transaction and of a group are known by their step.
+    steps = {_group(each) if each.kind == OutcomeKind.GROUP else each.step: each for each in past.outcomes}
+
+    def is_wanted(child: Member) -> bool:
+        if (spawn := steps.get(child.parent_step or "")) in gone:
+            return False
+        if parent.restarts:  # It has forgotten the spawns of its earlier rounds, and will not repeat them.
+            return True
+        if spawn is None or spawn.kind not in (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN):
+            return spawn is not None
+        return spawn.spawned == child.task_id or _latest(connection, spawn.spawned or "") == child
+
+    return [each for each in candidates if each.cancellation == parent.cancellation and is_wanted(each)]
 
 
 def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Outcome]) -> None:

@@ -156,18 +156,20 @@ def _visit(
     needed = families.needed_children(connection, task, past, dropped, any_error=any_error)
     returning: list[Member] = []
     if children:
-        for child in filter(_is_undoing, needed):
+        taken = families.taken_children(connection, task, unfinished, past, dropped)
+        # A child that is still being cancelled would end after the requeue, and nothing would bring it back.
+        for child in filter(_is_undoing, (*needed, *(each for each in taken if each.state not in TERMINAL))):
             first = "Requeue that one first, and wait" if child.state in TERMINAL else "Wait"
             raise ActionRefused(
                 f"cannot requeue task {root_id}: it needs task {child.task_id}, which has steps left to undo. "
                 f"{first} until it has ended."
             )
-        wanted = (*needed, *families.taken_children(task, unfinished, dropped))
-        returning = [each for each in wanted if each.can_be_requeued and not _is_undoing(each)]
+        returning = [each for each in (*needed, *taken) if each.can_be_requeued and not _is_undoing(each)]
     due_at = kept_times.resumes_at(connection, task.task_id, now, anew=rewind.goes_back)
     plan = replace(_resumed(task, past, dropped), due_at=moment_or_never(due_at))
     if task.state == State.FAILED:
-        plan = replace(plan, remedy=_remedy(past, dropped, rewind, unfinished, returning))
+        awaited = needed or families.needed_children(connection, task, past, dropped, any_error=True)
+        plan = replace(plan, remedy=_remedy(past, dropped, rewind, awaited, returning))
     return _Visit(plan, returning, unfinished)
 
 
@@ -197,7 +199,7 @@ def _remedy(
     past: Past,
     dropped: Sequence[Outcome],
     rewind: Rewind,
-    unfinished: Sequence[Member],
+    awaited: Sequence[Member],
     returning: Sequence[Member],
 ) -> tuple[str, ...] | None:
     """See `TaskPlan.remedy`."""
@@ -216,7 +218,7 @@ def _remedy(
         first = suspects[0]
         return (f"--from-step={first.step}", *["--with-children"] * (first.kind in FAILED_ENDS))
     reads_again = any(each.kind in FAILED_ENDS for each in dropped)
-    if reads_again and not returning and any(each.can_be_requeued for each in unfinished):
+    if reads_again and not returning and any(each.can_be_requeued for each in awaited):
         return ("--with-children",)
     return None
 
