@@ -1,0 +1,175 @@
+"""Makes a family of tasks from a seed, for an operator to act on: Python source, which a failure prints.
+
+Each function is a task. It takes its context, a `Run` (operating.py), which writes the ledger, and the `Place` at which it was spawned.
+Each step and each function has a name of its own, and each function is spawned by one statement.
+"""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import Final
+
+Lines = list[str]
+
+_DEEPEST: Final = 2
+_MOST_FUNCTIONS: Final = 5
+
+
+def generate(seed: int) -> str:
+    writer = _Writer(Random(seed))
+    writer.function("main")
+    return "\n\n".join(reversed(writer.functions.values()))
+
+
+def _under(head: str, lines: Lines) -> Lines:
+    return [head, *(f"    {line}" for line in lines)]
+
+
+@dataclass(frozen=True)
+class _Writer:
+    random: Random
+    is_async: bool = False
+    undoes: bool = False
+    """A task that has undone steps never resumes, so most functions have no undo steps."""
+    depth: int = -1
+    functions: dict[str, str] = field(default_factory=dict)
+    numbers: itertools.count[int] = field(default_factory=itertools.count)
+
+    @property
+    def wait(self) -> str:
+        return "await " * self.is_async
+
+    def name(self, kind: str) -> str:
+        return f"{kind}{next(self.numbers)}"
+
+    def chance(self, share: float) -> bool:
+        return self.random.random() < share
+
+    def function(self, name: str) -> str:
+        self.functions[name] = ""
+        inner = replace(self, is_async=self.chance(0.5), undoes=self.chance(0.35), depth=self.depth + 1)
+        body = inner.block(self.random.randint(1, 3) if inner.depth else self.random.randint(3, 5))
+        head = f"{'async ' * inner.is_async}def {name}(ctx, run):"
+        self.functions[name] = "\n".join(_under(head, body))
+        return name
+
+    def block(self, size: int) -> Lines:
+        return [line for _ in range(size) for line in self.statement()]
+
+    def statement(self) -> Lines:
+        choices = [self.step, self.step, self.sleep, self.handled_step]
+        if self.undoes:
+            choices += [self.on_failure, self.on_exit] * 2
+        if self.is_async:
+            choices += [self.parallel] * 2
+        if self.may_spawn():
+            choices += [self.child, self.child, self.map, self.spawning_step]
+        return self.random.choice(choices)()
+
+    def may_spawn(self) -> bool:
+        return self.depth < _DEEPEST and len(self.functions) < _MOST_FUNCTIONS
+
+    # --- steps --------------------------------------------------------------------------------------------------------
+
+    def work(self, name: str, failing: float, **options: object) -> str:
+        options["fails"] = self.random.choice((1, 1, 2, 9)) if self.chance(failing) else 0
+        given = "".join(f", {key}={value!r}" for key, value in options.items() if value)
+        return f"run.work({name!r}{given})"
+
+    def step(self, failing: float = 0.2, name: str = "", **options: object) -> Lines:
+        name, once = name or self.name("step"), self.chance(0.3)
+        step = f"Step({name!r}, once=True)" if once else repr(name)
+        work = self.work(name, failing, once=once, **options)
+        return self.seen(name, f"ctx.step({step}, {work})")
+
+    def seen(self, name: str, call: str) -> Lines:
+        return _under(f"with run.seeing({name!r}):", [f"{self.wait}{call}"])
+
+    def sleep(self) -> Lines:
+        name, seconds = self.name("sleep"), self.random.choice((100, 1000, 10_000))
+        return _under(
+            f"with run.sleeping({name!r}, {seconds}):", [f"{self.wait}ctx.sleep({name!r}, {seconds})"]
+        )
+
+    def handled_step(self) -> Lines:
+        name = self.name("step")
+        return self.handled(name, self.step(0.7, name), "StepFailed")
+
+    def handled(self, name: str, body: Lines, error: str) -> Lines:
+        handler = []
+        for _ in range(self.random.choice((0, 1, 1, 2))):
+            handler += self.step(0.15, handles=name)
+        ends = (["pass"], ["pass"], ["raise"], ["raise"], ['raise GiveUp("wrapped") from error'])
+        return [
+            *_under("try:", body),
+            *_under(f"except {error} as error:", handler + self.random.choice(ends)),
+        ]
+
+    def parallel(self) -> Lines:
+        lines, calls = [], []
+        for _ in range(self.random.randint(2, 3)):
+            calls.append(f"{(branch := self.name('branch'))}()")
+            body = self.sleep() if self.chance(0.2) else []
+            if not body or self.chance(0.5):
+                body += self.step(0.5)
+            if self.chance(0.2):
+                body += self.step()
+            lines += _under(f"async def {branch}():", body)
+        together = ", ".join(calls)
+        return lines + self.random.choice(
+            (
+                [f"await asyncio.gather({together})"],
+                [f"raise_first(await asyncio.gather({together}, return_exceptions=True))"],
+                _under(
+                    "async with asyncio.TaskGroup() as group:",
+                    [f"group.create_task({each})" for each in calls],
+                ),
+            )
+        )
+
+    # --- undo steps ---------------------------------------------------------------------------------------------------
+
+    def on_failure(self) -> Lines:
+        name = self.name("undo")
+        spawns = self.function(self.name("child")) if self.may_spawn() and self.chance(0.2) else ""
+        work = self.work(name, 0.15, spawns=spawns)
+        return [*self.step(0.1), f"ctx.on_failure({name!r}, {work})", f"run.owes({name!r})"]
+
+    def on_exit(self) -> Lines:
+        name = self.name("exit")
+        head = f"{'async ' * self.is_async}with ctx.on_exit({name!r}, {self.work(name, 0)}):"
+        return _under(head, [f"run.owes({name!r})", *self.step(0.1), *replace(self, undoes=False).block(1)])
+
+    # --- children -----------------------------------------------------------------------------------------------------
+
+    def delay(self) -> int:
+        return self.random.choice((0, 0, 500, 5000))
+
+    def child(self) -> Lines:
+        name = self.function(self.name("child"))
+        lines = [f"{name} = {self.wait}ctx.spawn(*run.child({name!r}, delay={self.delay()}))"]
+        if self.chance(0.4):
+            lines += self.random.choice((self.step, self.sleep))()
+        prefix = "a" * self.is_async
+        drop = [f"run.drops({name})", f"{self.wait}{name}.{prefix}cancel()"]
+        join = self.joined(name, f"{name}.{prefix}result()")
+        return lines + self.random.choice(([], drop, join, join))
+
+    def map(self) -> Lines:
+        name, step = self.function(self.name("child")), self.name("map")
+        return self.joined(name, f"ctx.map({step!r}, *run.items({name!r}, {step!r}))")
+
+    def joined(self, name: str, call: str) -> Lines:
+        join = self.seen(name, call)
+        return self.handled(name, join, "TaskFailed") if self.chance(0.3) else join
+
+    def spawning_step(self) -> Lines:
+        options = {"spawns": self.function(self.name("child")), "delay": self.delay()}
+        if self.chance(0.6):
+            return self.step(**options)
+        name = self.name("step")
+        return self.seen(
+            name, f"ctx.transaction({name!r}, {self.work(name, 0.2, in_transaction=True, **options)})"
+        )

@@ -1,0 +1,339 @@
+"""Runs a generated family in a sandbox, while an operator cancels, requeues and sets results. A seed always gives the same ledger.
+
+The operator acts between runs, while time passes, and inside steps. In the end no step fails any more, and the operator requeues the
+first task, and follows the advice of its plans, until it has completed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context as Variables
+from datetime import timedelta
+from inspect import iscoroutinefunction
+from itertools import takewhile
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from dura import AsyncContext, Context, Dura, GiveUp, Handle, Step, StepFailed, TaskFailed
+from dura.actions.perform import perform
+from dura.actions.request import Target
+from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
+from dura.errors import ActionRefused
+from dura.records.plans import Plan
+from dura.states import TERMINAL
+from dura.testing import Sandbox
+from programs.families import generate
+from programs.ledger import Entry
+from programs.plan_judge import Action, Place
+from support.sandboxes import sandbox_on
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+_ACTIONS: Final = 10
+_MOST_ENTRIES: Final = 20_000
+_MOST_REPAIRS: Final = 30
+_NEVER: Final = 1e9
+"""Seconds. A task that waits for another one is due later than that."""
+
+
+def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
+    """The ledger of a seed. `plan_judge.py` describes its entries."""
+    with sandbox_on(server) as sandbox:
+        sandbox.run_schedules = False
+        world = _World(generate(seed), sandbox, Random(f"operator {seed}"))
+        world.disturb()
+        world.repair()
+        assert world.app.engine.check() == ()
+        return world.ledger
+
+
+class _World:
+    def __init__(self, source: str, sandbox: Sandbox, random: Random) -> None:
+        self.sandbox, self.random, self.began = sandbox, random, sandbox.now
+        self.ledger: list[Entry] = []
+        self.states: dict[str, str] = {}
+        self.calls: Counter[str] = Counter()
+        self.actions_left, self.is_repaired = _ACTIONS, False
+        self.app = Dura("families.db")
+        functions: dict[str, Any] = {}
+        known = {each.__name__: each for each in (asyncio, GiveUp, Step, StepFailed, TaskFailed, raise_first)}
+        exec(source, known, functions)
+        self.tasks = {name: self._task(name, function) for name, function in functions.items()}
+        delay = random.choice((0, 0, 0, 3000))
+        self.first = self.tasks["main"].options(delay=delay or None).spawn(Place(delay=delay)._asdict())
+        self.look()
+
+    def _task(self, name: str, function: Callable[..., Any]) -> Any:
+        def ordinary(ctx: Context, place: dict[str, Any]) -> None:
+            with Run(self, ctx.task_id, is_async=False).running() as run:
+                function(ctx, run)
+
+        async def awaited(ctx: AsyncContext, place: dict[str, Any]) -> None:
+            with Run(self, ctx.task_id, is_async=True).running() as run:
+                await function(ctx, run)
+
+        return self.app.task(awaited if iscoroutinefunction(function) else ordinary, name=name, attempts=1)
+
+    def write(self, kind: str, name: str = "", value: Any = None, job: str = "") -> None:
+        self.ledger.append(Entry(kind, name, value, job, at=(self.sandbox.now - self.began).total_seconds()))
+
+    def look(self) -> None:
+        """Note the tasks that are new, and the states that have changed."""
+        sql = "SELECT task_id, task_name, params, state FROM tasks ORDER BY task_id"
+        found = self.app.engine.database.read(lambda connection: connection.execute(sql).fetchall())
+        for task_id, name, params, state in found:
+            if task_id not in self.states:
+                self.write("born", name, Place(**json.loads(params)["place"]), task_id)
+            state = state if state in TERMINAL else "live"
+            if self.states.get(task_id) != state:
+                self.states[task_id] = state
+                self.write("state", state, job=task_id)
+
+    # --- workers and time ---------------------------------------------------------------------------------------------
+
+    def move(self) -> bool:
+        """Execute one run, answer a question, or let time pass. Returns False if nothing is left to happen."""
+        engine = self.app.engine
+        assert len(self.ledger) < _MOST_ENTRIES, f"the family does not come to rest: {self.ledger[-10:]}"
+        if self.sandbox._run_one([self.app]):
+            self.look()
+            return True
+        for asked in sorted(engine.open_questions(), key=lambda each: (each.task_id, each.step))[:1]:
+            answer = self.random.choice(("again", "done"))
+            self.write("answer", asked.step, answer, asked.task_id)
+            engine.answer_question(task_id=asked.task_id, step=asked.step, answer=answer)
+            return True
+        self.write("idle")
+        if (due := engine.seconds_until_due()) is None or due > _NEVER:
+            return False
+        is_partial = self.actions_left and due > 50 and self.random.random() < 0.5
+        self.sandbox.now += timedelta(seconds=due // 2 if is_partial else max(due, 0))
+        return True
+
+    def settle(self) -> None:
+        while self.move():
+            pass
+
+    # --- the operator -------------------------------------------------------------------------------------------------
+
+    def disturb(self) -> None:
+        while self.actions_left:
+            if (not self.move() or self.random.random() < 0.25) and self.actions_left:
+                self.actions_left -= 1
+                self.act_at_random()
+
+    def act_at_random(self) -> None:
+        ended = self.having("failed", "cancelled")
+        if (live := self.having("live")) and (not ended or self.random.random() < 0.35):
+            self.cancel(live)
+        elif ended:
+            task_id = self.one_of(ended)
+            failed = self.last_failures(task_id)
+            if failed and self.states[task_id] == "failed" and self.random.random() < 0.3:
+                self.act(
+                    SetResult(target=Target(task_id=task_id), step=self.random.choice(failed), value=None)
+                )
+            else:
+                self.requeue(task_id)
+
+    def interrupt(self) -> None:
+        """Sometimes cancel a task while a step executes."""
+        if self.actions_left and self.random.random() < 0.06:
+            self.actions_left -= 1
+            Variables().run(self.look)
+            if live := self.having("live"):
+                Variables().run(self.cancel, live)
+
+    def having(self, *states: str) -> list[str]:
+        replaced = {entry.job for entry in self.ledger if entry.kind == "replaced"}
+        return [each for each, state in self.states.items() if state in states and each not in replaced]
+
+    def one_of(self, tasks: list[str]) -> str:
+        """The oldest tasks have the largest families."""
+        return tasks[0] if self.random.random() < 0.5 else self.random.choice(tasks)
+
+    def steps_of(self, task_id: str, *kinds: str) -> list[str]:
+        return sorted({each.name for each in self.ledger if each.job == task_id and each.kind in kinds})
+
+    def last_failures(self, task_id: str) -> list[str]:
+        """The steps whose failures the task has seen in its last run."""
+        own = (each for each in reversed(self.ledger) if each.job == task_id)
+        last = takewhile(lambda each: each.kind != "run", own)
+        return [each.name for each in last if each.kind == "sees failure" and each.name.startswith("step")]
+
+    def cancel(self, live: list[str]) -> None:
+        undo, children = self.random.random() < 0.75, self.random.random() < 0.8
+        self.act(Cancel(target=Target(task_id=self.one_of(live)), undo=undo, children=children))
+
+    def requeue(self, task_id: str) -> None:
+        steps = self.steps_of(task_id, "effect", "raise")
+        back = [f"--from-step={self.random.choice(steps)}"] if steps else []
+        options = self.random.choice(([], [], [], [], back, ["--from-scratch"]))
+        options += self.random.choice(([], [], [], [], ["--alone"], ["--with-children"]))
+        self.act(_requeue(task_id, *options))
+
+    def act(self, request: PlannedRequest, *, is_advice: bool = False) -> Plan | None:
+        """Returns the plan that was carried out."""
+        engine = self.app.engine
+        try:
+            plan = request.plan(engine.database)
+        except ActionRefused:
+            plan = None
+        outcome = perform(engine, request, "ann")
+        action = Action(request, plan, is_advice)
+        self.write("action" if outcome.done else "refused", outcome.text, action, request.task_id)
+        self.look()
+        for each in (plan.task, *plan.family) if plan is not None and outcome.done else ():
+            if successor := self.app.info(each.task_id).replaced_by:
+                self.write("replaced", successor, job=each.task_id)
+        self.write("acted")
+        return plan if outcome.done else None
+
+    def repair(self) -> None:
+        self.is_repaired = True
+        self.settle()
+        task_id = self.first.task_id
+        for _ in range(_MOST_REPAIRS):
+            while successor := self.app.info(task_id).replaced_by:
+                task_id = successor
+            if self.states[task_id] == "completed":
+                break
+            if (plan := self.act(_requeue(task_id))) is None:
+                self.finish_undoing()
+            self.settle()
+            for each in () if plan is None else (*plan.family, plan.task):
+                if each.remedy is not None and each.task_id in self.having("failed"):
+                    self.act(_requeue(each.task_id, *each.remedy), is_advice=True)
+                    self.settle()
+        self.write("end", job=task_id)
+
+    def finish_undoing(self) -> None:
+        """Follow the advice of a refusal, which names the task to requeue first."""
+        refusal = next(each.name for each in reversed(self.ledger) if each.kind == "refused")
+        if "it needs task " in refusal:
+            self.act(_requeue(refusal.partition("it needs task ")[2].partition(",")[0]))
+
+
+def _requeue(task_id: str, *options: str) -> Requeue:
+    """The request of `dura requeue` with these options."""
+    given = dict(each.partition("=")[::2] for each in options)
+    assert given.keys() <= {"--from-step", "--from-scratch", "--alone", "--with-children"}
+    return Requeue(
+        target=Target(task_id=task_id),
+        keep_checkpoints="--from-scratch" not in given,
+        from_step=given.get("--from-step"),
+        children="none" if "--alone" in given else "all" if "--with-children" in given else "causes",
+    )
+
+
+def raise_first(results: list[BaseException | None]) -> None:
+    for error in filter(None, results):
+        raise error
+
+
+class Run:
+    """What a generated function is given to write the ledger, and to make the functions of its steps."""
+
+    def __init__(self, world: _World, task_id: str, *, is_async: bool) -> None:
+        self._world, self._task_id, self._is_async = world, task_id, is_async
+        self._failures: dict[BaseException, str] = {}
+
+    def _write(self, kind: str, name: str = "", value: Any = None) -> None:
+        self._world.write(kind, name, value, self._task_id)
+
+    @contextmanager
+    def running(self) -> Iterator[Run]:
+        self._write("run")
+        try:
+            yield self
+        except Exception as error:
+            self._write("fails", type(error).__name__, self._causes(error))
+            raise
+
+    def _causes(self, error: BaseException) -> list[str]:
+        if isinstance(error, ExceptionGroup):
+            return [name for each in error.exceptions for name in self._causes(each)]
+        if error in self._failures:
+            return [self._failures[error]]
+        return [] if error.__cause__ is None else self._causes(error.__cause__)
+
+    @contextmanager
+    def seeing(self, name: str) -> Iterator[None]:
+        self._write("asks", name)
+        try:
+            yield
+        except (StepFailed, TaskFailed) as error:
+            self._failures[error] = name
+            self._write("sees failure", name)
+            raise
+        self._write("sees", name)
+
+    @contextmanager
+    def sleeping(self, name: str, seconds: int) -> Iterator[None]:
+        self._write("sleeps", name, seconds)
+        yield
+        self._write("wakes", name)
+
+    def owes(self, name: str) -> None:
+        self._write("owes", name)
+
+    def drops(self, child: Handle[None]) -> None:
+        Variables().run(self._world.look)
+        self._write("drops", child.task_id)
+
+    def child(self, name: str, delay: int = 0, step: str = "") -> tuple[Any, dict[str, Any]]:
+        task = self._world.tasks[name].options(delay=delay or None)
+        return task, Place(self._task_id, step or name, delay=delay)._asdict()
+
+    def items(self, name: str, step: str) -> tuple[Any, list[dict[str, Any]]]:
+        return self._world.tasks[name], [Place(self._task_id, step, item)._asdict() for item in range(2)]
+
+    def work(
+        self,
+        name: str,
+        *,
+        fails: int = 0,
+        once: bool = False,
+        handles: str = "",
+        spawns: str = "",
+        delay: int = 0,
+        in_transaction: bool = False,
+    ) -> Callable[..., Any]:
+        """The function of a step, whose first calls fail. `handles`: the failure that it reacts to."""
+        world = self._world
+
+        def begin() -> None:
+            self._write("call", name)
+            if not in_transaction:  # The operator would wait for its lock.
+                world.interrupt()
+
+        def end() -> None:
+            if spawns and not in_transaction:
+                world.interrupt()
+            world.calls[name] += 1
+            if world.calls[name] <= fails and not world.is_repaired:
+                self._write("raise", name)
+                raise GiveUp(f"{name} is broken")
+            self._write("effect", name, {"once": once, "handles": handles})
+
+        def ordinary(*transaction: Any) -> None:
+            begin()
+            if spawns:
+                task, place = self.child(spawns, delay, name)
+                transaction[0].spawn(task, place) if transaction else task.spawn(place)
+            end()
+
+        async def awaited() -> None:
+            begin()
+            if spawns:
+                task, place = self.child(spawns, delay, name)
+                await task.aspawn(place)
+            end()
+
+        # An ordinary function would run on a thread, and parallel steps would finish in any order.
+        return awaited if self._is_async and not in_transaction else ordinary
