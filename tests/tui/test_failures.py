@@ -408,7 +408,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         await pilot.press("R")
         await says(pilot, "Type 12", "again from step load")
         await pilot.press("down", "1", "2", "enter")
-        await says(pilot, "12 of 12", "requeue: changed 12", "ended · esc closes")
+        await says(pilot, "12 of 12", "requeue: changed 12", "12 with a warning", "esc closes")
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert rows(path, "SELECT * FROM checkpoints") == []
