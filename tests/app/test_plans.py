@@ -121,6 +121,17 @@ def test_a_terminal_asks_before_a_refunded_order_is_shipped(app, sandbox, world,
     assert re.search("warning: .*'ship'.*'refund'", refused.err)
 
 
+@both_kinds
+def test_each_further_requeue_names_the_refund_too(app, sandbox, world, kind):
+    handle = failed(sandbox, world, refunding(app, world, kind), "ship")
+    world.down = {"ship"}
+    for _ in range(3):
+        plan = plan_of(app, handle).task
+        assert (plan.passed_failure, plan.handlers) == ("ship", ("refund",))
+        app.engine.requeue_task(handle.task_id)
+        sandbox.drain()
+
+
 @pytest.mark.parametrize("option", ["--yes", "--from-scratch", "--from-step=charge"])
 def test_options_go_on_without_a_question_and_warn(app, sandbox, world, dura, terminal, option):
     handle = failed(sandbox, world, refunding(app, world), "ship")

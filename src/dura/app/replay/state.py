@@ -362,6 +362,14 @@ class Replay:
             step for step in made[:-1] if kinds[step] in _FAILURES and self._seen_at.get(step, -1) >= calls
         ]
 
+    def replayed_after(self, failure: str) -> list[str]:
+        """The calls of earlier runs that the function has come to after the failure of a step.
+
+        After a requeue, these are the steps of its handler. Their outcomes are older than the new failure.
+        """
+        calls = self._calls[self._seen_at.get(failure, len(self._calls)) :]
+        return [step for step in calls if step in self.history.outcomes and step != failure]
+
     def unreached(self) -> list[str]:
         """The finished steps that the function has not called."""
         return sorted(set(self._earlier_calls()) - self._asked)

@@ -679,7 +679,8 @@ class TaskRun:
         if self.replay.ending is None:
             chain = () if isinstance(error, StepFailed) else chain_of(error)
             failed = [each.step for each in chain if isinstance(each, StepFailed)]
-            facts |= failure_reasons.of_stored_failures(self.replay.unhandled_failures(), failed)
+            handlers = self.replay.replayed_after(error.step) if isinstance(error, StepFailed) else ()
+            facts |= failure_reasons.of_stored_failures(self.replay.unhandled_failures(), failed, handlers)
         return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)
 
     def will_undo(self) -> bool:

@@ -19,6 +19,7 @@ _UNSEEN: Final = "unseen"
 _CAUSE: Final = "cause"
 _UNHANDLED: Final = "unhandled"
 _RAISED_FROM: Final = "raised_from"
+_HANDLERS: Final = "handlers"
 
 _EXCEPTION: Final = "exception"
 """The class, attributes and arguments from which a replay rebuilds an exception."""
@@ -45,14 +46,18 @@ def of_final(*, unseen: bool = False) -> dict[str, Any]:
     return {FINAL: True} | ({_UNSEEN: True} if unseen else {})
 
 
-def of_stored_failures(unhandled: Sequence[str], causes: Sequence[str]) -> dict[str, Any]:
+def of_stored_failures(
+    unhandled: Sequence[str], causes: Sequence[str], handlers: Sequence[str]
+) -> dict[str, Any]:
     """The facts from which a requeue knows which stored failures have ended the task.
 
     Args:
         unhandled: The failures after which the function has made no call. The task's last outcome goes without saying.
         causes: The failed steps that the task's error was raised from.
+        handlers: The calls of earlier runs that the function has replayed after the failure of the step that ends it.
     """
-    return {key: list(steps) for key, steps in ((_UNHANDLED, unhandled), (_RAISED_FROM, causes)) if steps}
+    facts = {_UNHANDLED: unhandled, _RAISED_FROM: causes, _HANDLERS: handlers}
+    return {key: list(steps) for key, steps in facts.items() if steps}
 
 
 def of_failed_undoing(cause: Any) -> dict[str, Any]:
@@ -80,6 +85,11 @@ def unhandled_in(reason: Any) -> tuple[str, ...]:
 def causes_in(reason: Any) -> tuple[str, ...]:
     """See `of_stored_failures`."""
     return steps_under(reason, _RAISED_FROM)
+
+
+def handlers_in(reason: Any) -> tuple[str, ...]:
+    """See `of_stored_failures`."""
+    return steps_under(reason, _HANDLERS)
 
 
 def steps_under(facts: Any, key: str) -> tuple[str, ...]:

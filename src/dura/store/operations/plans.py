@@ -18,7 +18,7 @@ from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import kept_times
-from dura.store.lifecycle.failure_reasons import causes_in, steps_under
+from dura.store.lifecycle.failure_reasons import causes_in, handlers_in, step_in, steps_under
 from dura.store.operations import families
 from dura.store.operations.cancelling import may_undo
 from dura.store.operations.families import FAILED_ENDS, Member
@@ -187,11 +187,16 @@ def _resumed(task: Member, past: Past, dropped: Sequence[Outcome]) -> TaskPlan:
         retried=_names(dropped, (OutcomeKind.FAILURE,)),
         kept_failures=_names(kept, _FAILURES),
     )
+    # After an earlier requeue, the steps of a handler are older than the failure that it reacts to.
+    replayed = set(handlers_in(past.reason))
+    unhandled -= {step_in(past.reason)} if replayed else set()
     first = next((each for each in dropped if each.kind in _FAILURES and each.step not in unhandled), None)
     # If earlier steps run again too, the task does not go on from that failure.
     if first is None or any(each.row < first.row and each.kind in FINISHED for each in dropped):
         return plan
-    handlers = _names((each for each in past.outcomes if each.row > first.row), FINISHED)
+    handlers = _names(
+        (each for each in past.outcomes if each.row > first.row or each.step in replayed), FINISHED
+    )
     return replace(plan, passed_failure=first.step, handlers=handlers) if handlers else plan
 
 
