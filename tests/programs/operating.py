@@ -325,7 +325,10 @@ class Run:
             begin()
             if spawns:
                 task, place = self.child(spawns, delay, name)
-                transaction[0].spawn(task, place) if transaction else task.spawn(place)
+                if in_transaction:
+                    transaction[0].spawn(task, place | {"in_transaction": True})
+                else:
+                    task.spawn(place)
             end()
 
         async def awaited() -> None:

@@ -46,6 +46,7 @@ class Place(NamedTuple):
     step: str = ""
     item: int = 0
     delay: int = 0
+    in_transaction: bool = False
 
 
 class Action(NamedTuple):
@@ -345,6 +346,8 @@ class _Court:
                 continue
             if not task.is_ending:
                 task.is_taken, task.is_dropped = task is not root, task is root
+            elif task is root and not request.undo:
+                task.is_taken = False  # The operator has stopped its undoing, so it cannot resume.
             task.cancel = request if task is root else replace(request, children=True)
             task.last_calls = set(task.open_calls)
             if fates[task.id] is Fate.CANCELLED:
@@ -366,10 +369,13 @@ class _Court:
         parent = self.tasks[plan.task_id]
         for child in self.children_of(parent):
             returns = fates.get(child.id) in _RETURNING
-            is_kept = child in parent.children.values() and not _respawns(plan, child)
             was_taken = child.is_taken and parent.cancel is not None
-            if option == "none" or plan.fate is not Fate.RESUMES or not is_kept:
+            if option == "none" or plan.fate is not Fate.RESUMES or _respawns(plan, child):
                 self.check(not returns, "family", child, "returns, although its parent does not want it")
+            elif child not in parent.children.values():
+                # The store cannot tell the children of a transaction from those of an earlier call of that step.
+                may_return = was_taken and child.place.in_transaction
+                self.check(may_return or not returns, "family", child, "returns, although it was forgotten")
             elif was_taken and child.state != "failed":
                 self.check(returns, "family", child, "was cancelled with its parent, and does not return")
             elif child.is_dropped and child.state == "cancelled":

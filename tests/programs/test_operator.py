@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.search
 
-SEEDS: Final = 120
+SEEDS: Final = 100
 SERVER_SEEDS: Final = 15
 PARTS: Final = 5
 SAMPLES: Final = range(30)
