@@ -34,7 +34,7 @@ def test_glossary_and_schema_name_every_state_and_cause() -> None:
 
 
 def test_the_map_has_the_folders_that_exist() -> None:
-    drawn = (DOCS / "architecture.md").read_text("utf-8").split("```")[1]
+    drawn = (DOCS / "architecture.md").read_text("utf-8").split("## Folders")[1].split("```")[1]
     for package, part in zip(("dura", "dura_tui"), drawn.split("src/dura_tui/"), strict=True):
         top = ROOT / "src" / package
         folders = {
