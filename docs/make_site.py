@@ -1,6 +1,7 @@
 """Builds the manual as a searchable site in `build/site`, with an `llms.txt` for coding assistants: `make site`.
 
 The pages keep the places that they have in the repository, so their links are the same on the site. A broken link fails the build.
+`reference_pages.py` fills the copies of the pages that describe the Python API, the commands and the schema.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+import reference_pages
 from mkdocs.commands.build import build
 from mkdocs.config import load_config
 from mkdocs.exceptions import Abort
@@ -44,6 +46,7 @@ def main() -> None:
     sections = read_index()
     with tempfile.TemporaryDirectory() as source:
         copy_pages(Path(source))
+        reference_pages.fill(Path(source) / "docs" / "reference", plain=False)
         navigation = [{name: [{title: path} for title, path in pages]} for name, pages in sections.items()]
         config = load_config(
             str(ROOT / "docs" / "mkdocs.yml"), docs_dir=source, site_dir=str(SITE), nav=navigation
@@ -51,8 +54,9 @@ def main() -> None:
         try:
             build(config)
         except Abort:
-            sys.exit("The site was not built. Correct the links above.")
+            sys.exit("The site was not built. Correct the links or docstrings above.")
     copy_pages(SITE)  # Assistants read the Markdown.
+    reference_pages.fill(SITE / "docs" / "reference", plain=True)
     (SITE / "llms.txt").write_text(llms_txt(sections), "utf-8")
     sys.stdout.write(
         "To read and search the site, run: python3 -m http.server --bind 127.0.0.1 -d build/site\n"

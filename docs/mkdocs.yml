@@ -18,6 +18,30 @@ theme:
       scheme: slate
       primary: black
 extra_css: [docs/site.css]
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [../src]
+          options:
+            extensions: [reference_pages:PublicNames]
+            docstring_style: google
+            # Signatures have the types, and `Args:` may describe the keys of `**options`.
+            docstring_options: {warn_missing_types: false, warn_unknown_params: false, returns_multiple_items: false, returns_named_value: false}
+            docstring_section_style: list
+            heading_level: 3
+            inherited_members: true
+            line_length: 100
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: true
+            show_if_no_docstring: true
+            show_overloads: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            show_symbol_type_toc: true
 markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
