@@ -89,7 +89,7 @@ def test_the_rules_fire_and_resolve(tmp_path: Path) -> None:
 
 
 def test_the_manual_lists_every_metric_with_its_labels() -> None:
-    page = (ROOT / "docs" / "reference" / "metrics.md").read_text("utf-8")
+    page = (ROOT / "docs" / "reference" / "problems.md").read_text("utf-8")
     listed = re.findall(r"^\| `(dura_\w+)` \|([^|]*)\|", page, re.MULTILINE)
     assert {name: tuple(re.findall(r"\w+", labels)) for name, labels in listed} == {
         gauge.name: gauge.labels for gauge in GAUGES
