@@ -1,7 +1,7 @@
-"""All errors that dura raises.
+"""The exceptions of dura, all of which you import from `dura`.
 
-A message says what happened, to which object, and what to do next. Programs can rely on the class and the attributes of an error, not
-on its text.
+The message of an error says what happened and what to do about it. A program should rely on the error's class
+and attributes, and not on its message.
 """
 
 from __future__ import annotations
@@ -60,7 +60,11 @@ def shown(value: object) -> str:
 
 
 class EngineError(Exception):
-    """Base class of every error of the engine."""
+    """The base class of all exceptions of dura, except for `GiveUp`, `RetryAfter` and `WorkflowSuspended`.
+
+    The message of an error says what happened and what to do about it. A program should rely on the error's
+    class and attributes, and not on its message.
+    """
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default, unpickling calls the class with `args`, which are not the arguments of every subclass.
@@ -74,7 +78,7 @@ def _unpickled(kind: type[EngineError], args: tuple[Any, ...]) -> EngineError:
 
 
 class TaskNotFound(EngineError):
-    """The task or run is not in the store: it was never spawned, or cleanup removed it."""
+    """The task, or the run that records one of its attempts, was never in this store, or cleanup has removed it."""
 
     @classmethod
     def of(cls, task_id: str) -> TaskNotFound:
@@ -85,55 +89,78 @@ class TaskNotFound(EngineError):
 
 
 class TaskCancelledError(EngineError):
-    """The task was cancelled. Its handler should stop; nothing that it does is stored."""
+    """The task was cancelled, so nothing more that its handler does is stored.
+
+    The calls of the engine raise this error inside a handler. The handler should not catch it, because the
+    worker deals with it.
+    """
 
 
 class InvalidRunState(EngineError):
-    """The run is not in a state that permits the operation."""
+    """The run, which is the record of the task's attempt, is in a state that does not allow the call.
+
+    A handler of the engine should not catch this error, because the worker deals with it.
+    """
 
 
 class LeaseLost(InvalidRunState):
-    """The caller's claim is no longer live: its lease has expired and the run was taken back, or the claim was ended.
+    """The worker's claim on the task has ended, or another worker has taken the task over.
 
-    The caller should stop. Nothing that it writes with this claim is stored.
+    Nothing that is written with this claim is stored. A handler should not catch this error, because the
+    worker deals with it. If it happens often, use longer leases.
     """
 
 
 class ActionRefused(InvalidRunState):
-    """An operator's action does not fit the present state of its target, which `present` contains."""
+    """The task has changed since you saw it, or the action does not apply to it.
+
+    Attributes:
+        present: The current state of the task, such as `"completed"`, or None if the refusal is not about its
+            state.
+        superseded: True if the task has another run or another claim by now than the one that you saw.
+    """
 
     def __init__(self, message: str, *, present: str | None = None, superseded: bool = False) -> None:
         super().__init__(message)
         self.present = present
-        """For example `completed`; None if it does not apply."""
         self.superseded = superseded
-        """Whether the task has another run or claim than the one that the operator saw."""
 
 
 class StepConflict(EngineError):
-    """One step name was used for two different things, for example to wait for two different events."""
+    """The name of a step that waits or sleeps was also used for something else, such as a wait for another event.
+
+    A handler of the engine should not catch this error, because the worker deals with it.
+    """
 
 
 class KeyConflict(EngineError):
-    """An idempotency key was used for tasks of two different names. Nothing was spawned."""
+    """The idempotency key belongs to a task with another name, so nothing was spawned.
+
+    To avoid this, make the task's name part of the key.
+    """
 
 
 class TransactionError(EngineError):
-    """A call is not possible inside the caller's open transaction, or a transaction was used after its end."""
+    """The call is not possible while this thread has an open transaction, or a transaction was used after its end."""
 
 
 class InvalidValue(EngineError, ValueError):
-    """An argument is outside what the engine accepts."""
+    """An argument is invalid, so the call has done nothing."""
 
 
 class NotStorable(InvalidValue, TypeError):
-    """A value cannot be stored as JSON (an unknown type, NaN, Infinity, a cycle)."""
+    """A value cannot be stored.
+
+    It has a type that dura does not know, does not match its annotation, contains NaN, infinity or a
+    reference to itself, or exceeds a limit. docs/reference/formats.md lists the types and the limits.
+    """
 
 
 class Unfit(EngineError):
-    """A stored value does not fit what today's code declares: parameters of a task, or the result of a step.
+    """A stored value, such as a task's parameter or a step's result, does not fit the type that the code declares.
 
-    The task is left to workers whose code the value fits.
+    An unfinished task with such a value has not failed. It waits for workers with other code, and you meet
+    this error in the log.
     """
 
     subject = ""
@@ -147,87 +174,144 @@ class Unfit(EngineError):
 
 
 class InvalidFilter(InvalidValue):
-    """A filter line cannot be understood, for example because of an unknown field. `start` and `end` say where."""
+    """A filter cannot be read, for example because it names an unknown field.
+
+    Attributes:
+        start: The index of the first wrong character in the filter's text.
+        end: The index after the last wrong character, so that `text[start:end]` is the wrong part.
+    """
 
     def __init__(self, message: str, *, start: int, end: int) -> None:
         super().__init__(message)
         self.start = start
-        """Index of the first wrong character."""
         self.end = end
-        """Index after the last one."""
 
 
 class PoolFailed(EngineError):
-    """A process of a pool cannot be started, which ends the pool; or its hook `serving` cannot open, which fails an attempt."""
+    """A process of a pool cannot start, or a `serving` hook cannot open.
+
+    The first case ends the pool. The second case fails an attempt of each task that is waiting for the hook.
+    """
 
 
 class StoreError(EngineError):
-    """The store file cannot be used. `path` names it; the message says what to do next."""
+    """The store cannot be used.
+
+    dura raises this class itself if the disk is full, a permission is missing, or the file is damaged or was
+    replaced. Follow the advice in the message. A pool logs a `StoreError`, waits, and then continues. It
+    stops, however, when its store has moved.
+
+    If a call such as `tx.spawn` fails inside `app.transaction()` on a file, its `StoreError` is also an
+    instance of SQLite's own error class, such as `sqlite3.OperationalError`.
+
+    On PostgreSQL, the log can also name two internal subclasses. `RefusedError` means that the server works,
+    but has refused a statement. `StatementCancelledError` means that a statement took longer than
+    `statement_timeout`, or that somebody has cancelled it.
+
+    Attributes:
+        path: The path or address of the store, or None.
+        disconnected: True if a connection to the PostgreSQL server broke or could not be made.
+    """
 
     def __init__(self, message: str, *, path: str | None = None, disconnected: bool = False) -> None:
         super().__init__(message)
         self.path = path
-        """The file that the error is about."""
         self.disconnected = disconnected
-        """Whether the cause is a connection to a server that broke, or could not be made."""
 
 
 class StoreNotFound(StoreError):
-    """The file does not exist, and the caller did not ask for a new one."""
+    """The file or its folder does not exist, or was deleted while the store was open. Check the path."""
 
 
 class NotADuraStore(StoreError):
-    """The file is not a dura store: it is not an SQLite database, or has other tables."""
+    """The file is not a SQLite database, or it is a database without dura's tables. Nothing was written.
+
+    Check the path. If the database is your application's, open it with `adopt=True`.
+    """
 
 
 class StoreNeedsUpgrade(StoreError):
-    """An older dura wrote the file, and the caller did not allow an upgrade."""
+    """An older version of dura wrote the store, and this program is not allowed to upgrade it.
+
+    Run `dura upgrade PATH`.
+    """
 
 
 class StoreTooNew(StoreError):
-    """A newer dura wrote the file, or upgraded it while this program had it open."""
+    """A newer version of dura has written or upgraded the store. The call has written nothing.
+
+    Upgrade dura, and restart the program.
+    """
 
 
 class StoreMoved(StoreError):
-    """`dura copy` is moving the store, or has moved it. Nothing was written; the message names the other address."""
+    """`dura copy` is moving the store, or has moved it. The call has written nothing.
+
+    When the copy has finished, use the new address, which the message names.
+
+    Attributes:
+        for_good: True if the copy has finished, and false while the copy may still be aborted.
+    """
 
     def __init__(
         self, message: str, *, path: str | None = None, disconnected: bool = False, for_good: bool = False
     ) -> None:
         super().__init__(message, path=path, disconnected=disconnected)
         self.for_good = for_good
-        """Whether the copy has finished. Until then, it may be called off."""
 
 
 class StoreBusy(StoreError):
-    """A lock was not free, or the server not reachable, within the busy timeout. Nothing was written; the call can be repeated."""
+    """A lock was not released, or the server could not be reached, within the busy timeout.
+
+    The call has written nothing, so you can repeat it. If the error persists, look for an open transaction.
+
+    On PostgreSQL, the log can also name two internal subclasses. `Unreachable` means that there is no
+    connection to a server that accepts writes. `TransactionTimeout` means that the server has ended the
+    session, because its transaction was idle or open for too long.
+    """
 
 
 class DamagedValue(StoreError):
-    """The store holds a value that cannot be read. `dura check` says in which table, column and row."""
+    """A stored value cannot be read. Run `dura check PATH` to find its table, column and row."""
 
 
 class CommitUnknown(StoreError):
-    """The disk or the connection failed during a commit: whether the operation happened is not known until it is read back."""
+    """The disk or the connection failed during a commit, so the commit may or may not have succeeded.
+
+    Read the data to find out, before you repeat the call.
+    """
 
 
 class GiveUp(Exception):
-    """Raise it in a step or a task that cannot succeed, to end it without further attempts."""
+    """Raise this exception to fail a step or a task at once, without another attempt.
+
+    You can raise it inside a step, or in a task's code between its steps. Give it a message that says why.
+
+    An exception group, such as that of an `asyncio.TaskGroup`, gets no further attempt if one of its members
+    is a `GiveUp` or is in `give_up_on`.
+    """
 
 
 class RetryAfter(Exception):
-    """Raise it in a step or a task to say when the next attempt may begin, for example if a server asks for a pause.
+    """Raise this exception to tell dura to try again later, for example if a server asks for a pause.
+
+    You can raise it inside a step, or in a task's code between its steps. It counts as a wait and not as a
+    failure, so it does not use up an attempt. A step can raise it any number of times, so give the task a
+    `deadline` to put an end to that. If all members of an exception group are a `RetryAfter`, the longest of
+    their pauses applies.
 
     Args:
-        seconds: How long to wait, or until when: a duration, a datetime with a time zone, or the text of a `Retry-After` header.
-        reason: Why, for people.
+        seconds: How long to wait, or until when. Give a duration, a `datetime` with a time zone, or the value
+            of HTTP's `Retry-After` header, which may be a number of seconds or a date.
+        reason: A text for people, which says why the task waits.
 
     Raises:
-        ValueError: It is none of these. Like any other exception, that costs an attempt.
+        ValueError: `seconds` is None or cannot be read, for example because the header was missing. Like any
+            other exception, this error uses up an attempt.
     """
 
     until: datetime | None = None
-    """When the next attempt may begin, if that was given."""
+    """The time until which the task waits, or None if you gave a duration."""
 
     def __init__(self, seconds: Duration | datetime, reason: str = "") -> None:
         from dura.text.moments import parse_pause  # Few programs need it.
@@ -249,34 +333,67 @@ class RetryAfter(Exception):
 
 
 class StepFailed(EngineError):
-    """All attempts of a step have failed. That is stored, so the step raises the same error each time the function starts from the top.
+    """A step has failed for good. The failure is stored, so every replay raises it again.
 
-    Its `__cause__` is the last exception. In a replay, that has only its class, its text and its small attributes.
+    Its `__cause__` is the exception of the step's last attempt. When the step has just failed, the cause is
+    the real exception. A replay rebuilds the cause from the store, with these parts:
+
+    - its class, its text and its own `__cause__`
+    - up to 200 members, if it is a group
+    - its attributes and arguments that are exceptions, numbers, booleans, None, members of an enum, or
+      strings of up to 200 characters
+    - the integers inside an attribute that is an object, such as `response.status_code`
+
+    Headers, bodies and attributes with the name of a secret are never stored. A few classes that are written
+    in C or Rust cannot be rebuilt, such as pydantic's `ValidationError`. `isinstance` still recognises such a
+    cause, but an `except` clause does not.
+
+    Attributes:
+        step: The name of the step.
+        kind: The name of the class of the step's last exception.
+        message: The text of that exception.
     """
 
     def __init__(self, step: str, kind: str, message: str) -> None:
         super().__init__(f"step {step!r} failed: {kind}: {message}")
         self.step = step
         self.kind = kind
-        """The class of the last exception."""
         self.message = message
-        """Its text."""
 
 
 class StepTimeout(EngineError):
-    """A step took longer than its timeout."""
+    """An attempt of a step took longer than the step's `timeout`.
+
+    You meet this error in the log, and in the reason that is stored with a failure.
+    """
 
 
 class DeadlineExceeded(EngineError):
-    """The task did not end by its deadline."""
+    """A task did not end by its `deadline`.
+
+    You meet this error in the log, and in the reason that is stored with a failure. A parent that waits for
+    the task gets a `TaskFailed` whose `kind` is `"DeadlineExceeded"`.
+    """
 
 
 class EventTimeout(EngineError, TimeoutError):
-    """What a task waited for did not come in time, and there is no default."""
+    """An answer, an event, a message or a result did not come in time, and the call has no default."""
 
 
 class TaskFailed(EngineError):
-    """The task whose result was requested has failed, or was cancelled."""
+    """The task whose result you waited for has failed or was cancelled.
+
+    Its `__cause__` is the exception that failed the task, which dura rebuilds from the store as it does for
+    `StepFailed`. If the task's code between steps raised a group, the cause is the member that decided the
+    failure.
+
+    Attributes:
+        task_id: The id of the task that has failed or was cancelled.
+        kind: The name of the class of the exception that failed the task, or None if the task was cancelled.
+        message: The text of that exception.
+        index: The position of the task's item if `ctx.map` or `ctx.try_map` has spawned the task, and
+            otherwise None.
+    """
 
     def __init__(
         self, text: str, *, task_id: str, kind: str | None, message: str = "", index: int | None = None
@@ -284,26 +401,28 @@ class TaskFailed(EngineError):
         super().__init__(text)
         self.task_id = task_id
         self.kind = kind
-        """The class of the exception that failed it; None if it was cancelled."""
         self.message = message
-        """Its text."""
         self.index = index
-        """The place of its item, if `ctx.map` or `ctx.try_map` has spawned it."""
 
 
 class AlreadyAnswered(EngineError):
-    """Somebody has answered the question before."""
+    """You have answered a question that somebody had answered before.
+
+    Attributes:
+        by: Who gave the first answer, or None if the answer came without a name.
+        at: When the first answer was given, as text in the store's time format.
+    """
 
     def __init__(self, message: str, *, by: str | None, at: str) -> None:
         super().__init__(message)
         self.by = by
-        """Who answered; None if a program did."""
         self.at = at
-        """When it was answered, in the store's time format."""
 
 
 class WorkflowSuspended(BaseException):
-    """Stops a handler whose run has been parked. Let it pass through the handler; the worker catches it.
+    """The task has been suspended for a wait or a sleep, which is not an error.
 
-    It derives from BaseException so that `except Exception` does not catch it (in dura 1.3.0, it was an EngineError).
+    The calls of the engine raise this exception to stop a handler. Let it pass through the handler, because
+    the worker catches it. It derives from `BaseException`, so `except Exception` does not catch it, but
+    `finally` blocks do run.
     """

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def dura_sandbox() -> Iterator[Sandbox]:
-    """Stores for one test, and a clock that the test moves."""
+    """A `dura.testing.Sandbox` for one test: temporary stores, and a clock that the test moves."""
     from dura.testing import Sandbox
 
     with Sandbox() as sandbox:

@@ -31,26 +31,33 @@ _LONGEST_DEFAULT_PAUSE: Final = 60.0
 
 @dataclass(frozen=True, kw_only=True)
 class RetryStrategy:
-    """How long to wait before a failed task is tried again.
+    """The pauses between the attempts of a step or a task.
 
-    `none` tries again at once; `fixed` waits `base_seconds`; `exponential` waits
-    `base_seconds * factor ** (attempt - 1)`. Jitter adds up to `jitter_factor` of the delay, at random. No delay, jitter
-    included, is longer than `max_seconds`; without it an exponential delay stops at 100 times `base_seconds`.
+    ```python
+    Step("push", retry=RetryStrategy(kind="fixed", base_seconds=60))
+    ```
+
+    Args:
+        kind: How the pauses are computed. `"none"`, the default, tries again at once. `"fixed"` waits
+            `base_seconds`, and `"exponential"` waits `base_seconds * factor ** (attempt - 1)`.
+        base_seconds: The first pause, in seconds. For `"exponential"`, it must be more than 0.
+        factor: The number by which each further exponential pause is multiplied. For `"exponential"`, it must
+            be more than 1.
+        max_seconds: The longest pause in seconds, including jitter. It must not be below `base_seconds`.
+            Without it, exponential pauses stop growing at 100 times `base_seconds`.
+        jitter_factor: The largest share of a pause that is added to it at random. The default of 0.2 adds up
+            to 20 %, so that tasks which have failed together do not all retry together. 0 turns the jitter
+            off.
 
     Raises:
-        ValueError: A value is out of range or no finite number (`InvalidValue`, a ValueError).
+        InvalidValue: A value is out of range, or is not a finite number.
     """
 
     kind: str = "none"
-    """`none`, `fixed` or `exponential`."""
     base_seconds: float = 30.0
-    """The first delay, in seconds."""
     factor: float = 2.0
-    """What each further exponential delay is multiplied by; more than 1 for `exponential`."""
     max_seconds: float | None = None
-    """The longest delay, in seconds, jitter included."""
     jitter_factor: float = 0.2
-    """The largest random share added to a delay: 0.2 adds up to 20 %."""
 
     def __post_init__(self) -> None:
         """Refuse a strategy that would fail later, when an attempt has failed."""
@@ -75,7 +82,7 @@ class RetryStrategy:
             raise InvalidValue("an exponential strategy needs base_seconds above 0 and a factor above 1")
 
     def to_dict(self) -> dict[str, Any]:
-        """The fields as a dict, the form in which the store keeps a strategy."""
+        """Return the fields as a dict, which is the form in which the store keeps a strategy."""
         return asdict(self)
 
 

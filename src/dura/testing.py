@@ -1,15 +1,19 @@
-"""Tests of durable functions, without workers and without waiting.
+"""Tools that test tasks without workers and without waiting.
 
-A test that takes the pytest fixture `dura_sandbox` has stores of its own, and a clock that it moves itself:
+A test that takes the pytest fixture `dura_sandbox` runs in a `Sandbox`:
 
-    def test_an_order_is_receipted_a_day_after_its_approval(dura_sandbox):
-        placed = order.spawn("o1", ["a"])
-        dura_sandbox.drain()
-        app.answer(placed, True)
-        dura_sandbox.advance(days=1)
-        assert placed.result() == "ch_o1"
+```python
+def test_an_order_is_receipted_a_day_after_its_approval(dura_sandbox):
+    placed = order.spawn("o1", ["a"])
+    dura_sandbox.drain()
+    app.answer(placed, True)
+    dura_sandbox.advance(days=1)
+    assert placed.result() == "ch_o1"
+```
 
-Every `Dura` that the test uses keeps its tasks in a temporary folder instead of its own file.
+When dura is installed, pytest loads its plugin `dura.pytest_plugin`, which provides the fixture. You need the
+line `pytest_plugins = ["dura.testing"]` in `conftest.py` only if pytest's automatic loading of plugins is
+off, for example through `PYTEST_DISABLE_PLUGIN_AUTOLOAD`.
 """
 
 from __future__ import annotations
@@ -75,22 +79,72 @@ _entered: Final[list[Sandbox]] = []
 
 
 class Sandbox:
-    """Stores in a temporary folder, with a clock that only moves on request. A context manager.
+    """A context manager in which every `Dura` uses a temporary store, and a clock that only you move.
+
+    Tasks that are not async run on the test's thread. Async tasks run on other threads, and get a new event
+    loop each time their function starts. An async client belongs to one loop, so open such clients inside
+    steps. Progress and logs are stored when a task ends or waits, and not while it is running, so a test of
+    progress needs real workers.
+
+    **Results.** `handle.result()` drains the sandbox, and never waits:
+
+    - If the task has failed, it raises `TaskFailed`, with your own exception as the cause.
+    - If the task needs time, an answer, a message or an event, it raises `EventTimeout` at once.
+    - If the task or one of its children waits for another attempt, it raises `EventTimeout`, which names the
+      step or the function, and has its last exception as the cause.
+
+    These causes are for the test's code. Code inside a task gets the same causes as it does with real
+    workers. `handle.stream()` drains too. If the task has to wait, it yields the items so far, and then
+    raises `EventTimeout`.
+
+    **Immediate mode.** While `immediate` is true, these rules apply:
+
+    - `spawn`, `aspawn` and Django's `enqueue` return when the task has ended or has to wait. The result of
+      `enqueue` already has the final status.
+    - A task that another task spawns runs when the first task has ended or has to wait, and before the test's
+      own call returns.
+    - After an exception, further attempts follow without pauses. The exception is logged, and only `result()`
+      raises it.
+    - If the test answers a question, emits an event, sends a message or calls `cancel`, the task continues
+      before the call returns.
+    - A task that meets a delay, a sleep, `RetryAfter`, a rate or debouncing waits for `advance`, because the
+      clock does not move by itself.
+    - A task that is spawned in a transaction runs after the commit, and never after a rollback. The sandbox
+      notices the commits of `app.transaction()`, of Django's `atomic()` and of SQLAlchemy. Call `drain` after
+      a commit that you make directly on a connection of `sqlite3` or psycopg.
+
+    **Transactions.** A task that is spawned through `app.using(connection)` can run after the commit. With a
+    SQLAlchemy `Session` that is bound to the test's open `Connection`, it can run after `session.commit()`.
+    To follow your transaction, the sandbox attaches a temporary file to an SQLite connection. On PostgreSQL,
+    it uses a temporary table and one more connection. The sandbox accepts a connection to any database, so a
+    test cannot tell you that your real store is in another database than the connection.
+
+    **Django.** A `TestCase`, or a test with pytest-django's `db`, never commits. A task can therefore run
+    when your outermost `atomic()` block has ended, or at once if you spawn it outside of such a block.
+    Callbacks of `transaction.on_commit` still need `captureOnCommitCallbacks(execute=True)`.
+
+    A task that is not async sees the test's rows, because it uses the test's connection. So does an async
+    task that uses the async ORM or `sync_to_async`. A task sees only committed rows if it uses the ORM in
+    `asyncio.to_thread`, or if an async test calls `drain` or `spawn`. Test these two cases with
+    `TransactionTestCase` or `django_db(transaction=True)`.
 
     Args:
-        now: The time when the test begins; by default the morning of the first of January 2026, in UTC.
-        immediate: Run each task as soon as it is spawned and committed, and retry without pauses. The clock does not move.
+        now: The time at which the clock starts. The default is 1 January 2026, 09:00 UTC.
+        immediate: If true, each task runs as soon as it is spawned and committed.
+
+    Attributes:
+        now: The present time of all stores in the sandbox.
+        immediate: Whether the sandbox is in immediate mode. A test may change it.
+        run_schedules: While this is true, which is the default, the schedules of the applications that the
+            test has used spawn their tasks.
     """
 
     def __init__(
         self, now: datetime = datetime(2026, 1, 1, 9, tzinfo=UTC), *, immediate: bool = False
     ) -> None:
         self.immediate = immediate
-        """Whether tasks run without a call of `drain`. A test may change it."""
         self.now = now
-        """The present time of all stores."""
         self.run_schedules = True
-        """Whether schedules spawn their tasks."""
         self._folder = tempfile.TemporaryDirectory(prefix="dura-test-")
         self._apps: dict[str, list[Dura]] = {}
         """By their paths. Those with the same path share a store, as versions of a program do."""
@@ -195,15 +249,27 @@ class Sandbox:
         return self._server_markers
 
     def add(self, app: Dura) -> None:
-        """Start the schedules of an application that the test has not used yet, for example by spawning a task."""
+        """Start the schedules of an application that the test has not used yet.
+
+        A second `Dura` on the same path shares the store, and stands for a new version of the program.
+        """
         _ = app.engine
         self._spawn_scheduled()
 
     def drain(self) -> int:
-        """Run all tasks that are due, until none is. Returns how many runs that took.
+        """Run tasks until none is due, without moving the clock.
 
-        What a function raises is stored, as by a worker: `handle.result()` raises `TaskFailed`, whose cause is
-        the exception with its traceback.
+        An exception of a task is stored, as a worker would store it, and only `handle.result()` raises it.
+
+        The clock stands still while a step is executing. If a step hangs, this call therefore waits until the
+        step's own timeout or an asyncio timeout ends it. The task's deadline does not end it, so test such
+        deadlines with real workers.
+
+        Returns:
+            How many times the call has taken up a task, so each replay counts too.
+
+        Raises:
+            EngineError: There is still work after 100,000 runs, as when a task spawns itself for ever.
         """
         runs = 0
         with postponing():
@@ -227,7 +293,15 @@ class Sandbox:
         return _on_thread(engines, self.drain) if _has_event_loop() else self.drain()
 
     def advance(self, duration: Duration | None = None, /, **units: float) -> int:
-        """Move the clock, and run what becomes due on the way, at its time: `advance(days=1)`. Returns how many runs that took."""
+        """Move the clock forward, and run each task that becomes due on the way, at its due time.
+
+        Args:
+            duration: A number of seconds, a `timedelta`, or text such as `"15m"`.
+            **units: The keywords of a `timedelta`, as in `advance(days=1)`.
+
+        Returns:
+            How many times the call has taken up a task, as for `drain`.
+        """
         if not isinstance(duration, timedelta):
             duration = timedelta(seconds=in_seconds(duration or 0))
         until = self.now + duration + timedelta(**units)
@@ -240,17 +314,38 @@ class Sandbox:
         return runs + self.drain()
 
     def check_replay(self, task: Task[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Run a task with an interruption after every step, and check that each replay of its function goes the same way.
+        """Spawn `task`, interrupt it after every step, and check that its replays go the same way.
 
-        The clock moves on until the task has ended, asks a question, or waits without end. The check stays on, for all tasks with a
-        context: answer the question, and continue with `drain` or `advance`.
+        The call moves the clock, at most 500 times, until the task ends, asks a question, or waits without a
+        timeout. The check then stays on for all tasks with a context, so you can answer the question and
+        continue with `drain` or `advance`.
+
+        The check finds these mistakes:
+
+        - A replay makes other calls, passes other arguments, or returns something else.
+        - The function reads the wall clock between steps.
+        - A step changes a list or another object that the task's function has made, assigns to one of the
+          function's variables with `nonlocal`, or sets a context variable. The message names the step and the
+          variable. A step may change objects that outlive the function, such as a global variable or a fake
+          client of your test.
+
+        It misses these mistakes:
+
+        - Mistakes in branches that your test does not take.
+        - Changes inside the objects of libraries, and context variables that a library sets.
+        - Code that depends on the order of a set. All replays of the check happen in one process, where a set
+          keeps its order.
+
+        Args:
+            task: The task to check.
+            *args: The task's arguments.
+            **kwargs: The task's keyword arguments.
 
         Returns:
             The task's handle.
 
         Raises:
-            ReplayDiverged: A replay made other calls, with other arguments, returned something else, or read the clock; or it lacked
-                what a step had changed outside its result. The message names the line.
+            ReplayDiverged: The check has found a mistake. The error names the file and the line.
         """
         task = as_task(task, "check_replay")
         self._checks = self._checks or {}
@@ -315,7 +410,11 @@ class Sandbox:
 
 
 class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
-    """Under the code in hand, a stored task could repeat an effect or get stuck. `report` has the findings."""
+    """`check_deploy` has found that a stored task could repeat an effect or get stuck, or could not decide.
+
+    Attributes:
+        report: The `DeployReport`, which has the findings.
+    """
 
     def __init__(self, report: DeployReport) -> None:
         from dura.presentation.dry_run import report_lines
@@ -332,20 +431,61 @@ def check_deploy(
     allow: Iterable[str] = (),
     timeout: Duration = 10.0,
 ) -> DeployReport:
-    """Replay a store's unfinished tasks against an application's code, as `dura replay` does. It calls no step and writes nothing.
+    """Replay a store's unfinished tasks against the code of `app`, as `dura replay` does.
+
+    The check calls no step and writes nothing. Unlike the command, this function leaves the rest of the
+    process alone. It therefore cannot stop the code between steps from writing through a thread or a
+    `DurableEngine` of its own.
+
+    These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
+
+    - `renamed`: A new step or spawn would be made in the place of one that the task has finished or begun.
+      Allow the new step.
+    - `inserted`: A new call would be made before something that the task has recorded. Allow the new step, or
+      `restart`.
+    - `past_rounds`: One line, as in a loop, would make several new calls before something that the task has
+      recorded. Allow the new steps.
+    - `asked_again`: A question would be asked again, because it has changed or has another name. Allow the
+      question.
+    - `waits_again`: A sleep or another wait would begin again, because it has another name. Allow the new
+      wait.
+    - `stranded`: The task waits for an event or a message that the code does not wait for. Allow the old
+      wait.
+    - `lost_undo`: The task has registered an undo step, but the new code does not register it before the
+      place that the task has reached. Allow the undo step.
+    - `unknown_name`: The application has no task of this name. Allow the task.
+    - `unfit`: Parameters, a stored result or the result of a child do not fit. For a child, allow its spawn.
+    - `unfit_message`: An unread message would be set aside. Allow the receive.
+
+    These kinds are undecided:
+
+    - `needs_result`, `raises`, `writes` and `hangs`: The replay ends early, because the function needs the
+      result of a new call, raises an exception, writes through `app.engine` or a transaction, or exceeds the
+      timeout. Allow the task. Beyond the place that the task has reached, only a hang or an unintended
+      exception counts as undecided. After three tasks of one name have hung, the other tasks of that name
+      count as undecided without being replayed.
+    - `unreadable`: The task's rows are damaged.
+
+    These kinds are safe:
+
+    - `removed`: A recorded call is not made any more.
+    - `other_arguments`: A spawn now has other arguments, but would get the task that it spawned with the old
+      ones.
 
     Args:
-        app: The code.
-        store: The store's file or address. By default it is the application's own; in a `Sandbox`, the one that it has there.
-        filter: A filter line that chooses the tasks.
-        allow: The names of steps that may run although tasks have passed their place; `*` stands for any text.
-        timeout: How long a function may take between two calls.
+        app: The application whose code is checked.
+        store: The file or address of the store. The default is the application's store, which in a `Sandbox`
+            is the sandbox's store.
+        filter: A filter that chooses the tasks to replay. By default, all unfinished tasks are replayed.
+        allow: The whole names of the steps or tasks whose findings you accept. `*` stands for any text.
+        timeout: How long a function may take between two calls of the context before its task counts as
+            undecided, as a duration. The default is 10 seconds.
 
     Returns:
-        What would happen to the tasks.
+        The report, if the deploy is safe.
 
     Raises:
-        UnsafeDeploy: An effect could repeat, a task could get stuck, or that cannot be decided.
+        UnsafeDeploy: An effect could repeat, a task could get stuck, or the check cannot decide.
         StoreError: The store does not exist, or cannot be read.
     """
     from dura.app.dry_run.survey import replay_tasks

@@ -109,15 +109,32 @@ class _PoolHandlers(dict[str, Handler]):
 
 
 class Dura(Scheduling, Serving):
-    """The tasks of a program, and the store that they are kept in.
+    """An application: the tasks of a program, and the store in which they are kept.
+
+    The store is opened, and created if necessary, when it is first used. Importing your module never opens
+    it.
+
+    Wherever a parameter of the application, its tasks or their contexts is a duration, you can give a number
+    of seconds, a `timedelta`, or text such as `"15m"`.
+
+    When a module or a notebook cell is executed again, its new tasks, schedules, queue limits, notices and
+    hooks replace the old ones. Workers in the same process take the new functions and schedules, or log that
+    you must start them again. A `Task` object from before still spawns tasks, and workers run the new
+    function for them. That object keeps the types and options of the old definition, such as its queue. If a
+    script is both run and imported, the definitions of `__main__` are kept.
 
     Args:
-        path: The store's file, or a `postgresql://` address. It is opened, and made if necessary, when it is first used.
-        adopt: Whether the file may be the application's own database, to which dura then adds its tables.
-        name: Tells its schedules from those of other applications on the same store; by default the name of its module.
-        retention: How long tasks are kept after their end; its workers remove older ones. By default they stay.
-        failure_retention: The same for tasks that have failed; by default `retention`.
-        upgrade: Whether opening a store of an older version upgrades it. If not, `StoreNeedsUpgrade` is raised until `dura upgrade` has run.
+        path: The path of the store's SQLite file, or a `postgresql://` address.
+        adopt: If true, the file may be your application's own database, and dura adds its tables to it.
+        name: The application's name, which tells its schedules from those of other applications on the same
+            store. The default is the name of the module that creates the `Dura`, so pass a name if two
+            applications have the same module name.
+        retention: A duration. Workers remove the tasks that ended longer ago than this. By default, tasks are
+            kept for ever. A number below 3,600 without a unit is refused, because it was probably meant as
+            days.
+        failure_retention: A duration that applies to failed tasks instead of `retention`.
+        upgrade: If true, opening a store of an older version upgrades it. If false, opening it raises
+            `StoreNeedsUpgrade` until you have run `dura upgrade`.
     """
 
     def __init__(
@@ -134,7 +151,7 @@ class Dura(Scheduling, Serving):
         self.adopt = adopt
         self.upgrade = upgrade
         self.tasks: dict[str, Task[..., ..., Any]] = {}
-        """By their names."""
+        """The application's tasks by name."""
         self.module = main_module_of(1)
         """The module that made it; other processes import it from there."""
         self._caller = origin_of().module
@@ -161,7 +178,10 @@ class Dura(Scheduling, Serving):
 
     @property
     def failure_retention(self) -> timedelta | None:
-        """How long workers keep a task after it has failed; None: as long as other tasks. Workers read it when they start."""
+        """How long a task is kept after it has failed, or None if `retention` applies.
+
+        Workers read this value when they start.
+        """
         return self._failure_retention
 
     @failure_retention.setter
@@ -173,7 +193,7 @@ class Dura(Scheduling, Serving):
 
     @property
     def engine(self) -> DurableEngine:
-        """The store as a `DurableEngine`, for everything that this class does not offer. It is opened when it is first used."""
+        """The store as a `DurableEngine`, for everything that `Dura` does not offer."""
         if isolation := isolation_of_context.get() or isolation_of_process:
             return isolation.engine_of(self)
         if self._engine is None:
@@ -194,26 +214,46 @@ class Dura(Scheduling, Serving):
         return self._endings
 
     def use(self, engine: DurableEngine | None, *, endings: WaitsForTasks | None = None) -> None:
-        """Use this engine instead of one on `path`, for example with other options; None: open `path` when it is needed again."""
+        """Make the application use an engine that you have opened, instead of opening `path`.
+
+        Args:
+            engine: The engine, for example one with other options. After `app.use(None)`, the application
+                opens `path` again.
+            endings: This parameter is only for `dura.testing`.
+        """
         self._engine, self._endings = engine, endings
 
     def transaction(self) -> AbstractContextManager[Transaction]:
-        """Change the application's tables, spawn and emit together: `with app.transaction() as tx`.
+        """Open a `Transaction` for a `with` block, to change your own tables together with the store.
 
-        It is committed at the end of the block, and rolled back by an exception. It holds SQLite's only write lock, so keep it short,
-        and do not `await` in it.
+        The transaction is committed at the end of the block, and rolled back if an exception leaves the
+        block. On SQLite it holds the only write lock, so keep the block short and do not `await` in it. On
+        PostgreSQL, transactions run concurrently, and the events and keys that a transaction uses stay locked
+        until it ends.
+
+        Outside of tasks, a plain `order.spawn()` joins the open transaction. Between the steps of a task, the
+        same call raises `TransactionError`, because a rollback would undo the record of the spawn. Use
+        `tx.spawn` there.
 
         Raises:
-            StoreBusy: The lock was not free in time.
-            TransactionError: The thread has a transaction open already.
+            StoreBusy: The write lock was not released in time.
+            TransactionError: This thread has an open transaction already. Transactions cannot be nested.
         """
         return begin(self)
 
     def using(self, connection: object) -> Writer:
-        """Spawn, emit, answer and so on in a transaction that the application commits: `app.using(connection).spawn(task, ...)`.
+        """Write in a transaction that you have opened and will commit: `app.using(connection).spawn(task)`.
+
+        The autocommit mode, busy timeout and `synchronous` setting of your connection apply to the writes. On
+        PostgreSQL, a transaction that writes must have the isolation level `READ COMMITTED`, which is the
+        default, and the connection's user needs permission to write the store.
 
         Args:
-            connection: To the store's database: one of `sqlite3`, psycopg or Django, or a `Connection` or `Session` of SQLAlchemy.
+            connection: A connection to the store's database from `sqlite3`, psycopg 3, Django or SQLAlchemy,
+                or a SQLAlchemy `Session`.
+
+        Returns:
+            An object that has all methods of a `Transaction` except `execute`.
         """
         before = lent_connection.set(connection)
         try:
@@ -222,7 +262,12 @@ class Dura(Scheduling, Serving):
             lent_connection.reset(before)
 
     def joined(self) -> Writer | None:
-        """The open transaction of a framework, which the calls of the application, its tasks and handles join. Subclasses find it."""
+        """Return the open transaction of a framework. In `Dura` itself, this method returns None.
+
+        Override it to integrate dura with a framework. A subclass returns `self.using(connection)` while its
+        framework has a transaction open. The calls of the application, of its tasks and of its handles then
+        write in that transaction.
+        """
         return None
 
     def _writer(self) -> Writer:
@@ -279,30 +324,58 @@ class Dura(Scheduling, Serving):
         retention: Duration | None = None,
         failure_retention: Duration | None = None,
     ) -> Any:
-        """Make a function a task: `@app.task`, `@app.task(queue="mail")`, or `send = app.task(send_mail)`.
+        """Turn a function into a `Task`: `@app.task`, `@app.task(queue="mail")` or `app.task(send_mail)`.
 
-        The function's first parameter may be a `Context`. Without one, it is a plain background job. An async function takes an
-        `AsyncContext`. A module or notebook cell that is executed again replaces its task, also for workers that run in this process.
+        The function gets a context if its first parameter is annotated as `Context` or, in an async function,
+        as `AsyncContext`. A function without a context is a plain background job.
+
+        The options `attempts`, `retry` and `give_up_on` apply to the code outside of steps, which in a task
+        without a context is the whole function. Steps do not inherit them. The engine's `spawn_task` and
+        `spawn_many` know a task only by its name, and ignore its `queue`, `priority` and `debounce`.
+
+        An argument that you give to `spawn` by keyword reaches the function by position, if its parameter
+        allows that. So if another decorator on the function looks for the argument in `kwargs`, make that
+        parameter keyword-only. If a decorated function without a context returns a coroutine, the pool's
+        event loop runs the coroutine while the worker's thread waits. If it returns a generator, the
+        generator is run to its end.
 
         Args:
-            fn: The function. It can still be called as before.
-            name: The task's name; by default the function's.
-            queue: Only workers that serve this queue take it.
-            priority: Tasks with a higher one start first.
-            attempts: How often the function may fail outside of its steps, before the task fails. Steps have attempts of their own.
-            crashes: How many deaths of its process it may cause, as by running out of memory; it fails at the last one. By default,
-                it fails when an attempt has lost its process more than 100 times, whatever the cause.
-            deadline: How long after its creation a task fails if it has not ended.
-            was: The task's former name, so that tasks which were spawned under it go on.
-            limit: How many tasks with the same key may have begun and not ended, or may run at once.
-            rate: How many tasks with the same key may begin within a period. Each attempt counts, unless it resumes after steps.
-            debounce: Lets one task stand for a burst of spawns, with the latest arguments.
-            retry: The pauses between its `attempts`. By default they grow from a second to five minutes.
-            give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
-            retention: How long its tasks are kept after their end, in place of the application's retention. `cleanup` keeps them as long.
-                If you remove the option, the tasks that have ended by then still stay at least that long.
-            failure_retention: The same for those that have failed. By default it is the longer one of its `retention` and the
-                application's `failure_retention`.
+            fn: The function. An object with `__call__` is accepted if you pass a `name`.
+            name: The name under which tasks are stored. It must be unique in the application. The default is
+                the function's name.
+            queue: The task's queue. Only workers that serve this queue take the task.
+            priority: An integer. Among the tasks that are due, those with a higher priority start first. Busy
+                workers look for ended sleeps only every 50 ms, so they may take other tasks for that long
+                after an urgent task's sleep has ended.
+            attempts: How many attempts the task has. An exception in the code outside of steps uses up one of
+                them.
+            crashes: How many times the task may kill its process, from 1 to 100. The task fails with
+                `PoisonRun` at the last of these deaths. Only the deaths that dura blames on this task count.
+                With None, the task fails when its process dies for the 101st time during one run, even if
+                other tasks have caused those deaths. The limit also applies to tasks that were spawned before
+                you set it.
+            deadline: A duration, counted from the task's creation. A task that has not ended by then fails
+                with `DeadlineExceeded`, and its undo steps run. That also holds for a task that hangs, unless
+                it blocks the event loop. By default, there is no deadline.
+            was: The task's former name, so that tasks which were spawned under that name continue. New tasks
+                get the new name.
+            limit: A `Limit`, which says how many tasks with the same key may be under way at once.
+            rate: A `Rate`, which says how many tasks with the same key may begin within a period.
+            debounce: A `Debounce`, which merges a burst of spawns into one task.
+            retry: A `RetryStrategy`, which sets the pauses between the task's attempts. By default, the
+                pauses are 1, 4, 16 and 64 seconds, and further pauses grow to five minutes.
+            give_up_on: The exceptions that fail the task without a further attempt. Give a class, a tuple of
+                classes, or a function that takes the exception and returns true to give up.
+            retention: A duration that says how long these tasks are kept after they have ended, also by a
+                cleanup by age that you start by hand. The default is the application's `retention`. If you
+                remove the option, the tasks that have ended by then still stay at least that long.
+            failure_retention: A duration that says how long these tasks are kept after they have failed. The
+                default is the longer of the task's `retention` and the application's `failure_retention`. If
+                neither is set, the application's `retention` applies.
+
+        Raises:
+            InvalidValue: An option is invalid, another task has the same name, or `fn` is a class or a
+                method, even a static method. Write a function that creates the object and calls the method.
         """
         options = TaskOptions(queue=queue, priority=priority, deadline=deadline)
         module = main_module_of(1)
@@ -394,11 +467,18 @@ class Dura(Scheduling, Serving):
         return True
 
     def queue(self, name: str, *, concurrency: int | None) -> None:
-        """Limit how many tasks of a queue run at once, in all pools together. Workers write the limit to the store when they start.
+        """Limit how many tasks of a queue run at once, in all pools together.
+
+        Workers write the limit to the store when they start, and it stays there until it is overwritten.
+        `app.engine.limit_queue` changes the stored limit at once.
 
         Args:
-            name: The queue.
-            concurrency: How many; sleeping tasks do not count. None removes the limit that an earlier version of the program has set.
+            name: The queue's name.
+            concurrency: How many tasks may run at once. Sleeping tasks do not count. To remove a limit that
+                an earlier version of your program has set, pass None.
+
+        Raises:
+            InvalidValue: The application has another limit for this queue.
         """
         check_name(name, "a queue's name")
         if concurrency is not None:
@@ -410,23 +490,43 @@ class Dura(Scheduling, Serving):
             )
 
     def hook(self, hooks: H, /) -> H:
-        """Run code around spawns, runs and steps, and after tasks have ended. Returns its argument.
+        """Add an object with hooks to the application, and return that object.
 
         Args:
-            hooks: An object with some methods of `Hooks`. Those that are added first surround the others.
+            hooks: An object with some of the methods of `Hooks`. If you add several objects, the hooks that
+                you add first surround the later ones.
         """
         self.hooks.add(hooks)
         return hooks
 
     def on_failure(self, task: Task[F, [Notice], R], /) -> Task[F, [Notice], R]:
-        """Spawn this task whenever another one of the application fails for good, in the same transaction. It is also a decorator.
+        """Make dura spawn `task` whenever another task of the application fails for good.
 
-        Neither it nor its children cause further notices. Workers write the rule to the store when they start.
+        You can also write `@app.on_failure` as a decorator above `@app.task`. Workers write this rule to the
+        store when they start. An application can register only one such task. To treat some tasks
+        differently, test `notice.name`.
+
+        `task` is spawned in the same transaction that records the failure, after the undo steps have run. A
+        failure through a deadline or through too many crashes counts too, and so does the failure of each
+        child. A cancellation does not count. Neither `task` nor its children cause further notices.
+
+        Args:
+            task: A task of this application whose only argument is a `Notice`. It cannot have a key, a delay,
+                metadata or debouncing.
+
+        Returns:
+            The task that you have passed.
+
+        Raises:
+            InvalidValue: The task is not suitable, or you have registered another task for failures.
         """
         return self._notify("failure", task)
 
     def on_question(self, task: Task[F, [Notice], R], /) -> Task[F, [Notice], R]:
-        """Spawn this task whenever another one of the application asks a question, in the same transaction. See `on_failure`."""
+        """Make dura spawn `task` each time another task of the application asks a question.
+
+        This call works like `on_failure`. The same question causes another notice only if it changes.
+        """
         return self._notify("question", task)
 
     def _notify(self, kind: notices.NoticeKind, task: Task[F, [Notice], R]) -> Task[F, [Notice], R]:
@@ -439,9 +539,10 @@ class Dura(Scheduling, Serving):
         return task
 
     def register_rules(self) -> None:
-        """Write to the store which notices its tasks cause and how long they are kept, if that has changed.
+        """Store which tasks you gave to `on_failure` and `on_question`, and the retentions of your tasks.
 
-        `workers` and `run` do this by themselves.
+        `app.workers` and `app.run` do that when they start, so you need this call only if you use
+        `run_workers`.
         """
         rule = json.dumps(self._notices, sort_keys=True) if self._notices else None
         rules, database = dict.fromkeys(self.tasks, rule), self.engine.database
@@ -474,7 +575,10 @@ class Dura(Scheduling, Serving):
         return Cleaner(engine, self.retention, self.failure_retention, app=self.name, task_names=self.tasks)
 
     def handlers(self) -> dict[str, Handler]:
-        """The handlers of all tasks, for `run_workers`, which can also have others."""
+        """Return the application's tasks as a dict of handlers by name, which you can pass to `run_workers`.
+
+        That function does less than `app.run`; see docs/howto/engine.md.
+        """
         return {name: _handler(task.definition) for name, task in self.tasks.items()}
 
     def importer(self, name: str) -> tuple[Any, ...]:
@@ -500,22 +604,25 @@ class Dura(Scheduling, Serving):
     # --- from outside of tasks ----------------------------------------------------------------------------------------
 
     def info(self, task_id: str) -> FullTaskInfo:
-        """The name, arguments, metadata, times and attempts of any task in the store.
+        """Return the name, arguments, metadata, times and attempts of any task in the store.
 
         Raises:
-            TaskNotFound: It does not exist, or cleanup has removed it.
+            TaskNotFound: The task does not exist, or cleanup has removed it.
         """
         return self.engine.database.read(partial(full_info, task_id=check_name(task_id, "task_id")))
 
     def emit(self, event: str, payload: Any = None) -> bool:
-        """Emit an event, which wakes the tasks that wait for it. Later calls with the same name change nothing.
+        """Emit an event, and wake the tasks that wait for it.
+
+        An event happens only once, so later calls with the same name change nothing.
 
         Args:
-            event: Its name.
-            payload: Any JSON value or dataclass.
+            event: The event's name.
+            payload: What the waiting tasks receive, as any JSON value or dataclass. This call does not check
+                it against the type that they expect.
 
         Returns:
-            Whether this was the first call.
+            True for the first call with this name, and False for later calls.
         """
         if self.joined() or writing_run(self):
             return self._writer().emit(event, payload)
@@ -531,19 +638,21 @@ class Dura(Scheduling, Serving):
         question: str | OpenQuestion | None = None,
         by: str | None = None,
     ) -> None:
-        """Answer the question of a task.
+        """Answer a question that a task has asked with `ctx.ask`.
 
         Args:
-            task: Its handle or id.
-            answer: The answer.
-            question: Which question: the one that was seen, as `engine.open_questions` returns it, or the name of its step. The former is
-                refused if the task has asked again since, with other details.
-            by: Who answers.
+            task: The task's handle or id.
+            answer: The answer, which must fit the question's type.
+            question: Which question you answer; by default, the task's open question. Give the name of its
+                step, or an item of `app.engine.open_questions()`. If you pass such an item, the answer is
+                refused if the task has asked again since you read the item.
+            by: The name of the person who answers.
 
         Raises:
             InvalidValue: The answer does not fit the question.
-            AlreadyAnswered: Somebody has answered it before.
-            ActionRefused: The task asks no question, or another one by now, or its time for an answer is over.
+            AlreadyAnswered: Somebody has answered the question before.
+            ActionRefused: The task has no open question, it asks another question by now, or the time for an
+                answer is over.
             TaskNotFound: The task does not exist.
         """
         self._writer().answer(task, answer, question=question, by=by)

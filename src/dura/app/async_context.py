@@ -51,11 +51,18 @@ class _Done:
 
 
 class AsyncContext(BaseContext):
-    """What an async function of a task is given. See `Context`, whose calls have the same names and arguments.
+    """The first argument of an async task's function. It has the calls, attributes and rules of `Context`.
 
-    Several calls can be in progress at once, with `gather`, `wait`, `as_completed`, `TaskGroup`, `wait_for` and `timeout` of asyncio. Each
-    race between them ends the same way in every run. When no step is in progress and something waits, the task is parked. Other code that it
-    awaits at that moment is interrupted, and starts again when the task resumes. So put input and output into steps.
+    Await all of its calls except `on_exit`, `scope`, `step_key`, `patched`, `publish`, `withdraw` and
+    `progress`. Awaiting `on_failure` is optional.
+
+    Several calls can be in progress at once, with asyncio's `gather`, `wait`, `as_completed`, `TaskGroup`,
+    `wait_for` and `timeout`. Each race between the calls ends the same way in every replay.
+
+    The task is suspended when a call is waiting and no step is executing. Whatever else the function awaits
+    between steps is not recorded. It may be interrupted when the task is suspended, and is repeated in each
+    replay. So put input and output into steps. docs/reference/rules.md has the rules for timeouts and
+    cancelled calls.
     """
 
     __slots__ = ("_calls",)
@@ -65,13 +72,13 @@ class AsyncContext(BaseContext):
         self._calls = calls
 
     def scope(self, name: str) -> AsyncContext:
-        """The same context, whose steps have `name/` in front of their names: for helpers and the items of a loop."""
+        """Return the same context with `name/` before the name of each step. See `Context.scope`."""
         return AsyncContext(self._run, self._calls, f"{self._name(name, 'the name of a scope')}/")
 
     def on_failure(
         self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> Awaitable[None]:
-        """Call a function, async or not, if the task fails or is cancelled. This call need not be awaited."""
+        """Register an undo step, whose function may be async. See `Context.on_failure`."""
         undo = self._undo(name, fn, args, kwargs)
         try:
             self._calls.refuse_in_step(undo.step, "step")
@@ -86,11 +93,14 @@ class AsyncContext(BaseContext):
     def on_exit(
         self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractAsyncContextManager[None]:
-        """Call a function, async or not, as a step when the task has left an `async with` block for good. See `Context.on_exit`."""
+        """Call a step when the task has left an `async with` block for good. See `Context.on_exit`.
+
+        The step's function may be async.
+        """
         return _Block(self._run, self._calls, self._undo(name, fn, args, kwargs), self._step)
 
     def publish(self, value: Any, *, stream: str = "default") -> None:
-        """Add an item to one of the task's streams. It does not wait, and is not awaited. See `Context.publish`."""
+        """Add an item to one of the task's streams. See `Context.publish`."""
         main = self._run.claim.async_task
         has_failed = main is not None and main.done() and (main.cancelled() or main.exception() is not None)
         # A replay knows items by their order, and the next attempt has another order than the branches that outlive this one.
@@ -104,16 +114,11 @@ class AsyncContext(BaseContext):
     @overload
     async def step(self, step: str | Step, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     async def step(self, step: str | Step, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Call a function once, and store what it returns. An ordinary function runs on a thread, so it may block.
+        """Call `fn(*args, **kwargs)`, store the result and return it. See `Context.step`.
 
-        Args:
-            step: The step's name, unique within the task, or a `Step` with options.
-            fn: The function.
-            args: Its arguments.
-            kwargs: Its arguments by name.
-
-        Raises:
-            StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
+        An async function executes in the asyncio task that awaits the step. A function that is not async runs
+        on a thread, so it may block. If you begin a step and never await it, the step still finishes before
+        the dura task ends.
         """
         return await self._step(self._read_step(step, fn, args, kwargs))
 
@@ -136,11 +141,14 @@ class AsyncContext(BaseContext):
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> R:
-        """A step whose changes are committed with its result. The function is an ordinary one, and runs on a thread."""
+        """Call a step whose changes are committed with its result. See `Context.transaction`.
+
+        The step's function must be an ordinary function here too. dura runs it on a thread.
+        """
         return await self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]
 
     async def sleep(self, name: str, duration: Duration | datetime) -> None:
-        """Let the task sleep, for any time or until a datetime, without occupying a worker. The end is set when the task first gets here."""
+        """Sleep without occupying a worker. See `Context.sleep`."""
         full = self._name(name)
         await self._wait(full, "sleep", SLEEP_EVENT, **end_of_sleep(self._run, duration))
 
@@ -157,11 +165,7 @@ class AsyncContext(BaseContext):
     async def wait_for_event(
         self, event: str, kind: Any = Any, *, timeout: Duration | None = None, default: Any = NO_DEFAULT
     ) -> Any:
-        """Wait for an event without occupying a worker. See `Context.wait_for_event`.
-
-        Raises:
-            EventTimeout: It did not come in time, and there is no default.
-        """
+        """Wait until an event is emitted, and return its payload. See `Context.wait_for_event`."""
         codec = codec_of(kind)
         name = self._name(check_unreserved_name(event, "an event's name"))
         form = payload_form(kind)
@@ -189,10 +193,10 @@ class AsyncContext(BaseContext):
         timeout: Duration | None = None,
         default: Any = NO_DEFAULT,
     ) -> Any:
-        """Wait for the next message without occupying a worker. See `Context.receive`. A call that is cancelled takes no message.
+        """Wait for the next message, and return it. See `Context.receive`.
 
-        Raises:
-            EventTimeout: None came in time, and there is no default.
+        A call that is cancelled or loses a race takes no message. Calls that wait at the same time get
+        different messages.
         """
         codec, receiving = codec_of(kind), self._receiving(name, kind, topic, timeout)
         stored = await self._calls.wait("receive", receiving)
@@ -256,21 +260,16 @@ class AsyncContext(BaseContext):
         timeout: Duration | None = None,
         default: Any = NO_DEFAULT,
     ) -> Any:
-        """Ask people a question, and wait for the answer without occupying a worker. See `Context.ask`.
+        """Ask people a question, and return their answer. See `Context.ask`.
 
-        Raises:
-            EventTimeout: Nobody has answered in time, and there is no default.
+        If you cancel the call, the question is withdrawn.
         """
         asked = Question(name, question, kind, details, to, default)
         asking = self._asking(asked, timeout)
         return self._answer(asked, asking, await self._calls.wait("question", asking))
 
     async def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
-        """Ask several questions at once, and wait for all answers. See `Context.ask_all`.
-
-        Raises:
-            EventTimeout: One was not answered in time, and has no default.
-        """
+        """Ask several questions at once, and return all answers. See `Context.ask_all`."""
         waits = [self._asking(each, timeout, self._name(questions[0].name)) for each in questions]
         outcomes = await asyncio.gather(*[self._calls.wait("question", asking) for asking in waits])
         return list(map(self._answer, questions, waits, outcomes))
@@ -285,16 +284,14 @@ class AsyncContext(BaseContext):
         timeout: Duration | None = None,
         default: Any = NO_DEFAULT,
     ) -> Any:
-        """Call a function, async or not, until it returns something else than None or False, and store that. See `Context.poll`.
+        """Call `fn(*args)` until it returns something other than None or False. See `Context.poll`.
 
-        Raises:
-            EventTimeout: The time is over, and there is no default.
-            StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
+        The function may be async.
         """
         return await self._step(self._read_poll(name, fn, args, every, timeout), default)
 
     async def restart(self, *args: Any, **kwargs: Any) -> NoReturn:
-        """Begin the task anew, with these arguments; without any, with the same as before. See `Context.restart`."""
+        """Begin the task anew. See `Context.restart`."""
         run, calls = self._run, self._calls
         with suppress(Stop):
             calls.refuse_in_step("restart", "call")
@@ -309,16 +306,12 @@ class AsyncContext(BaseContext):
             calls.restart = None
 
     async def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:
-        """Spawn a task for each item, and wait for all of them without occupying a worker. See `Context.map`.
-
-        Raises:
-            TaskFailed: A task has failed or was cancelled. The others have ended too.
-        """
+        """Spawn `task` once for each of the items, and return the results. See `Context.map`."""
         outcomes = await self.try_map(name, task, items)
         return cast("Any", outcomes) if isinstance(outcomes, Placeholder) else outcomes.all(name)
 
     async def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
-        """`map`, which returns failures beside the results instead of raising one."""
+        """Work like `map`, but return both the results and the failures. See `Context.try_map`."""
         task = as_task(task, "map")
         run, calls, step = self._run, self._calls, self._name(name)
         try:
@@ -341,11 +334,7 @@ class AsyncContext(BaseContext):
     @overload
     async def gather(self, *handles: Handle[R]) -> tuple[R, ...]: ...
     async def gather(self, *handles: Handle[Any]) -> tuple[Any, ...]:
-        """Wait for several tasks, also of different kinds. Returns their results in the same order. See `Context.gather`.
-
-        Raises:
-            TaskFailed: One of them has failed or was cancelled. The others have ended too.
-        """
+        """Wait for the tasks of all these handles, and return their results. See `Context.gather`."""
         run = self._run
         events = dict(handle.awaited(run) for handle in handles)
         waits = [
@@ -359,7 +348,7 @@ class AsyncContext(BaseContext):
         )
 
     async def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Spawn another task, once. The same as `await task.aspawn(...)` in a task, but within this scope."""
+        """Do what `await task.aspawn(*args, **kwargs)` does, but within this context's scope."""
         with self._spawning():
             return await as_task(task, "spawn").aspawn(*args, **kwargs)
 

@@ -46,7 +46,7 @@ class BaseContext:
 
     @property
     def task_id(self) -> str:
-        """The task's id. It stays the same when the task restarts, so give other services a `step_key` instead."""
+        """The task's id. It stays the same after `ctx.restart`, so give other services a `step_key` instead."""
         return self._run.task_id
 
     @property
@@ -61,39 +61,59 @@ class BaseContext:
 
     @property
     def meta(self) -> Mapping[str, str]:
-        """The task's metadata, which the tasks that it spawns inherit."""
+        """The task's metadata, which was set with `task.options(meta=...)` or by a hook, or was inherited."""
         return MappingProxyType(meta_in(self._run.claim.notes.meta))
 
     @property
     def locals(self) -> dict[Any, Any]:
-        """For hooks and libraries: a dict that lasts for this run, and is not stored."""
+        """A dict in which hooks and libraries can share values.
+
+        It is not stored, and starts empty each time the function starts.
+        """
         return self._run.locals
 
     @property
     def current_step(self) -> StepInfo | None:
-        """The step whose function the calling code belongs to; None between the steps."""
+        """Inside a step's function, a `StepInfo` that describes the step. Between steps, it is None."""
         attempt = attempt_in(self._run)
         return None if attempt is None else attempt.info()
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, from 1. It rises after each failure and each `RetryAfter`."""
+        """A count of the task's tries, from 1.
+
+        It increases when the task or a step is retried, and after a `RetryAfter`. A wait or a crash does not
+        change it. After a restart or a requeue, it does not go back to 1, but is the number of the new run.
+        So it does not say how many of the task's `attempts` are used up, and can exceed that option. For the
+        attempt of a step, read `ctx.current_step.attempt`.
+        """
         pauses = sum(each.pauses for each in list(self._run.replay.history.attempts.values()))
         return self._run.claim.task.attempt + pauses
 
     @property
     def scheduled_for(self) -> datetime | None:
-        """The due time for which a schedule has spawned this task, in UTC, however late it runs. None for other tasks."""
+        """The due time for which a schedule has spawned the task, in UTC, however late the task runs.
+
+        If an operator ran the schedule by hand, it is the time of that action. For other tasks, it is None.
+        """
         return self._run.store.scheduled_for()
 
     def step_key(self, step: str | Step | None = None) -> str:
-        """An idempotency key for another service: the same in all attempts of a step, and different for each step, task and round.
+        """Return an idempotency key, by which another service can recognise a repeated request.
+
+        The key stays the same across the attempts of a step, requeues and `dura copy`. It differs between
+        steps, between tasks, and after a `ctx.restart`. The requeue of an undone task starts a new task,
+        which has new keys.
 
         Args:
-            step: The step, as it is passed to `ctx.step`; by default the one whose function is executing.
+            step: A step's name or a `Step`. The default is the step whose function is executing. To keep the
+                key of a renamed step, pass `Step("pay", was="charge")` to both `ctx.step` and `ctx.step_key`.
 
         Returns:
-            32 hexadecimal digits.
+            The key, which has 32 hexadecimal digits.
+
+        Raises:
+            InvalidValue: The call was made between steps, and names no step.
         """
         run = self._run
         if isinstance(step, Step):
@@ -107,38 +127,75 @@ class BaseContext:
         return run.store.key_of(first_name)
 
     def patched(self, name: str) -> bool:
-        """Whether new code applies to this task: True, unless the task had already passed this place under older code.
+        """Return whether new code applies to this task.
 
-        The answer is stored, so it is the same in every replay. The call is not awaited.
+        The answer is True unless the task had already passed this place under the older code. The first
+        answer is stored, which takes one commit, so every replay gets the same answer.
+
+        dura decides by comparing the replay with the task's history. The answer is False if the replay has
+        yet to reach the place where the task last stood. That place is the last step that has finished or
+        failed for good, a wait that the task has begun, or a step that is being retried. If a worker was
+        stopped between two steps, an undo step that the task had registered there counts too. But as soon as
+        a new step has finished in this replay, the answer is True at every place. The rule has three
+        consequences that you might not expect:
+
+        - If a deploy adds a patch, and also adds steps above that patch in the function, those steps must be
+          under patches too.
+        - If an exception has left the function, the task last stood at the steps that its `except` and
+          `finally` blocks have run. In the task's next attempt, a patch below the line that raised therefore
+          returns False, unless a new step has finished before it. That holds even for a task that was spawned
+          under the new code.
+        - A requeue forgets the waits of a cancelled task. A patch just before such a wait is therefore True
+          after the requeue.
 
         Args:
-            name: Unique among the task's patches. In a loop, put the round into it.
+            name: The patch's name. It must be unique among the task's patches, but a step may have the same
+                name. In a loop, put the number of the iteration into it.
         """
         return self._run.patched(self._name(name, "the name of a patch"))
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
-        """Report the task's progress to the monitor. Call it as often as you like: the latest report is written about once a second.
+        """Report the task's progress to the monitor.
+
+        Call it as often as you like, because only the latest report is written, about once a second. dura
+        also stores the last 20,000 characters that each run of the task logs through `logging`. If the
+        process is killed, the last second of progress and of the log is lost.
 
         Args:
-            done: The amount of work done, for example the number of items.
-            total: The whole amount, if it is known.
-            note: What the task is doing.
+            done: The amount of work that is done, in a unit of your choice.
+            total: The whole amount, if you know it.
+            note: A text that says what the task is doing.
         """
         report(self._run.engine, self._run.claim, done, total, note)
 
     def publish(self, value: Any, *, stream: str = "default") -> None:
-        """Add an item to one of the task's streams, which `handle.stream` reads. It does not wait, and is not awaited.
+        """Add an item to one of the task's streams, which others read with `handle.stream`.
 
-        What a step has published is withdrawn if the step fails or begins again. Between steps, a replay publishes nothing twice.
+        The call returns without waiting for the store, unless 10,000 items are not written yet. Items are
+        written in batches, at most 50 times a second, and the items of a step are always written before the
+        step's result. A task keeps its last 100,000 items, over all its streams. A reader that is further
+        behind is not told.
+
+        The items of a step are withdrawn if the step fails or begins again. A replay does not publish the
+        items between steps again. dura recognises these calls by counting them, so the function must make
+        them in the same order each time it starts.
 
         Args:
-            value: Any JSON value or dataclass, of up to 100,000 characters.
-            stream: The stream's name.
+            value: Any JSON value or dataclass, of up to 100,000 characters of JSON.
+            stream: The stream's name, of up to 300 characters.
+
+        Raises:
+            NotStorable: The value is too long, or cannot be stored as JSON.
+            TransactionError: The call was made in a transaction, whose rollback would not take the item back.
         """
         streams.publish(self._run, value, stream)
 
     def withdraw(self) -> None:
-        """Withdraw what the executing step has published so far, for a step that handles a failure itself. It waits for the store."""
+        """Withdraw the items that the executing step has published so far.
+
+        You need this only in a step that handles a failure itself, because dura withdraws the items of a step
+        that fails or begins again. The call waits for the store.
+        """
         streams.withdraw(self._run)
 
     @contextmanager

@@ -29,22 +29,31 @@ _ADVICE: Final = " `dura requeue` on this task tries them again."
 
 
 class Outcomes(Generic[R]):
-    """What has become of the tasks of `try_map`. Both lists are read from the store when they are used, so they may be long."""
+    """The results and the failures of the tasks that `ctx.try_map` has spawned.
+
+    Both sequences are read from the store when you use them, so they may be long.
+
+    Attributes:
+        results: The results of the completed tasks, in the order of their items.
+        failures: A `TaskFailed` for each task that did not complete, in the same order. The `index` of that
+            error is the position of the task's item.
+    """
 
     def __init__(self, results: Sequence[R], failures: Sequence[TaskFailed]) -> None:
         self.results = results
-        """What the tasks have returned that completed, in the order of their items."""
         self.failures = failures
-        """The others, in the same order. `failure.index` is the place of the item."""
 
     def __repr__(self) -> str:
         return f"<{len(self.results)} results, {len(self.failures)} failures>"
 
     def all(self, name: str) -> Sequence[R]:
-        """The results.
+        """Return the results if all tasks have completed.
+
+        Args:
+            name: What the error's message calls these tasks.
 
         Raises:
-            TaskFailed: A task has failed. This is the first one's error.
+            TaskFailed: A task has failed or was cancelled. The error describes the first such task.
         """
         if not self.failures:
             return self.results

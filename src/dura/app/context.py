@@ -45,36 +45,63 @@ C = TypeVar("C")
 
 
 class Context(BaseContext):
-    """What an ordinary function of a task is given.
+    """The first argument of a task's function, usually called `ctx`.
 
-    The function starts from the top after each wait, each failure and each crash. Steps that have finished return their results instead of
-    running again, so put everything that has an effect into a step.
+    A task that waits is suspended: its function stops, and its worker is free for other tasks. The function
+    is replayed, which means that it starts again from the top, after each failure, each crash, and each wait
+    for which it was suspended. In a replay, the calls of the context that have finished return their stored
+    results. So put everything that has an effect into a step.
+
+    dura finds a stored result by the call's name, so each name can be used only once per task. Between steps,
+    calls that write to the store, such as `app.emit` and `handle.cancel`, happen only once. Inside a step's
+    function, the only calls of the context that you may make are `spawn`, `publish`, `withdraw`, `progress`
+    and `step_key`. Each time the function starts, it has its own context variables (`contextvars`).
+
+    A `Context` waits for one thing at a time, even if you use it from several threads. To wait for several
+    things at once, write an async function, which gets an `AsyncContext`.
     """
 
     __slots__ = ()
 
     def scope(self, name: str) -> Context:
-        """The same context, whose steps have `name/` in front of their names: for helpers and the items of a loop."""
+        """Return the same context, except that it puts `name/` before the name of each step.
+
+        Use it for helper functions and for the items of a loop, whose steps would otherwise have the same
+        names. The names of events do not change. If you rename a scope, unfinished tasks run all steps in the
+        scope again.
+        """
         return Context(self._run, f"{self._name(name, 'the name of a scope')}/")
 
     def step(self, step: str | Step, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call a function once, and store what it returns.
+        """Call `fn(*args, **kwargs)`, store the result and return it.
 
-        If the process dies after the call and before the result is stored, the function is called again. If it raises an exception, the
-        task tries again later; only the failure of the last attempt can be caught here. A `Step` with `once=True` asks people
-        instead of calling the function again.
+        In a replay, the call returns the stored result without calling `fn`. If the process dies after `fn`
+        has returned and before the result is stored, `fn` is called again. To make that harmless, use
+        `step_key` or a `Step` with `once=True`.
+
+        If `fn` raises an exception, the step is tried again later, and your function does not see that
+        exception. By default, a step has five attempts.
+
+        The result is stored as the type that `fn` declares in its annotation. If `fn` declares none, the
+        result must be plain JSON, or you must give the type as `returns`. That is how you read the clock:
+
+        ```python
+        now = ctx.step(Step("now", returns=datetime), datetime.now, UTC)
+        ```
 
         Args:
-            step: The step's name, unique within the task, or a `Step` with options.
-            fn: The function.
-            args: Its arguments.
-            kwargs: Its arguments by name.
+            step: The step's name, which must be unique within the task, or a `Step` with a name and options.
+            fn: The step's function.
+            *args: The arguments of `fn`.
+            **kwargs: The keyword arguments of `fn`.
 
         Returns:
-            What the function returns, or has returned before.
+            What `fn` has returned, now or in an earlier call.
 
         Raises:
-            StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
+            StepFailed: The step's last attempt has failed, or `fn` has raised `GiveUp` or an exception in the
+                step's `give_up_on`. A result that cannot be stored also fails the step at once, because
+                another attempt would only repeat the effect.
         """
         if type(step) is str and step:
             run, name, codec = self._run, self._prefix + step, returns(fn)
@@ -159,47 +186,69 @@ class Context(BaseContext):
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> R:
-        """A step whose function takes a `Transaction` first. Its changes are committed with its result, so they happen exactly once.
+        """Call `fn(tx, *args, **kwargs)` as a step, where `tx` is a `Transaction`.
 
-        It holds SQLite's only write lock while the function runs. Otherwise it is like `step`, but cannot have a timeout.
+        The changes that `fn` makes through `tx` are committed together with the step's result, so they happen
+        exactly once. On SQLite, the step holds the only write lock while `fn` executes. If another worker has
+        taken the task over in the meantime, the old worker does not call `fn`. In all other respects, this
+        call works like `step`.
+
+        Raises:
+            InvalidValue: `fn` is async, or the step has a `timeout` or `once=True`.
+            StepFailed: The step has failed for good.
         """
         return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]
 
     def on_failure(self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Call a function if the task fails or is cancelled, for example to give back money.
+        """Register `fn(*args, **kwargs)` as an undo step, for example to give back money.
 
-        It is a step like others: it runs once and has five attempts. The latest ones run first.
+        Undo steps run if the task later fails or is cancelled, the latest one first. Each has five attempts,
+        and its result is ignored.
 
         Args:
-            name: The step; unique within the task.
-            fn: The function.
-            args: Its arguments.
-            kwargs: Its arguments by name.
+            name: The undo step's name, which must be unique within the task.
+            fn: The undo step's function.
+            *args: The arguments of `fn`.
+            **kwargs: The keyword arguments of `fn`.
         """
         self._run.register(self._undo(name, fn, args, kwargs))
 
     def on_exit(
         self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractContextManager[None]:
-        """Call a function as a step when the task has left a `with` block for good, for example to stop a machine.
+        """Call `fn(*args, **kwargs)` as a step when the task has left a `with` block for good.
 
-        It also runs if the task fails or is cancelled inside the block, and never before a retry. If an exception leaves the block that
-        would be retried, the step is put off until the function has handled that exception.
+        Use it to clean up, for example to stop a machine. The step never runs before a retry, and its result
+        is ignored. When it runs depends on how the task leaves the block:
+
+        - At the end of the block, the step runs at once.
+        - It also runs at once after `StepFailed`, `TaskFailed`, `EventTimeout`, `GiveUp`, or an exception in
+          the task's `give_up_on`.
+        - After any other exception, it runs later, because a retry may follow. If your function catches the
+          exception, the step waits until your `except` block has ended. It then runs before the function's
+          next step or wait, or when the function returns.
+        - If the task fails or is cancelled inside the block, the step runs among the undo steps.
+        - If the task calls `ctx.restart` inside the block, the step runs before the restart.
+
+        A task that fails or is cancelled inside the block counts as undone. A requeue therefore starts a new
+        task, which also repeats the steps before the block.
 
         Args:
-            name: The step; unique within the task.
-            fn: The function.
-            args: Its arguments.
-            kwargs: Its arguments by name.
+            name: The step's name, which must be unique within the task.
+            fn: The step's function.
+            *args: The arguments of `fn`.
+            **kwargs: The keyword arguments of `fn`.
         """
         return _Block(self._run, self._undo(name, fn, args, kwargs), self._step)
 
     def sleep(self, name: str, duration: Duration | datetime) -> None:
-        """Let the task sleep, for any time, without occupying a worker.
+        """Suspend the task for any length of time, which frees its worker.
 
         Args:
-            name: The step; unique within the task.
-            duration: How long, or until when: a datetime with a time zone. The end is set when the task first gets here.
+            name: The step's name, which must be unique within the task.
+            duration: Either a duration, or a `datetime` with a time zone at which the sleep ends. A duration
+                counts from the first time that the task reaches this call, so a replay does not prolong the
+                sleep.
         """
         full = self._name(name)
         self._run.begin(full, "sleep")
@@ -214,19 +263,23 @@ class Context(BaseContext):
     def wait_for_event(
         self, event: str, kind: Any = Any, *, timeout: Duration | None = None, default: Any = NO_DEFAULT
     ) -> Any:
-        """Wait for an event without occupying a worker. One that was emitted before counts too.
+        """Wait until an event is emitted, without occupying a worker.
+
+        An event that was emitted before the call counts too. An event happens only once, so use `receive` for
+        a series of values.
 
         Args:
-            event: Its name, which is also the step's.
-            kind: The type of its payload. While the task waits, `dura emit` and the monitor check payloads against it.
-            timeout: How long to wait; by default without end.
-            default: What to return when the time is over.
+            event: The event's name, which is also the name of the step.
+            kind: The type as which the payload is read. While the task waits, `dura emit` and the monitor
+                check payloads against it.
+            timeout: How long to wait, as a duration. By default, there is no limit.
+            default: The value to return when the timeout is over.
 
         Returns:
             The event's payload.
 
         Raises:
-            EventTimeout: It did not come in time, and there is no default.
+            EventTimeout: The timeout is over, and you gave no default.
         """
         codec = codec_of(kind)
         name = self._name(check_unreserved_name(event, "an event's name"))
@@ -258,17 +311,23 @@ class Context(BaseContext):
     ) -> Any:
         """Wait for the next message that `handle.send` has sent to this task, without occupying a worker.
 
-        Messages are received in order, and each one once. One that does not fit the type is set aside, and the wait goes on.
+        Messages wait until they are read, and the oldest message of a topic is read first. A single
+        transaction takes the message and stores it as the result of the call. That is why a message is
+        received exactly once, and why a replay gets the same message. A call that times out takes no message.
 
         Args:
-            name: The step; unique within the task.
-            kind: The type of the message.
-            topic: Which messages; each topic has its own order.
-            timeout: How long to wait; by default without end.
-            default: What to return when the time is over.
+            name: The step's name, which must be unique within the task.
+            kind: The type as which the message is read. A message that does not fit is set aside, and the
+                wait goes on. The sender is not told.
+            topic: Only messages that were sent with this topic are received. Each topic has its own order.
+            timeout: How long to wait, as a duration. By default, there is no limit.
+            default: The value to return when the timeout is over.
+
+        Returns:
+            The message.
 
         Raises:
-            EventTimeout: None came in time, and there is no default.
+            EventTimeout: The timeout is over, and you gave no default.
         """
         codec, receiving = codec_of(kind), self._receiving(name, kind, topic, timeout)
         self._run.begin(receiving.step, "receive")
@@ -334,23 +393,26 @@ class Context(BaseContext):
     ) -> Any:
         """Ask people a question, and wait for the answer without occupying a worker.
 
-        They answer in `dura-tui`, with `dura answer`, or through `app.answer`. If question or details have changed when the task goes on,
-        it asks again, so nobody approves what they have not seen.
+        People answer in `dura-tui`, with `dura answer`, or through `app.answer`. If the question or its
+        details have changed when the task continues, the task asks again. It also asks again if an answer
+        fits the form but a validator of the type rejects it. That new question shows the reason, and has a
+        new timeout.
 
         Args:
-            name: The step; unique within the task.
-            question: What people read.
-            kind: What the answer must be: `bool` for yes or no, an Enum or Literal for a choice, a dataclass for a form, `str`, `int` ...
-            details: What they need to know to decide; any JSON value or dataclass.
-            to: Whom it is for, as a hint.
-            timeout: How long to wait; by default without end.
-            default: The answer if nobody has given one in time.
+            name: The step's name, which must be unique within the task.
+            question: The text that people read.
+            kind: The type of the answer: `bool` for yes or no, an `Enum` or `Literal` for a choice, a
+                dataclass for a form, or a type such as `str` or `int`.
+            details: What people need to know in order to decide, as a JSON value or dataclass.
+            to: Who should answer. This is only a hint for the people who see the question.
+            timeout: How long to wait for an answer, as a duration. By default, there is no limit.
+            default: The answer to return when the timeout is over.
 
         Returns:
             The answer.
 
         Raises:
-            EventTimeout: Nobody has answered in time, and there is no default.
+            EventTimeout: The timeout is over, and you gave no default.
         """
         asked = Question(name, question, kind, details, to, default)
         asking = self._asking(asked, timeout)
@@ -358,17 +420,17 @@ class Context(BaseContext):
         return self._answer(asked, asking, self._run.wait_for_all([asking])[0])
 
     def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
-        """Ask several questions at once, so that nobody waits for somebody else, and wait for all answers.
+        """Ask several questions at once, and wait for all answers.
 
         Args:
-            questions: The questions.
-            timeout: How long to wait for each; by default without end.
+            *questions: The questions, each as a `Question`.
+            timeout: How long to wait for each answer, as a duration. By default, there is no limit.
 
         Returns:
-            The answers, in the same order.
+            The answers, in the order of the questions.
 
         Raises:
-            EventTimeout: One was not answered in time, and has no default.
+            EventTimeout: A question without a default was not answered in time.
         """
         waits = [self._asking(each, timeout, "questions") for each in questions]
         for asking in waits:
@@ -385,30 +447,38 @@ class Context(BaseContext):
         timeout: Duration | None = None,
         default: Any = NO_DEFAULT,
     ) -> T:
-        """Call a function again and again until it returns something else than None or False, and store that.
+        """Call `fn(*args)` again and again until it returns something other than None or False.
 
-        Between the calls the task occupies no worker. However often it asks, it leaves one row in the store. An exception is a failed
-        attempt of the step; the function has five between two answers.
+        The task occupies no worker between the calls. However many calls it makes, it leaves one row in the
+        store. An exception in `fn` uses up one of the step's five attempts, and the count begins anew
+        whenever `fn` returns.
 
         Args:
-            name: The step; unique within the task.
-            fn: The function.
-            args: Its arguments.
-            every: The time between two calls.
-            timeout: How long to ask; by default without end.
-            default: What to return when the time is over.
+            name: The step's name, which must be unique within the task.
+            fn: The function to call.
+            *args: The arguments of `fn`.
+            every: The time between two calls, as a duration.
+            timeout: How long to keep polling, as a duration. By default, there is no limit.
+            default: The value to return when the timeout is over.
+
+        Returns:
+            The value of the last call, which is stored as the step's result.
 
         Raises:
-            EventTimeout: The time is over, and there is no default.
-            StepFailed: All attempts of the function have failed, or it raised `GiveUp`.
+            EventTimeout: The timeout is over, and you gave no default.
+            StepFailed: The step's last attempt has failed, or `fn` has raised `GiveUp`.
         """
         return self._step(self._read_poll(name, fn, args, every, timeout), default)  # type: ignore[no-any-return]
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:
-        """Begin the task anew, with these arguments; without any, with the same as before.
+        """Begin the task anew with these arguments, or with its previous arguments if you give none.
 
-        It keeps its id. Its finished steps are forgotten, also those that it would undo, so a task can live for months and do something
-        each day.
+        The call does not return. The task keeps its id and its unread messages, but forgets its finished
+        steps and its undo steps. So a task can live for months without a growing history. A task's life
+        between two restarts is called a round. A deadline starts again with each round.
+
+        Cleanup may remove the children of earlier rounds. dura keeps a child for as long as its `task_id` is
+        passed to every `restart`, anywhere in the arguments.
         """
         run = self._run
         run.allow("restart", "call")
@@ -419,24 +489,31 @@ class Context(BaseContext):
         raise Stop
 
     def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:
-        """Spawn a task for each item, and wait for all of them without occupying a worker.
+        """Spawn `task` once for each of the items, and wait for all these tasks without occupying a worker.
 
         Args:
-            name: The step; unique within the task.
-            task: The task. Its function takes an item.
-            items: The items. Their order may differ between runs, but not which ones there are. So compute them in a step.
+            name: The step's name, which must be unique within the task.
+            task: The task to spawn. Its function takes one item.
+            items: The items. They must be the same in every replay, although their order may differ. Compute
+                them in a step if they could change. With no items, the call returns an empty result at once.
 
         Returns:
-            What the tasks have returned, in the order of the items. It is read from the store when it is used.
+            The results of the tasks, in the order of the items. They are read from the store when you use
+                them.
 
         Raises:
-            TaskFailed: A task has failed or was cancelled. The others have ended too.
+            TaskFailed: One of the tasks has failed or was cancelled. The error is raised after the others
+                have ended.
         """
         outcomes = self.try_map(name, task, items)
         return cast("Any", outcomes) if isinstance(outcomes, Placeholder) else outcomes.all(name)
 
     def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
-        """`map`, which returns failures beside the results instead of raising one."""
+        """Work like `map`, but do not raise an exception when tasks fail.
+
+        Returns:
+            An `Outcomes`, which has both the results and the failures.
+        """
         task = as_task(task, "map")
         run, step = self._run, self._name(name)
         run.begin(step, arguments=(items := as_list(items, "items")))
@@ -453,10 +530,16 @@ class Context(BaseContext):
     @overload
     def gather(self, *handles: Handle[R]) -> tuple[R, ...]: ...
     def gather(self, *handles: Handle[Any]) -> tuple[Any, ...]:
-        """Wait for several tasks, also of different kinds, without occupying a worker. Returns their results in the same order.
+        """Wait for the tasks of all these handles, without occupying a worker.
+
+        The tasks may have different functions. With no handles, the call returns an empty result at once.
+
+        Returns:
+            The results of the tasks, in the order of the handles.
 
         Raises:
-            TaskFailed: One of them has failed or was cancelled. The others have ended too.
+            TaskFailed: One of the tasks has failed or was cancelled. The error is raised after the others
+                have ended.
         """
         run, waits = self._run, {}
         for handle in handles:
@@ -469,7 +552,10 @@ class Context(BaseContext):
         )
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Spawn another task, once. The same as `task.spawn(...)` in a task, but within this scope, and from any thread."""
+        """Do what `task.spawn(*args, **kwargs)` does, but within this context's scope.
+
+        This call also works on threads that the task's function has started.
+        """
         with self._spawning():
             return as_task(task, "spawn").spawn(*args, **kwargs)
 

@@ -47,7 +47,7 @@ _HINT_SECONDS: Final = 5.0
 
 
 class Handle(Generic[R]):
-    """A spawned task. It holds only the id, so it costs nothing to keep."""
+    """A reference to one spawned task. It holds only the task's id, so it costs nothing to keep."""
 
     __slots__ = ("_decide", "_definition", "_step", "_task_id", "created")
 
@@ -67,7 +67,7 @@ class Handle(Generic[R]):
         self._decide = decide
         """Finds the task of a spawn that is undecided (see `spawns`)."""
         self.created = created
-        """False if there was a task with this key already."""
+        """False if `spawn` created nothing, because it found a task with the same key or joined a debounced task."""
 
     @property
     def task_id(self) -> str:
@@ -81,16 +81,23 @@ class Handle(Generic[R]):
         return f"<Handle {self._definition.name} {self.task_id}>"
 
     def result(self, timeout: Duration | None = None) -> R:
-        """Wait for the task to end, and return what its function returned.
+        """Wait until the task has ended, and return what its function returned.
 
-        Inside another task, that task is parked and needs no worker meanwhile.
+        If you call this inside another task, that task is suspended meanwhile, and frees its worker. The
+        waiting task's function is then replayed. If that function has no context, it has no steps, so it
+        repeats every effect that came before the call.
 
         Args:
-            timeout: How long to wait; by default without end.
+            timeout: The longest time to wait, as a duration. By default, there is no limit.
 
         Raises:
-            TaskFailed: It has failed or was cancelled.
-            EventTimeout: It has not ended in time. It is a TimeoutError.
+            TaskFailed: The task has failed or was cancelled.
+            EventTimeout: The task has not ended in time.
+            TaskNotFound: The task does not exist, or cleanup has removed it.
+            Unfit: The stored result does not fit the type that the function declares now.
+            InvalidRunState: The call was made inside a step's function, for a task of the same application.
+                An async task also gets this error, and must use `aresult`.
+            TransactionError: This thread has an open transaction. Wait after the end of its block.
             StoreMoved: `dura copy` has moved the store, so the task will end at the new address.
         """
         seconds = timeout_of(timeout)
@@ -106,7 +113,7 @@ class Handle(Generic[R]):
 
     @only_waits
     async def aresult(self, timeout: Duration | None = None) -> R:
-        """`result`, for async code."""
+        """The form of `result` that async code awaits."""
         seconds = timeout_of(timeout)
         run = run_in_context()
         if run is not None and self._belongs_to(run):
@@ -129,19 +136,35 @@ class Handle(Generic[R]):
         return await asyncio.to_thread(self._outcome)
 
     def status(self) -> str:
-        """The task's state: `pending`, `running`, `sleeping`, `completed`, `failed` or `cancelled`."""
+        """Return the task's state: `pending`, `running`, `sleeping`, `completed`, `failed` or `cancelled`.
+
+        Raises:
+            TaskNotFound: The task does not exist, or cleanup has removed it.
+        """
         return self._definition.app.engine.get_task(self.task_id).state
 
     def info(self) -> FullTaskInfo:
-        """The task's name, arguments, metadata, times and attempts, and its successor if a requeue has replaced it.
+        """Return the task's name, arguments, metadata, times and attempts.
+
+        If a requeue has replaced the task, this handle still refers to the old task, and `replaced_by` is the
+        id of the new task.
 
         Raises:
-            TaskNotFound: It does not exist, or cleanup has removed it.
+            TaskNotFound: The task does not exist, or cleanup has removed it.
         """
         return self._definition.app.engine.database.read(partial(full_info, task_id=self.task_id))
 
     def cancel(self, *, children: bool = True) -> None:
-        """Cancel the task, and its children unless `children` is False. If it has registered steps with `on_failure`, they run first."""
+        """Cancel the task. If the task has registered undo steps, they run first.
+
+        Nothing happens to a task that has already ended.
+
+        Args:
+            children: Whether the tasks that it has spawned are cancelled too.
+
+        Raises:
+            TaskNotFound: The task does not exist, or cleanup has removed it.
+        """
         app = self._definition.app
         if writer := app.joined():
             writer.cancel(self, children=children)
@@ -162,37 +185,50 @@ class Handle(Generic[R]):
             more = run.engine.database.write(cancelling.continue_cancelling)
 
     async def astatus(self) -> str:
-        """`status`, for async code."""
+        """The form of `status` that async code awaits."""
         import asyncio
 
         return await asyncio.to_thread(self.status)
 
     async def ainfo(self) -> FullTaskInfo:
-        """`info`, for async code."""
+        """The form of `info` that async code awaits."""
         import asyncio
 
         return await asyncio.to_thread(self.info)
 
     async def acancel(self, *, children: bool = True) -> None:
-        """`cancel`, for async code."""
+        """The form of `cancel` that async code awaits."""
         import asyncio
 
         await asyncio.to_thread(self.cancel, children=children)
 
     def send(self, message: Any, *, topic: str = "default", key: str | None = None) -> bool:
-        """Send the task a message, which it reads with `ctx.receive`. Inside another task it is sent once, like a spawn.
+        """Send the task a message, which the task reads with `ctx.receive`.
+
+        A successful call means that the message is stored. The task may still end without reading it, and the
+        sender is not told.
+
+        Between the steps of another task, the call is a step, so a replay sends nothing. A replay recognises
+        the call by its position among the task's sends. If that order can change, pass a `key`. In a step, or
+        in a task without a context, the next attempt does not send an equal message again. If the message can
+        differ between attempts, pass a `key`. An async task must use `asend`.
 
         Args:
-            message: Any JSON value or dataclass, of up to 1,000,000 characters.
-            topic: Which receives it is for.
-            key: The task gets only one message with this key.
+            message: Any JSON value or dataclass, of up to 1,000,000 characters of JSON.
+            topic: Only a `ctx.receive` with the same topic gets the message. A topic has up to 300
+                characters.
+            key: An idempotency key of up to 300 characters. A task gets one message for each key, whatever
+                the topic. After `ctx.restart`, the key of a message that was read still counts only if the
+                message is among the task's last 1,000.
 
         Returns:
-            False if it has had one with this key.
+            False if nothing was sent because the task has already been sent a message with this key, even if
+                the task has read that message and ended. Otherwise, True.
 
         Raises:
-            ActionRefused: The task has ended, or has 10,000 unread messages.
-            TaskNotFound: It does not exist.
+            ActionRefused: The task has ended, is undoing its steps, or has 10,000 unread messages.
+            NotStorable: The message is too long, or cannot be stored as JSON.
+            TaskNotFound: The task does not exist.
         """
         run = run_in_context()
         new = messages.new_message(run, self.task_id, message, topic, key)
@@ -205,7 +241,7 @@ class Handle(Generic[R]):
         return messages.sent(self._send_as_step(run, new))  # type: ignore[no-any-return]
 
     async def asend(self, message: Any, *, topic: str = "default", key: str | None = None) -> bool:
-        """`send`, for async code."""
+        """The form of `send` that async code awaits."""
         run = run_in_context()
         if run is None or not messages.is_step(run):
             import asyncio
@@ -247,17 +283,20 @@ class Handle(Generic[R]):
         follow: bool = True,
         timeout: Duration | None = None,
     ) -> Iterator[Item[Any]]:
-        """Yield what the task publishes, until it has ended. An item whose `reset` is true withdraws earlier ones.
+        """Yield an `Item` for each value that the task publishes with `ctx.publish`, until the task has ended.
+
+        An item whose `reset` is true tells you to discard earlier items.
 
         Args:
-            kind: The type of the values.
-            stream: The stream's name.
-            after: The `number` of the last item that the caller has.
-            follow: False yields only what is there now.
-            timeout: How long to wait for the next item; by default without end.
+            kind: The type as which the items' values are read.
+            stream: The name of the stream.
+            after: The `number` of the last item or reset that you already have. Only later items are yielded.
+            follow: If false, the call yields only the items that exist now, and does not wait for more.
+            timeout: How long to wait for the next item, as a duration. By default, there is no limit.
 
         Raises:
             EventTimeout: No item came in time.
+            Unfit: An item does not fit `kind`.
             TaskNotFound: The task does not exist.
         """
         reader = Reader(
@@ -294,7 +333,7 @@ class Handle(Generic[R]):
         follow: bool = True,
         timeout: Duration | None = None,
     ) -> AsyncIterator[Item[Any]]:
-        """`stream`, for `async for`."""
+        """The form of `stream` for `async for`."""
         reader = Reader(
             self._definition.app,
             self.task_id,

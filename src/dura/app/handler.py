@@ -41,7 +41,14 @@ _NO_HOOKS: Final = nullcontext()
 
 
 def current_context() -> Context | AsyncContext | None:
-    """The context of the task whose function is executing: for libraries to which it cannot be passed. None outside of tasks."""
+    """Return the context of the executing task, or None outside of tasks.
+
+    Use it in libraries to which you cannot pass `ctx`, or in a step's function, as in
+    `current_context().step_key()`. If you call a task's function directly, there is no executing task.
+
+    A task without a `ctx` has no steps, so its `current_step` is None. Read `current_context().attempt` there
+    to know which attempt this is.
+    """
     context: Context | AsyncContext | None = context_of_run.get()
     return context
 

@@ -23,66 +23,119 @@ _METHODS: Final = ("spawning", "running", "stepping", "ended", "serving")
 
 @dataclass(kw_only=True, slots=True)
 class Spawning:
-    """A spawn, as its hooks see it."""
+    """The description of a spawn that the hook `spawning` gets.
+
+    Attributes:
+        name: The name of the task that is spawned.
+        queue: The task's queue.
+        count: How many tasks are spawned. Only `ctx.map` and `ctx.try_map` spawn more than one.
+        meta: The metadata that the tasks get. The hook may change this dict before its `yield`.
+        task_id: The id of the new task, which is set after the `yield`. It stays None for a `map`. It also
+            stays None if a changed function makes a spawn that dura has yet to match with its earlier spawns.
+    """
 
     name: str
     queue: str
     count: int
-    """How many tasks it spawns; more than one for a `map`."""
     meta: dict[str, str]
-    """What the tasks get. A hook may change it before the spawn."""
     task_id: str | None = None
-    """After the spawn. None for a `map`, and for a spawn of a changed function that is matched with earlier ones later."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class StepInfo:
-    """A call of a step's function."""
+    """The description of one call of a step's function.
+
+    Attributes:
+        name: The step's name, with its scope.
+        attempt: The number of the step's attempt, from 1. It stays the same when the step is called again
+            after a crash or a `RetryAfter`, because neither uses up an attempt.
+        attempts: How many attempts the step has in all.
+    """
 
     name: str
-    """With its scope."""
     attempt: int
-    """From 1. Neither a crash nor `RetryAfter` raises it."""
     attempts: int
-    """How many the step has."""
 
     @property
     def is_last(self) -> bool:
-        """Whether the step fails for good if this call fails."""
+        """True if the step fails for good when this call fails."""
         return self.attempt >= self.attempts
 
 
 class Hooks:
-    """What `app.hook` takes: an object with some of these methods. It need not derive from this class.
+    """Your code around spawns, tasks and steps.
 
-    The first three return context managers, or are generators that yield once. An exception before the `yield` is one of the spawn, the
-    function or the step, so it costs an attempt. One after it is logged, and changes nothing. A hook sees the real exception of the
-    function, and cannot swallow it. `ctx` is the task's `Context` or `AsyncContext`.
+    `app.hook` takes any object that has some of these methods; the object need not derive from `Hooks`.
+    `spawning`, `running` and `stepping` either return a context manager or are generators that yield once.
+    These three and `ended` are ordinary functions, also for async tasks, where they must not block. Their
+    parameter `ctx` is the task's `Context` or `AsyncContext`.
+
+    A hook gets the exception of the task's function or of the step at its `yield`, and cannot swallow it. If
+    the function only stops because the task is suspended for a wait or a pause, the hook gets no exception.
+
+    If a hook fails after its `yield`, the error is logged, and nothing is repeated. If `running` or `serving`
+    fails before its `yield` while a task is being undone, the undo steps run without that hook. `dura replay`
+    calls no hooks.
     """
 
     def spawning(self, spawn: Spawning, /) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Around a spawn by the application's code, but not around its replay."""
+        """Surround each spawn or `map` that your code makes.
+
+        The hook is not called when a replay passes that spawn again. It is also not called for tasks that are
+        spawned by a schedule, by an operator, or as a notice. If it fails before its `yield`, the task is not
+        spawned.
+        """
         return nullcontext()
 
     def running(self, ctx: Any, /) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Around each run of a task's function. A run that is parked or paused ends without an exception."""
+        """Surround the task's function each time it starts, so both the first time and in each replay.
+
+        The hook also surrounds the task's undo steps. Context variables that it sets reach the function and
+        its steps. They do not reach other tasks, or a later replay of the same task. If the hook fails before
+        its `yield`, that uses up an attempt of the task.
+        """
         return nullcontext()
 
     def stepping(self, ctx: Any, step: StepInfo, /) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Around each call of a step's function, on its thread. A stored result has none."""
+        """Surround each call of a step's function, on the thread that executes the step.
+
+        The hook is not called when a step returns its stored result, or for a task without a context. If it
+        fails before its `yield`, that uses up an attempt of the step.
+        """
         return nullcontext()
 
     def ended(self, ctx: Any, info: FullTaskInfo, error: BaseException | None, /) -> None:
-        """After the commit by which a worker has ended a task. A crash can lose this call.
+        """React to the end of a task, after a worker has committed it. The undo steps have run by then.
 
-        `error` is why it has failed. If that was in an earlier run, it is what the replay has raised, or else a `TaskFailed`.
+        A crash can lose this call, and a task that ends without a worker gets no call. For a message that
+        must arrive, use `app.on_failure`.
+
+        A task can end twice, and the hook is called each time. That happens after a requeue. It also happens
+        when a hung step finally returns and the task is then undone.
+
+        Args:
+            ctx: The task's context.
+            info: What `handle.info()` returns.
+            error: The exception that made the task fail, or None. After a task has failed, dura may replay
+                it, for example to find its undo steps. In that case, this is the exception that the replay
+                has raised, or a `TaskFailed` if the replay has raised none.
         """
 
     def serving(self) -> AbstractAsyncContextManager[object]:
-        """Around all async code of a pool's process, on its event loop: the place to open and close async clients.
+        """Surround all async code in one process of a pool, on that process's event loop.
 
-        It is an `async def` that yields once. It opens before the first async run. If that
-        fails, it costs the runs that wait for it an attempt, and the next run tries again.
+        Use this hook to open and close async clients. It must be an `async def` that yields once. Context
+        variables that it sets do not reach the tasks.
+
+        dura opens the hook before the first async task starts, or before it runs the first coroutine that an
+        ordinary task has returned. dura closes the hook when the pool has finished its work and shuts down.
+        All `serving` hooks together have 3 seconds to close, and are then cancelled. Each process of a pool
+        opens the hook for itself, except for a process that only supervises the others. A `Sandbox` opens the
+        hook once, and closes it when the sandbox ends.
+
+        If the hook fails before its `yield`, or takes more than 60 seconds to reach it, each task that is
+        waiting for the hook fails an attempt with `PoolFailed`. The next task tries to open the hook again.
+        It does so too if the hook has failed after its `yield` and the pool still runs.
         """
         return nullcontext()
 

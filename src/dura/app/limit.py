@@ -25,14 +25,27 @@ _QUIET_PERIODS: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """How many tasks with the same key may have begun and not ended: `@app.task(limit=Limit("order:{order_id}", 1))`.
+    """A limit on how many tasks with the same key may have begun and not yet ended.
+
+    ```python
+    @app.task(limit=Limit("order:{order_id}", 1))
+    def ship(order_id: str) -> None: ...
+    ```
+
+    The limit applies across all pools and processes of a store. Each task that counts holds one slot. Tasks
+    get slots in the order in which they became due, whatever their priority. A task keeps the limit that it
+    was spawned with, so a changed limit applies only to new tasks.
+
+    `app.task` refuses a key that names an unknown parameter. It also refuses two limits that have the same
+    key and different counts.
 
     Args:
-        key: A format string that may name parameters of the task's function. All tasks with the same key share the limit, whatever their
-            functions are.
-        count: How many of them. By default, tasks count while they sleep or wait too.
-        only_running: Count only tasks that run or wait for a worker. A task gives up its slot whenever it is parked, and gets in line
-            for another one when it is due.
+        key: A format string that may name the parameters of the task's function and their attributes, such as
+            `"shop:{order.shop_id}"`. All tasks with the same key share the limit, even if their functions
+            differ. The monitor shows keys, so they should contain no secrets.
+        count: How many of those tasks may be under way. Tasks that sleep or wait count too.
+        only_running: If true, a suspended task does not count. It gives up its slot, and gets in line for
+            another slot when it is due.
     """
 
     key: str
@@ -48,15 +61,24 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """How many calls with the same key may begin within any period, in all processes together: `Rate("crm:{tenant}", 100, per=60)`.
+    """A limit on how many calls with the same key may begin within any period: `Rate("crm", 100, per=60)`.
 
-    A call that has to wait takes no worker and uses up no attempt.
+    The rate applies across all pools and processes of a store. A call that has to wait occupies no worker and
+    uses up no attempt. A task and a step can each have one rate:
+
+    - A step's rate counts every call of the step's function. That includes a retry, and the repetition of a
+      call after a crash. A replay that returns the step's stored result does not count.
+    - A task's rate counts the first start of the task's function. It counts a later start only if the task
+      has neither finished a step nor begun a wait. So to count every request to a service, put the rate on
+      the step that sends the request.
 
     Args:
-        key: A format string that may name parameters of the task's function, or of the step's. All tasks and steps with the same key
-            share the rate, so give them the same numbers.
-        count: How many calls; for steps with a `cost`, the sum of their costs.
-        per: The period, in seconds, as a timedelta, or as text such as `"15m"` or `"minute"`; up to a year.
+        key: A format string like the key of a `Limit`. The key of a step's rate names the parameters of the
+            step's function. All tasks and steps with the same key share the rate, so give them the same
+            `count` and `per`.
+        count: How many calls may begin in one period. For steps with a `cost`, it limits the sum of their
+            costs.
+        per: The length of the period, up to a year. Give a duration, or a unit alone such as `"minute"`.
     """
 
     key: str
@@ -83,15 +105,23 @@ class Rate:
 
 @dataclass(frozen=True, slots=True)
 class Debounce:
-    """Lets one task stand for a burst of spawns: `@app.task(debounce=Debounce("index:{page}", 30, at_most=300))`.
+    """A rule that merges a burst of spawns into one task: `Debounce("index:{page}", 30, at_most=300)`.
 
-    Until the task begins, each spawn with its key replaces its arguments and moves its start and its deadline. After that, a
-    spawn makes a new task.
+    Until that task begins, each further spawn with the same key replaces its arguments and postpones its
+    start. Once it has begun, the next spawn creates a new task. The merged task has the arguments, metadata
+    and `delay` of the latest spawn, and its `deadline` counts from that spawn. Its queue and priority are
+    those of the first spawn.
+
+    A debounced task is not the child of any task, so it continues if you cancel a task that has spawned it.
+    You cannot spawn it with `options(key=...)`, or use it in `ctx.map`. `dura spawn` and the engine's methods
+    that spawn a task by its name do not debounce.
 
     Args:
-        key: A format string that may name parameters of the task's function.
-        quiet: How long after the latest spawn the task starts.
-        at_most: How long after the first spawn it starts at the latest; by default ten times `quiet`.
+        key: A format string like the key of a `Limit`. It may name the parameters of the task's function.
+        quiet: A duration of up to a year. The task starts when there has been no spawn with its key for this
+            long.
+        at_most: A duration of up to a year, which must not be shorter than `quiet`. The task starts at the
+            latest this long after the first spawn. The default is ten times `quiet`.
     """
 
     key: str
@@ -107,7 +137,7 @@ class Debounce:
             )
 
     def seconds(self) -> tuple[float, float]:
-        """`quiet` and `at_most`."""
+        """Return `quiet` and `at_most` in seconds."""
         quiet = seconds_of(self.quiet, "quiet")
         return quiet, _QUIET_PERIODS * quiet if self.at_most is None else seconds_of(self.at_most, "at_most")
 

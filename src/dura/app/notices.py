@@ -15,24 +15,31 @@ from dura.store.lifecycle.notices import NoticeKind
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Notice:
-    """The argument of a task that was given to `app.on_failure` or `app.on_question`. That task inherits the other one's metadata."""
+    """The argument of a task that you gave to `app.on_failure` or `app.on_question`.
+
+    Attributes:
+        kind: Either `"failure"` or `"question"`.
+        task_id: The id of the task that has failed or asks.
+        name: The name of that task.
+        queue: The queue of that task.
+        parent_id: The id of that task's parent, or None.
+        step: The name of the step that has failed or asks. It is None if no step caused the failure.
+        error: For a failure, the name of the exception's class. For a question, None.
+        message: The exception's text, with no secrets hidden, or the text of the question.
+        details: For a question, the `details` that `ctx.ask` was given. For a failure, None.
+        to: For a question, the `to` that `ctx.ask` was given. For a failure, None.
+    """
 
     kind: NoticeKind
-    """`failure` or `question`."""
     task_id: str
-    """Of the task that has failed or asks."""
     name: str
     queue: str
     parent_id: str | None = None
     step: str | None = None
-    """The step that has failed, if one has; or that of the question."""
     error: str | None = None
-    """The name of the exception's class."""
     message: str = ""
-    """The exception's text, or the question."""
     details: Any = None
     to: str | None = None
-    """Both as in `ctx.ask`."""
 
 
 def rule_for(app: Application, kind: NoticeKind, task: Task[..., [Notice], Any]) -> dict[str, Any]:

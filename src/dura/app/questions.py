@@ -22,15 +22,10 @@ NO_DEFAULT: Final[Any] = object()
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A question for `ctx.ask_all`.
+    """One of the questions that you pass to `ctx.ask_all`.
 
-    Args:
-        name: The step; unique within the task.
-        question: What people read.
-        kind: What the answer must be, as in `ctx.ask`.
-        details: What they need to know to decide; any JSON value or dataclass.
-        to: Whom it is for, as a hint.
-        default: The answer if nobody has given one in time.
+    The parameters `name`, `question`, `kind`, `details`, `to` and `default` mean the same as those of
+    `Context.ask`.
     """
 
     name: str

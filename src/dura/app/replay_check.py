@@ -47,7 +47,12 @@ _ADVICE_ON_CHANGES: Final = "A replay does not call a finished step again. Retur
 
 
 class ReplayDiverged(AssertionError):  # noqa: N818 - a failed test
-    """A replay of a task's function went another way than an earlier run."""
+    """`Sandbox.check_replay` has found that a replay of a task's function went another way than before.
+
+    Attributes:
+        filename: The file in which the replay went another way.
+        lineno: The number of the line in that file.
+    """
 
     def __init__(self, task: str, line: Line, what: str, advice: str = _ADVICE) -> None:
         self.filename, self.lineno = line

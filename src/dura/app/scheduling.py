@@ -45,15 +45,21 @@ _PACE_SECONDS: Final = 0.5
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ScheduleInfo:
-    """A schedule that `add_schedule` has stored."""
+    """A schedule that `add_schedule` has stored.
+
+    Attributes:
+        name: The schedule's name.
+        when: Its due times, as a `Cron` or an `Every`.
+        task_name: The name of the task that it spawns.
+        params: The arguments of that task, as JSON values by name.
+        next_at: The next due time in UTC, or None while the schedule is paused.
+    """
 
     name: str
     when: Cron | Every
     task_name: str
     params: Any
-    """The arguments of its tasks, as JSON values by name."""
     next_at: datetime | None
-    """In UTC; None while it is paused."""
 
 
 class Scheduling(ABC):
@@ -62,7 +68,7 @@ class Scheduling(ABC):
     name: str
     tasks: dict[str, Task[..., ..., Any]]
     schedules: dict[str, Definition]
-    """The schedules of the code, by their names."""
+    """The schedules that `app.schedule` has declared, by name."""
 
     @property
     @abstractmethod
@@ -79,7 +85,10 @@ class Scheduling(ABC):
 
     @property
     def retention(self) -> timedelta | None:
-        """How long workers keep a task after its end; None: for ever. Workers read it when they start."""
+        """How long a task is kept after it has ended, or None if tasks are kept for ever.
+
+        Workers read this value when they start.
+        """
         return self._retention
 
     @retention.setter
@@ -102,18 +111,42 @@ class Scheduling(ABC):
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> None:
-        """Spawn a task again and again: `app.schedule("nightly", Cron("0 2 * * *", tz="Europe/Berlin"), report, "sales")`.
+        """Declare a schedule that spawns a task repeatedly.
 
-        This call does not open the store. Workers register the schedule when they start, and spawn one task for each due time.
-        Workers that already run in this process register it within a second. A module or notebook cell that is executed again
-        replaces its schedule.
+        ```python
+        app.schedule("nightly", Cron("0 2 * * *", tz="Europe/Berlin"), report, "sales")
+        ```
+
+        This call does not open the store, and you will usually make it at the top level of a module. The
+        schedule's tasks are spawned by the pools whose code has made the call. At least one such pool must be
+        running, and several pools still spawn only one task for each due time. Any worker that has the task
+        and serves its queue can then run it. If workers are already running in this process, they store the
+        new schedule within about a second.
+
+        When a pool starts, it stores the application's schedules, and removes the schedules that the
+        application no longer has. The pool that started last therefore decides. If an old version of your
+        code starts after the new version, restart a pool of the new version. An application without any
+        schedules does not look for schedules to remove. If you take all schedules out of the code, each of
+        them therefore stays in the store until you run `dura schedule PATH delete NAME`. Until then, the
+        schedule is shown as overdue and spawns nothing.
+
+        At startup, workers log each schedule in words, with its next due times. They do so even if you have
+        not set up logging. To silence these lines, set the level of the logger `dura.scheduler` to `WARNING`.
+
+        A schedule has one expression or interval. To run a task every hour and also at 15:30, give it two
+        schedules. Each schedule spawns its own task, so choose times that do not coincide, or the same job
+        runs twice.
 
         Args:
-            name: The schedule's name, which is unique in the store.
-            when: A `Cron`, an `Every`, or an interval.
+            name: The schedule's name, which must be unique in the store. `app.workers` and `app.run` raise
+                `InvalidValue` if another application has a schedule of the same name for a different task.
+            when: The due times, as a `Cron`, an `Every`, or a duration that is the interval.
             task: A task of this application. It may have options, except for a key.
-            *args: The task's arguments.
-            **kwargs: Its keyword arguments.
+            *args: The arguments that each spawned task gets.
+            **kwargs: The keyword arguments that each spawned task gets.
+
+        Raises:
+            InvalidValue: The application has another schedule of this name.
         """
         origin = origin_of()
         if check_name(name, "name") in self.schedules:
@@ -136,20 +169,40 @@ class Scheduling(ABC):
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> None:
-        """Store a schedule now, from any process: `app.add_schedule(f"report:{customer}", Cron("0 8 * * MON"), report, customer)`.
+        """Store a schedule at run time, from any process.
 
-        It stays until `remove_schedule`, and every pool that has the task serves it. A second call with the same name replaces it, but
-        keeps its pause, and its next due time if that still is one. Inside `app.transaction()`, it is part of that transaction.
+        ```python
+        app.add_schedule(f"report:{customer}", Cron("0 8 * * MON"), report, customer)
+        ```
+
+        The schedule stays through deploys, until you call `remove_schedule`. Any pool that has the schedule's
+        task can spawn it when it is due. If no pool has the task, the schedule spawns nothing and is shown as
+        overdue. `dura schedule` and the engine's calls act on added schedules as they do on the others.
+
+        A second call with the same name replaces the schedule, but a paused schedule stays paused. The next
+        due time also stays, unless you have changed the schedule's times.
+
+        The task's arguments and options, such as its queue, are stored with the schedule. If you change them
+        in the code, add the schedule again. Hooks add no metadata to an added schedule, so pass it yourself:
+        `report.options(meta={"tenant": customer})`.
+
+        Inside `app.transaction()`, the schedule is committed together with your own rows. One transaction is
+        also the quick way to add thousands of schedules. When many schedules are due together, dura spawns
+        their tasks 50 per transaction.
+
+        A schedule has no start date, end date or maximum count. Let the task compare `ctx.scheduled_for` with
+        your dates, and call `remove_schedule` at the end.
 
         Args:
-            name: The schedule's name, which is unique in the store; up to 500 characters.
-            when: A `Cron`, an `Every`, or an interval.
-            task: A task of this application. Its options are stored with the schedule; it must not have a key.
-            *args: The task's arguments.
-            **kwargs: Its keyword arguments.
+            name: The schedule's name, which must be unique in the store, and may have up to 500 characters.
+            when: The due times, as a `Cron`, an `Every`, or a duration that is the interval.
+            task: A task of this application. It may have options, except for a key.
+            *args: The arguments that each spawned task gets.
+            **kwargs: The keyword arguments that each spawned task gets.
 
         Raises:
-            InvalidValue: The name belongs to a schedule of the code, or to one of another application.
+            InvalidValue: The name belongs to a schedule that is declared in code, or to a schedule of another
+                application.
         """
         self._writer().add_schedule(name, when, task, *args, **kwargs)
 
@@ -172,21 +225,21 @@ class Scheduling(ABC):
         """Remove a schedule that `add_schedule` has stored. The tasks that it has spawned stay.
 
         Args:
-            name: The schedule.
+            name: The schedule's name.
 
         Returns:
-            False if there was none.
+            Whether there was such a schedule.
         """
         return self._writer().remove_schedule(name)
 
     def added_schedule(self, name: str) -> ScheduleInfo | None:
-        """Read a schedule that `add_schedule` has stored.
+        """Read the schedule that `add_schedule` has stored under a name.
 
         Args:
-            name: The schedule.
+            name: The schedule's name.
 
         Returns:
-            None if there is none, or it is damaged.
+            The schedule, or None if there is no such schedule or if it is damaged.
         """
         from dura.store.operations import schedules
 
@@ -194,10 +247,12 @@ class Scheduling(ABC):
         return _info(name, found) if found is not None and found.added else None
 
     def added_schedules(self, prefix: str = "") -> Iterator[ScheduleInfo]:
-        """Yield the schedules that `add_schedule` has put into this store, by name. The loop may add and remove schedules.
+        """Yield the schedules that `add_schedule` has stored, in the order of their names.
+
+        Your loop may add and remove schedules.
 
         Args:
-            prefix: Only those whose names begin with this.
+            prefix: Only the schedules whose names begin with this text are yielded.
         """
         from dura.store.operations import schedules
 

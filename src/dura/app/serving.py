@@ -52,16 +52,25 @@ class Serving(ABC):
         heartbeat: Heartbeat | None = None,
         grace: Duration = GRACE_SECONDS,
     ) -> Iterator[None]:
-        """Run workers in the background while the block runs, for example in a web application or in a test.
+        """Run workers in the background while a `with` block runs, for example in a web application.
 
-        At the end, they finish what they have begun, within the grace period.
+        At the end of the block, a task with a context finishes its current step and is handed back to the
+        store, so that another worker can resume it. A task without a context keeps running. The pool waits
+        for both kinds for up to `grace`.
 
         Args:
-            count: How many tasks run at the same time, each on a thread.
-            concurrency: How many async tasks run at the same time, in addition.
-            queues: Only take tasks of these queues; by default of any.
-            heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop.
+            count: How many ordinary tasks run at the same time, each on a thread.
+            concurrency: How many async tasks run at the same time, in addition, on one event loop. The
+                default is 100. Further async tasks stay pending, while the threads go on taking ordinary
+                tasks.
+            queues: The names of the queues from which the workers take tasks. By default, they serve all
+                queues.
+            heartbeat: A `Heartbeat` on which the workers record their signs of life, for your health check.
+            grace: The grace period: how long the end of the block waits for running tasks. The default is 10
+                seconds.
+
+        Raises:
+            InvalidValue: An argument is out of range, or the application has no tasks.
         """
         from dura.workers.pool import prepare_pool
 
@@ -100,25 +109,32 @@ class Serving(ABC):
         heartbeat: Heartbeat | None = None,
         grace: Duration = GRACE_SECONDS,
     ) -> None:
-        """Run workers until Ctrl-C or SIGTERM, which let them finish what they have begun.
+        """Run workers until Ctrl-C or SIGTERM, as `dura worker` does.
 
-        After the grace period it returns, and threads that tasks have left do not keep the process from exiting.
+        After the signal, running tasks get the grace period. The call then returns, and threads that tasks
+        have left behind do not keep the process from exiting. docs/reference/workers.md describes how workers
+        stop.
 
         Args:
-            workers: How many tasks run at the same time, each on a thread.
-            concurrency: How many async tasks run at the same time, in addition.
-            queues: Only take tasks of these queues; by default of any.
-            processes: The number of processes to spread the workers over, for tasks that compute in Python.
-            supervise: Run the workers in a supervised process even if there is only one. The supervisor replaces a process that
-                dies, or in which a step still executes a grace period after its timeout.
-            max_memory: Also replace a process whose resident memory exceeds this size: bytes, or a text such as "500M" or "2G".
-                It implies `supervise`.
-            lease: How long a task stays with a worker that can no longer be reached.
-            heartbeat: Shows whether the workers are alive.
-            grace: How long running tasks may take to finish when the workers stop, or their process is replaced.
+            workers: How many ordinary tasks run at the same time, each on a thread.
+            concurrency: How many async tasks run at the same time, in addition. The default is 100.
+            queues: The names of the queues from which the workers take tasks. By default, they serve all
+                queues.
+            processes: The number of processes over which the workers are spread, for tasks that compute in
+                Python.
+            supervise: If true, even a single process gets a supervisor. The supervisor replaces the process
+                if it dies, or if a step still executes a grace period after its timeout.
+            max_memory: A number of bytes, or a size such as `"500M"`. The supervisor replaces a process whose
+                resident memory exceeds it. This implies `supervise`. By default, there is no limit.
+            lease: How long a worker that can no longer be reached keeps its tasks. The default is 120
+                seconds.
+            heartbeat: A `Heartbeat` on which the workers record their signs of life, for your health check.
+            grace: How long running tasks may take to finish when the workers stop, or when their process is
+                replaced. The default is 10 seconds.
 
         Raises:
-            InvalidValue: An argument is out of range, or a process exceeds `max_memory` before it has run a task.
+            InvalidValue: An argument is out of range, the application has no tasks, or a process exceeds
+                `max_memory` before it has run a task.
         """
         from dura.workers.pool import prepare_pool
 

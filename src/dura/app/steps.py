@@ -47,21 +47,49 @@ NO_RESULT: Final[Codec] = _Discarding("None", frozenset({NoneType}), lambda _: N
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A step's name and options, in place of the name alone: `ctx.step(Step("charge", attempts=10), charge_card, order)`.
+    """A step's name and its options: `ctx.step(Step("charge", attempts=10), charge_card, order)`.
+
+    A step with `once=True` is in doubt when its call has ended with a crash, a timeout or an exception, or
+    was cut off when its worker stopped. The task then asks people what to do, and they give one of these
+    answers:
+
+    - `{"result": ...}` makes the step return this value, which must fit the step's type.
+    - `done` makes a step that returns nothing count as finished.
+    - `again` calls the function once more. If that call ends in doubt too, the task asks a new question.
+    - `fail` makes the step raise `StepFailed`, whose cause is a `GiveUp`.
+
+    `GiveUp`, `RetryAfter` and the exceptions in `give_up_on` do not put the step in doubt. So use them in
+    such a step only when the error proves that the call had no effect.
 
     Args:
-        name: The step; unique within the task.
-        attempts: How often it may fail before `StepFailed` is raised.
-        timeout: The longest that one attempt may take, in seconds or as a timedelta.
-        returns: The type of the result, if the function does not declare it.
-        was: The step's former name, so that tasks which have finished it under that name do not repeat it.
-        discard_result: Store only that the step has finished, and return None, whatever the function returns.
-        retry: The pauses between its attempts. By default they grow from a second to five minutes.
-        give_up_on: Exceptions that are not worth another attempt: a class, a tuple of them, or a function that recognises them.
-        rate: How often the functions of steps with the same key may be called. Each attempt counts, and a stored result does not.
-        cost: For how many calls this one counts under the rate, for example its tokens.
-        once: Never call the function again unasked, for a service without idempotency keys. After a crash, a timeout or an exception,
-            the task asks people whether to give a result, call it again or fail. `GiveUp`, `give_up_on` and `RetryAfter` apply as usual.
+        name: The step's name, which must be unique within the task.
+        attempts: How many attempts the step has; by default, five. An exception or a timeout uses up an
+            attempt, but a crash or a `RetryAfter` does not. When the last attempt fails, `ctx.step` raises
+            `StepFailed`.
+        timeout: The longest time that one attempt may take, as a duration. By default, there is no limit. An
+            attempt that overruns it fails with `StepTimeout`. An async function is then interrupted. The
+            thread of an ordinary function keeps running until it returns or a supervisor replaces the
+            process, and its result is ignored.
+        returns: The type of the result. The default is the function's annotation, so give the type if the
+            function declares none, as with a lambda or `datetime.now`.
+        was: The step's former name. Tasks that have finished the step under that name do not repeat it. For a
+            step inside a scope, leave the scope out. For a step in a loop, compute `was` as you compute the
+            name: `Step(f"pay {month}", was=f"charge {month}")`.
+        discard_result: If true, dura stores only that the step has finished, and `ctx.step` returns None. You
+            cannot combine this option with `returns`.
+        retry: A `RetryStrategy`, which sets the pauses between the step's attempts. By default, the pauses
+            are 1, 4, 16 and 64 seconds, and further pauses grow to five minutes.
+        give_up_on: The exceptions that fail the step without a further attempt. Give a class, a tuple of
+            classes, or a function that takes the exception and returns true to give up. To retry only certain
+            errors, give up on all others.
+        rate: A `Rate`, which limits how often the step's function is called.
+        cost: How much of the rate each attempt uses, for example the number of its tokens. It is an integer
+            from 1 to the rate's `count`.
+        once: If true, dura asks people what to do instead of calling the function again. Use it for a service
+            that has no idempotency keys. Such a step costs one more commit than other steps.
+
+    Raises:
+        InvalidValue: An option is invalid.
     """
 
     name: str

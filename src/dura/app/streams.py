@@ -30,24 +30,30 @@ LONGEST_ITEM: Final = 100_000
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Item(Generic[T_co]):
-    """What a task has published, or a reset, which withdraws earlier items."""
+    """A value that a task has published, or a reset. `handle.stream` yields these items.
+
+    On a reset, a reader must drop the items that it has from the same `step` whose `number` is at least
+    `since`. `withdraws` makes that test.
+
+    Attributes:
+        number: The item's position, which you can pass as `after`. Numbers rise, but may have gaps.
+        step: The name of the step that published the item, or None if it was published outside of steps.
+        value: The value that was published. In a reset, it is None.
+        since: In a reset, the first number that is withdrawn. Otherwise it is None.
+    """
 
     number: int
-    """Its position, for `after`. Numbers rise, with gaps."""
     step: str | None
-    """The step that has published it; None outside of steps."""
     value: T_co
-    """None in a reset."""
     since: int | None = None
-    """In a reset: the items of its step from this number on are withdrawn."""
 
     @property
     def reset(self) -> bool:
-        """Whether it withdraws items."""
+        """True if the item is a reset, which withdraws earlier items."""
         return self.since is not None
 
     def withdraws(self, item: Item[Any]) -> bool:
-        """Whether this is a reset, and withdraws that item."""
+        """Return True if this item is a reset that withdraws `item`."""
         return self.since is not None and item.step == self.step and self.since <= item.number < self.number
 
 

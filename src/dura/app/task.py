@@ -56,7 +56,14 @@ class TaskOptions:
 
 
 class Task(Generic[F, P, R]):
-    """A function that runs durably. Calling it calls the function directly; `spawn` lets a worker run it."""
+    """A function that runs durably. `app.task` returns a `Task`; you do not import the class.
+
+    If you call a task like a function, its function is called directly and nothing is stored. To let a worker
+    run it, use `spawn`.
+
+    Attributes:
+        name: The name under which the tasks are stored.
+    """
 
     def __init__(self, definition: Definition, options: TaskOptions) -> None:
         self.definition = definition
@@ -81,15 +88,25 @@ class Task(Generic[F, P, R]):
         deadline: Duration | None = None,
         meta: Mapping[str, str] | None = None,
     ) -> Task[F, P, R]:
-        """The same task with other options for `spawn`: `order.options(key="o1").spawn("o1")`.
+        """Return the same task with other options for `spawn`: `order.options(key="o1").spawn("o1")`.
 
         Args:
-            key: Only one task in the store can have a key. If there is one already, `spawn` returns its handle.
-            delay: How long before it may start, or when: a datetime with a time zone.
-            priority: Tasks with a higher one start first.
-            queue: Only workers that serve this queue take it.
-            deadline: How long after its creation the task fails if it has not ended.
-            meta: Up to 32 short texts, such as a tenant, which the task reads as `ctx.meta` and its children inherit.
+            key: An idempotency key. Only one task in the store can have it. If that task exists already,
+                `spawn` creates nothing and returns the existing task's handle. A key makes a poor cache,
+                because cleanup keeps a task for as long as its parent may need it.
+            delay: How long the task waits before it may start, as a duration, or when it may start, as a
+                `datetime` with a time zone.
+            priority: An integer that replaces the priority of `app.task`. Tasks with a higher priority start
+                first.
+            queue: The queue into which the task is put, instead of the queue of `app.task`.
+            deadline: A duration, counted from the task's creation, after which the task fails if it has not
+                ended. It replaces the deadline of `app.task`.
+            meta: Metadata, such as a tenant: a dict of up to 32 strings, each of at most 2,000 characters. A
+                key has up to 200 characters, and must not begin with `dura.`. The task reads the metadata as
+                `ctx.meta`, and its children and notices inherit it.
+
+        Raises:
+            InvalidValue: An option is invalid, or you have given a key to a debounced task.
         """
         given = {"key": key, "delay": delay, "priority": priority, "queue": queue, "deadline": deadline}
         changes: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
@@ -103,12 +120,23 @@ class Task(Generic[F, P, R]):
         return Task(self.definition, replace(self._options, **changes))
 
     def spawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Let a worker run the function with these arguments.
+        """Store a new task. A worker will call the function with these arguments.
 
-        Inside another task, also in a loop or in a step, the new task is spawned once, even after a crash.
+        Inside another task, each spawn happens only once, however often that task is replayed. This also
+        holds in loops and inside steps. If the call has a key, a replay finds the earlier task by that key.
+        Otherwise it looks for an earlier task with the same arguments; docs/reference/rules.md says what
+        happens if they have changed. On a thread that you have started yourself, use `ctx.spawn` or a key. A
+        spawn in another process always needs a key.
 
         Returns:
-            A handle, with `result()`, `status()` and `cancel()`.
+            The task's handle.
+
+        Raises:
+            NotStorable: An argument has the wrong type, such as `"1"` for an `int`, so nothing was stored.
+                `dura spawn` refuses such an argument too, once a worker has registered the task.
+                `app.engine.spawn_task` checks no types, so its task is stored and then waits for code that
+                accepts the argument.
+            KeyConflict: The key belongs to a task with another name.
         """
         run = run_in_context()
         if run is not None and self._is_child_of(run):
@@ -123,7 +151,7 @@ class Task(Generic[F, P, R]):
         return Handle(self.definition, ref.task_id, created=ref.created)
 
     async def aspawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """`spawn`, for async code."""
+        """The form of `spawn` that async code awaits."""
         run = run_in_context()
         if run is None or attempt_in(run) is not None or not self._is_child_of(run):
             from asyncio import to_thread  # Takes long to load.
@@ -138,7 +166,15 @@ class Task(Generic[F, P, R]):
         return self._child(run, run.spawns, requested)
 
     def handle(self, task_id: str) -> Handle[R]:
-        """A handle of a task that was spawned before."""
+        """Return a handle for a task that was spawned before, given the task's id.
+
+        Use it to reattach to a task from any process, also after a restart of your program, for as long as
+        the task is in the store.
+
+        This call does not check the id, so the handle reads and cancels a task of any name. If the id comes
+        from a user, check that `handle.info()` has the expected `name`, and that the task belongs to that
+        user.
+        """
         return Handle(self.definition, check_name(task_id, "task_id"))
 
     # --- as a step of another task ------------------------------------------------------------------------------------

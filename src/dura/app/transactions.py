@@ -57,7 +57,10 @@ _ENDS_TRANSACTION: Final = re.compile(
 
 
 class Writer:
-    """Changes the store in a transaction. Workers see the changes when it is committed."""
+    """Calls that change the store in a transaction. Workers see the changes when it is committed.
+
+    `app.using` returns a `Writer`, and a `Transaction` has the same methods.
+    """
 
     def __init__(self, app: Application, write: Callable[[Callable[[StoreTransaction], Any]], Any]) -> None:
         self._app = app
@@ -77,7 +80,12 @@ class Writer:
         return writer
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """`task.spawn(...)` in this transaction. If that is rolled back, the handle's task does not exist."""
+        """Do what `task.spawn` does, in this transaction.
+
+        If the transaction is rolled back, the handle's task does not exist. In the function of a
+        `ctx.transaction`, the new task is a child of the task that the step belongs to. Spawns in other
+        transactions do not create children.
+        """
         task = as_task(task, "spawn")
         if task.definition.app.path != self._app.path:
             raise InvalidValue(f"spawn takes a task of {self._app!r} first, not {shown(task)}")
@@ -96,12 +104,16 @@ class Writer:
         return Handle(task.definition, ref.task_id, created=ref.created)
 
     def info(self, task_id: str) -> FullTaskInfo:
-        """`app.info(...)` in this transaction, so also of a task that it has spawned. It takes no lock."""
+        """Do what `app.info` does, in this transaction.
+
+        The call sees what the transaction has changed, so it also finds a task that the transaction has just
+        spawned. It takes no lock.
+        """
         check_name(task_id, "task_id")
         return self._write(ReadOnly(query=partial(full_info, task_id=task_id)))  # type: ignore[no-any-return]
 
     def emit(self, event: str, payload: Any = None) -> bool:
-        """`app.emit(...)` in this transaction."""
+        """Do what `app.emit` does, in this transaction."""
         check_unreserved_name(event, "an event's name")
         text = encode(as_payload(payload), f"the payload of event {event!r}")
 
@@ -116,7 +128,7 @@ class Writer:
     def send(
         self, task: str | Handle[Any], message: Any, *, topic: str = "default", key: str | None = None
     ) -> bool:
-        """`handle.send(...)` in this transaction, given a handle or an id."""
+        """Do what `handle.send` does, in this transaction. `task` is the receiver's handle or id."""
         run = run_in_context() if self._parent is None else self._parent[0]
         new = messages.new_message(run, _id_of(task), message, topic, key)
         if self._parent is None:
@@ -131,7 +143,7 @@ class Writer:
         question: str | OpenQuestion | None = None,
         by: str | None = None,
     ) -> None:
-        """`app.answer(...)` in this transaction."""
+        """Do what `app.answer` does, in this transaction."""
         from dura.store.operations import questions
 
         task_id, payload, actor = _id_of(task), as_payload(answer), actor_of(by, None)
@@ -147,7 +159,7 @@ class Writer:
         self._once("answer", task_id if step is None else f"{task_id} {step}", operation)
 
     def cancel(self, task: str | Handle[Any], *, children: bool = True) -> None:
-        """`handle.cancel()` in this transaction, given a handle or an id."""
+        """Do what `handle.cancel` does, in this transaction. `task` is the task's handle or id."""
         task_id, actor = _id_of(task), actor_of(None, None)
 
         def operation(tx: StoreTransaction) -> None:
@@ -166,7 +178,7 @@ class Writer:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> None:
-        """`app.add_schedule(...)` in this transaction."""
+        """Do what `app.add_schedule` does, in this transaction."""
         add = self._app._adding(name, when, task, args, kwargs)  # noqa: SLF001
 
         def operation(tx: StoreTransaction) -> None:
@@ -175,7 +187,7 @@ class Writer:
         self._once("add_schedule", name, operation)
 
     def remove_schedule(self, name: str) -> bool:
-        """`app.remove_schedule(...)` in this transaction."""
+        """Do what `app.remove_schedule` does, in this transaction."""
         from dura.store.operations import schedules
 
         self._app._added_name(name)  # noqa: SLF001
@@ -193,7 +205,11 @@ def _id_of(task: str | Handle[Any]) -> str:
 
 
 class Transaction(Writer):
-    """An open transaction on the store's database, from `app.transaction()` or `ctx.transaction(...)`."""
+    """An open transaction on the store's database, which you get from `app.transaction()` or `ctx.transaction`.
+
+    Workers see its changes when it is committed. Its calls raise `TransactionError` after it has ended, and
+    on any other thread than the one that opened it.
+    """
 
     def __init__(
         self, app: Application, tx: StoreTransaction, parent: tuple[TaskRun, str] | None = None
@@ -204,7 +220,28 @@ class Transaction(Writer):
         self._parent = parent
 
     def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
-        """Execute one statement on the application's tables, and return its rows. The driver's errors are raised as they are.
+        """Execute one SQL statement on your own tables.
+
+        Foreign keys are enforced, and errors are raised as `sqlite3` or psycopg raises them. `COMMIT` and
+        `ROLLBACK` are refused, but savepoints are allowed.
+
+        On PostgreSQL, these rules apply in addition:
+
+        - The statement is in PostgreSQL's SQL, and rows and adapters are those of psycopg. For example, wrap
+          a dict in `Jsonb` to pass it as a parameter.
+        - After a statement has failed, the transaction can continue only from a savepoint.
+        - Use one kind of placeholder in each statement: `?` or `%s` with a sequence, or `:name` or `%(name)s`
+          with a mapping. With `%s` and `%(name)s`, write a percent sign as `%%`.
+        - PostgreSQL's own syntax uses `?` and `:` too. In `tags ? ?`, dura takes the first `?` as the
+          operator and the second as a placeholder. It takes `items[:n]` as a slice, unless you pass a
+          parameter that is called `n`.
+
+        Args:
+            sql: The statement.
+            parameters: The values for its placeholders, as a sequence or a mapping.
+
+        Returns:
+            The statement's rows. To get the id of a new row, use `RETURNING`.
 
         Raises:
             TransactionError: The transaction has ended, or the statement would end it.

@@ -33,18 +33,73 @@ _LONGEST_DAYS: Final = 366
 
 @dataclass(frozen=True, slots=True, init=False)
 class Cron:
-    """The times of a cron expression. Changes to and from summer time behave as in Debian's cron.
+    """The due times of a cron expression, for a schedule.
+
+    The five fields are minute, hour, day of the month, month and day of the week. An expression with six
+    fields has the seconds in front, so `0 9 * * * *` is due every hour. You can also write `@hourly`,
+    `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` or `@annually`, which dura stores and shows as
+    plain expressions. The fields take these operators:
+
+    - `*` means every value, and `1,15` means each value of the list.
+    - `9-17` is a range, including both ends. A range may wrap around, as `22-2` and `FRI-MON` do.
+    - `*/15`, `9-17/4` and `5/20` mean every nth value: of the whole field, of the range, or from the given
+      value on.
+    - A month or a day of the week may be a name such as `JAN` or `MON`, short or in full, in upper or lower
+      case. Sunday is also 0 or 7.
+    - In the day of the month, `L` is the last day, and `LW` is the last day that is a Monday to Friday.
+    - In the day of the week, `FRIL` or `5L` is the last Friday of the month, and `MON#2` is the second
+      Monday. The number after `#` is 1 to 5.
+    - In the two fields for days, `?` is the same as `*`, so that you can copy expressions from Quartz. Quartz
+      numbers Sunday as 1, so an expression with `?` must give its days of the week by name.
+
+    If you restrict both the day of the month and the day of the week, a day is due when it matches either
+    field. If one of the two fields begins with `*`, as `*/2` does, the day must match both.
+
+    Cron has no expression for some days, such as the day before the last day of the month. Nor can it express
+    every second day, because `*/2` starts again in each month. Schedule such a task for every day, and let it
+    return at once on the other days. `ctx.scheduled_for` is in UTC, so convert it with `astimezone` before
+    you test the day.
+
+    When the clocks change, dura behaves like Debian's cron:
+
+    - A fixed time, such as `30 2 * * *`, is due right after the change if it is in the hour that is missing
+      in spring. In the hour that is repeated in autumn, it is due only the first time.
+    - If the minute or the hour begins with `*`, the expression is not due in the missing hour, and is due
+      both times in the repeated hour.
+
+    With `overlap="skip"`, these rules apply:
+
+    - A task makes the schedule skip while it is queued, running, sleeping, retrying, undoing its steps or
+      restarting. So does a task that you have requeued, if it is one of the schedule's last ten tasks.
+    - A task from `dura schedule PATH run NAME` counts too, but the command itself always spawns a task.
+    - A child that the scheduled task does not wait for does not count. Nor does a task of another schedule,
+      even with the same function.
+    - A skipped time is never made up for. With `missed="all"`, the first missed time gets a task, and the
+      other missed times are skipped. `dura schedules` and the monitor show how many times were skipped, and
+      for which task.
+    - A task that never ends stops the schedule. A `deadline` on the task prevents that, and the deadline also
+      runs while no worker does.
 
     Args:
-        expression: Minute, hour, day of the month, month and day of the week, for example `0 2 * * MON-FRI`, or a macro such
-            as `@daily`. With six fields, the first is the second: `0 9 * * * *` is due every hour.
-        tz: Its time zone, by name or as a `ZoneInfo`, for example `Europe/Berlin`.
-        missed: What to do about times at which no worker ran: run `once` for all of them, run `all`, or `skip` them.
-        overlap: What to do about a due time while an earlier task of the schedule has not ended: `allow` another one, or `skip` it.
+        expression: A cron expression such as `0 2 * * MON-FRI`. You may put the time zone after it, as in
+            `0 2 * * * Europe/Berlin`.
+        tz: The time zone in which the expression is read: an IANA name in upper or lower case, a `ZoneInfo`,
+            or an offset in whole hours such as `+02:00`. dura refuses `CST`, `IST` and `GMT+2`, because they
+            are ambiguous. Two other names are accepted but easy to misread: `EST` has no summer time, and
+            `Etc/GMT+2` is two hours behind UTC.
+        missed: What happens to due times at which no worker ran. `"once"` spawns one task for all of them,
+            `"all"` spawns a task for each, and `"skip"` spawns none unless the latest of them is at most a
+            minute ago.
+        overlap: What happens at a due time while an earlier task of the schedule has not ended. `"allow"`
+            spawns another task, and `"skip"` does not.
+
+    Raises:
+        InvalidValue: An argument is invalid. For example, the expression is never due, has a year, or has
+            another operator, such as `L-1`, `15W` or `H`.
     """
 
     expression: str
-    """In the spelling that is stored: `0 0 * * *` for `@daily`."""
+    """The expression as it is stored, such as `0 0 * * *` for `@daily`."""
     _: KW_ONLY
     tz: str
     """The zone's IANA name."""
@@ -74,11 +129,11 @@ class Cron:
 
     @property
     def description(self) -> str:
-        """When it is due, in words: `every day at 02:00 (Europe/Berlin)`."""
+        """The due times in words, such as `every day at 02:00 (Europe/Berlin)`."""
         return f"{in_words(self._parsed())} ({zone_in_words(self.tz)})"
 
     def after(self, moment: datetime) -> datetime:
-        """The first due time after a moment, in UTC."""
+        """Return the first due time after the datetime `moment`, in UTC."""
         from cronsim import CronSim
 
         parsed, fields = self._parsed(), self.expression.split()
@@ -111,12 +166,20 @@ class Cron:
 
 @dataclass(frozen=True, slots=True, init=False)
 class Every:
-    """Times at a fixed interval. They are counted from midnight UTC of 1 January 1970, so that restarts do not move them.
+    """Due times at a fixed interval, for a schedule.
+
+    You cannot choose the first due time. The intervals are counted from 1 January 1970 at 00:00 UTC, so
+    restarting the workers does not shift them. `Every("1h")` is due at each full hour in UTC, and
+    `Every("7d")` on Thursdays at 00:00 UTC. To choose the day or the time, use `Cron`.
 
     Args:
-        interval: In seconds, as a timedelta or as text such as `15m`, from 0.1 seconds to 366 days.
-        missed: As for `Cron`.
-        overlap: As for `Cron`.
+        interval: The time between two due times, as a duration from 0.1 seconds to 366 days. Months and years
+            are refused, because they would drift through the calendar.
+        missed: What happens to due times at which no worker ran, as for `Cron`.
+        overlap: What happens at a due time while an earlier task has not ended, as for `Cron`.
+
+    Raises:
+        InvalidValue: An argument is invalid.
     """
 
     interval: float | timedelta
@@ -142,7 +205,7 @@ class Every:
 
     @property
     def description(self) -> str:
-        """When it is due, in words and without rounding: `every 1h 30m`."""
+        """The due times in words and without rounding, such as `every 1h 30m`."""
         interval = timedelta(seconds=self.seconds)
         seconds = f"{interval.seconds % 60}.{interval.microseconds:06}".rstrip("0").rstrip(".")
         parts = (
@@ -154,7 +217,7 @@ class Every:
         return " ".join(("every", *(part for part in parts if part[:-1] != "0")))
 
     def after(self, moment: datetime) -> datetime:
-        """The first due time after a moment, in UTC."""
+        """Return the first due time after the datetime `moment`, in UTC."""
         interval = timedelta(seconds=self.seconds)
         return _EPOCH + ((moment - _EPOCH) // interval + 1) * interval
 

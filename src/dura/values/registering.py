@@ -14,17 +14,25 @@ T = TypeVar("T")
 
 
 def register_type(cls: type[T], *, encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
-    """Store the values of a class wherever an annotation names it: `register_type(Fraction, encode=str, decode=Fraction)`.
+    """Tell dura how to store the values of a class: `register_type(Fraction, encode=str, decode=Fraction)`.
 
-    Call it while the module of the tasks is imported, so that every process knows the class. A later call replaces an earlier one.
+    The registration applies wherever an annotation names the class. For a field of a pydantic model, use
+    pydantic's serializers instead. Before dura stores a value, it decodes the value once as a test, and
+    refuses the value if that fails.
+
+    Call this function while the module of your tasks is imported, so that every process knows the class. A
+    later call for the same class replaces the earlier one.
 
     Args:
         cls: The class.
-        encode: Returns the JSON value for a value: the same one each time, and not None.
-        decode: Returns the value for what `encode` has returned, in this version of the code or an earlier one.
+        encode: A function that takes a value and returns plain JSON. It must not return None, and it must
+            always return the same JSON for the same value.
+        decode: A function that takes that JSON and returns the value. It must also be able to read what
+            earlier versions of your code have stored.
 
     Raises:
-        InvalidValue: It is not a class, or one of Python's that dura stores itself, such as `str` or `datetime`.
+        InvalidValue: `cls` is not a class, or is one of Python's classes that dura stores itself, such as
+            `str` or `datetime`.
     """
     if not isinstance(cls, type):
         raise InvalidValue(f"register_type takes a class, not {shown(cls)}")
