@@ -41,11 +41,31 @@ _JUST_THE_COUNTS: Final = Want()
 
 
 class Monitor:
-    """Reads one store while others write it. Any thread may use it, one at a time; the first call opens the file.
+    """Reads a store while others write it, for your own dashboards, checks and exports.
+
+    You say which parts of the store you need with a `Want`, and get them in a `Snapshot`:
+
+    ```python
+    from dura.filters import parse
+    from dura.monitor import Monitor
+    from dura.records import TaskQuery, Want
+
+    with Monitor("orders.db") as monitor:
+        snapshot = monitor.snapshot(Want(tasks=TaskQuery(where=parse("name:import_*"))))
+        print(snapshot.totals(), [task.name for task in snapshot.tasks.tasks])
+    ```
+
+    A monitor changes nothing, and keeps no transaction open between calls. It reads files of older versions, including those of
+    dura 1.3.0, without upgrading them. On PostgreSQL, a store of an older version raises `StoreNeedsUpgrade` instead.
+
+    Any thread can use a monitor, but only for one call at a time. The first call opens the store, and the end of a `with` block
+    closes it. After an error or a call of `close`, the next call opens the store again.
 
     Args:
-        path: The store's file, or the address of a PostgreSQL database.
-        clock: The engine's clock; by default the machine's, or the server's.
+        path: The path of the store's file, or a PostgreSQL address. An engine's `db_path` lacks the password, so set `PGPASSWORD`
+            if you pass that.
+        clock: The clock that says what time it is, by default the machine's or the server's. Pass another clock only in tests, such
+            as `engine.now` in a sandbox.
         redaction: Hides secrets in values and messages; by default nothing is hidden.
     """
 
@@ -73,10 +93,13 @@ class Monitor:
         self._step_totals = StepTotals()
 
     def snapshot(self, want: Want = _JUST_THE_COUNTS) -> Snapshot:
-        """Read everything wanted in one transaction. After an error you can call it again.
+        """Read the parts that `want` asks for. All parts are read in one transaction, so they agree with each other.
+
+        A snapshot reads only a limited number of rows, so that it stays quick on a large store. `Snapshot.truncated` names the
+        parts that are incomplete. Set `Want.complete` if you act on the result, or export it.
 
         Args:
-            want: The parts to read besides the counts.
+            want: The parts to read. By default, you get only the fields that every snapshot has, such as the counts of tasks.
 
         Raises:
             StoreNotFound: The file does not exist.
@@ -97,17 +120,19 @@ class Monitor:
         return replace(found, hidden=found is not taken, read_seconds=time.perf_counter() - began)
 
     def changed(self) -> bool:
-        """Return whether something was committed since the last call, or the next one will fail. It costs one small statement.
+        """Return whether anything was committed since the last snapshot, or the next snapshot will fail.
 
-        While it is false, a new snapshot differs from the last only in what has become due. On a server, commits to other
-        tables count too, and on a replica it is always true.
+        The test is cheap, so use it to skip snapshots of an idle store. While it is false, a new snapshot differs from the last
+        only in what has become due. On PostgreSQL, any commit on the server counts as a change, and on a replica the call always
+        returns True.
         """
         return self._reader.changed()
 
     def find_tasks(self, part: str, limit: int = 20) -> tuple[TaskRow, ...]:
-        """Return the task with this id, or with a run of this id; else tasks whose ids contain it, the latest first.
+        """Find tasks by their ids.
 
-        The search is never cut short, so a single result is the only task that matches.
+        If `part` is the id of a task or of one of its runs, the call returns that task. Otherwise it returns up to `limit` tasks
+        whose ids contain `part`, newest first. The search is never cut short, so a single result is the only task that matches.
 
         Args:
             part: An id, or any part of a task's id.

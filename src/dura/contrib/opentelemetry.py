@@ -1,6 +1,11 @@
 """OpenTelemetry: one trace from a request through a task's runs, steps and children. It needs the extra `opentelemetry`.
 
-The trace travels in the task's metadata, so it outlives processes. No span stays open while a task waits: each run has its own.
+The trace travels in the task's metadata, so it outlives processes. No span stays open while a task waits. dura stores the fields
+that your propagators write, under keys that begin with `otel.`. Baggage beyond 2,000 characters is left out. Your sampler decides
+as usual which traces are kept.
+
+A task that was spawned without a trace, for example by a schedule, gets a trace of its own. Each of its `process` spans is a root
+span of that trace. A task that restarts itself stays in the same trace.
 """
 
 from __future__ import annotations
@@ -42,11 +47,44 @@ _BUCKETS: Final = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5
 
 
 class Tracing:
-    """Hooks that record spans and metrics: `app.hook(Tracing())`, both in programs that spawn and in workers.
+    """Hooks that record spans and metrics. Call `app.hook(Tracing())`, both in programs that spawn tasks and in workers.
+
+    | Span | When it is recorded |
+    | --- | --- |
+    | `send QUEUE` | For each spawn or `map`, but not when a replay passes the same call again. |
+    | `process QUEUE` | Each time the task's function starts. Its parent is the span of the spawn. |
+    | `step NAME` | For each call of a step's function. A step that returns a stored result has no span. |
+    | `fail QUEUE` | When a worker has failed a task for good. |
+
+    An exception marks the span in which it was raised as an error. A wait and `RetryAfter` are not errors.
+
+    If a step on a thread overruns its timeout, its span stays open until its function returns.
+
+    A killed worker loses the spans that were open or not yet exported. The spans of the steps that it had finished then lack their
+    parent, the `process` span.
+
+    Spans have the attributes of OpenTelemetry's messaging conventions, and the following. They never have arguments or results.
+
+    | Attribute | Meaning |
+    | --- | --- |
+    | `dura.task.name` | The name of the task. |
+    | `dura.task.id` | The id of the task. |
+    | `dura.task.attempt` | The number of the task's attempt, from 1. |
+    | `dura.step.name` | The name of the step. |
+    | `dura.step.attempt` | The number of the step's attempt, from 1. |
+
+    The hook records the four metrics of the messaging conventions:
+
+    | Metric | Meaning |
+    | --- | --- |
+    | `messaging.client.sent.messages` | How many tasks were spawned. |
+    | `messaging.client.operation.duration` | How long a spawn took, in seconds. |
+    | `messaging.client.consumed.messages` | How often a task's function was started, including replays. |
+    | `messaging.process.duration` | How long a `process` span lasted, in seconds. |
 
     Args:
-        tracer_provider: By default the global one, which may be set later.
-        meter_provider: The same for metrics.
+        tracer_provider: The provider that records the spans. By default it is the global provider, which may be set later.
+        meter_provider: The provider that records the metrics, by default the global provider.
     """
 
     def __init__(

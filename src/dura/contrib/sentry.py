@@ -23,7 +23,25 @@ _FRAME: Final = re.compile(r'^[ |]+File "(.+)", line (\d+), in (.+)$', re.MULTIL
 
 
 class Sentry:
-    """Hooks that report failed tasks, and give each run scopes of its own: `app.hook(Sentry())`."""
+    """Hooks that send one event to Sentry for a task that fails for good. Register them with `app.hook(Sentry())`.
+
+    The log messages that dura and Django write about the same failure do not make a second event.
+
+    | Tag | Meaning |
+    | --- | --- |
+    | `dura.task.name` | The name of the task. |
+    | `dura.task.queue` | The task's queue. |
+    | `dura.task.id` | The id of the task. |
+    | `dura.step.name` | The name of the step that has failed. |
+
+    The task's metadata becomes tags too.
+
+    Tags and breadcrumbs that your code sets last until the task's function ends or is suspended. They do not reach other tasks, or
+    a later replay of the same task.
+
+    A task with undo steps sends its event after those steps. The traceback of a failed step then comes from the store, so the event
+    has no variables and no breadcrumbs.
+    """
 
     def __init__(self) -> None:
         # Runs start from these, not from those of their thread, which inherits from the run that happened to start it.

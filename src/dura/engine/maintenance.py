@@ -36,17 +36,19 @@ class MaintenanceCalls(OpenedStore):
 
         A task with a longer `retention` or `failure_retention` of its own stays until that is over.
 
-        Events older than `ttl` are removed too, if no wait names them and no live task is as old, and so are the calls that no longer
+        Events older than `ttl` are removed too, if no wait names them and no live task is as old, and so are the calls that no
+        longer
         count for a rate limit. State is never removed. The work is done in short transactions with pauses,
         so that other writers hardly notice. If it is stopped, the next call continues.
 
         Args:
             ttl: How long a task is kept after its end; 30 days by default.
-            before: Remove what ended before this time instead.
+            before: A time in the past, which is used instead of `ttl`. The tasks that ended before this time are removed.
             actor: The operator who cleans up, for the audit. The entry is updated by each transaction.
             reason: Why, for the audit.
             progress: Called after each transaction with the number of tasks removed so far.
-            stopped: Asked before each transaction whether to stop.
+            stopped: A function without parameters that is called before each transaction. If it returns true, the cleanup ends
+                early.
 
         Returns:
             How many tasks were removed.
@@ -72,13 +74,15 @@ class MaintenanceCalls(OpenedStore):
         return to_text(before)
 
     def check(self, *, repair: bool = False) -> tuple[Finding, ...]:
-        """Look for damage: SQLite's own integrity check, then every invariant of the store. Reads the whole file.
+        """Look for damage in the store, as `dura check` does.
+
+        The call runs SQLite's own integrity check, and then checks every invariant of the store. It reads the whole file.
 
         Args:
             repair: Whether to correct wrong counters. Nothing else is ever changed.
 
         Returns:
-            What was wrong before the repair; empty for a sound store.
+            A `Finding` for each problem, as the store was before any repair. The result is empty if the store is sound.
         """
         found = self.database.findings()
         if repair and any(finding.rule == invariants.COUNTERS for finding in found):
@@ -86,7 +90,10 @@ class MaintenanceCalls(OpenedStore):
         return found
 
     def compact(self) -> tuple[int, int]:
-        """Rewrite the file without its free pages, and let later cleanups return pages. Nobody else may use the store meanwhile.
+        """Rewrite the store's file without its free pages, so that the file shrinks.
+
+        Nobody else may use the store meanwhile. Afterwards, cleanups return their free pages to the file system. If the file also
+        holds your own tables, the call may renumber the `rowid` of those that have no `INTEGER PRIMARY KEY`.
 
         Returns:
             The file's size before and after, in bytes.

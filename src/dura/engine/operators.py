@@ -48,12 +48,15 @@ class OperatorCalls(OpenedStore):
     """
 
     def end_bulk(self, bulk: BulkAction, action: str, how: str = "done") -> None:
-        """Record how an action on many tasks has ended. If it changed nothing, it leaves no entry.
+        """Finish the audit entry of an action on many targets, such as cancelling a thousand tasks.
+
+        Call it after the last of the calls that got the `BulkAction` as their `actor`. An action that changed nothing leaves no
+        entry.
 
         Args:
             bulk: The action, with its final counts.
             action: What was done: `emit`, `extend`, `requeue`, `cancel`, `wake`, `release`, `acknowledge` or `delete`.
-            how: `done`, `stopped`, or what went wrong.
+            how: How the action ended: `done`, `stopped`, or a text that says what went wrong.
         """
         check_text(action, "action")
         check_text(how, "how")
@@ -71,16 +74,16 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_run_id: str | None = None,
     ) -> Emitted:
-        """Emit an event, and wake the runs that wait for it.
+        """Emit an event, and wake the tasks that wait for it.
 
-        An event can be emitted once. Later calls change nothing, and return `first=False`.
+        An event happens only once. Later calls with the same name change nothing, and their result has `first=False`.
 
         Args:
-            event_name: The event.
-            payload: What waiting steps are given; any JSON value.
+            event_name: The name of the event. Names that begin with `dura.` are reserved.
+            payload: What the waiting tasks receive, which can be any JSON value.
             actor: Who emits, for the audit and the event.
             reason: Why, for the audit.
-            seen_run_id: The run that the operator saw waiting.
+            seen_run_id: A run that you saw waiting. The call is refused unless that run still waits for the event.
 
         Raises:
             InvalidValue: The name is reserved, or the payload cannot be stored as JSON (`NotStorable`).
@@ -109,7 +112,10 @@ class OperatorCalls(OpenedStore):
         return Emitted(event_name=event_name, first=first, woken=tuple(woken))
 
     def open_questions(self, task_id: str | None = None) -> list[OpenQuestion]:
-        """The questions that a task asks people now; by default those of all tasks, the oldest first."""
+        """Return the questions that wait for an answer, the oldest first.
+
+        With `task_id`, the call returns the questions of that task, and otherwise those of all tasks.
+        """
         from dura.store.operations import questions  # Only loaded by programs that have questions.
 
         if task_id is not None:
@@ -132,10 +138,11 @@ class OperatorCalls(OpenedStore):
         Args:
             task_id: The task.
             answer: The answer, a JSON value that fits the question.
-            step: The step that asks, if there are several.
+            step: The name of the step that asks. You need it if the task has several open questions.
             actor: Who answers.
             reason: Why, for the audit.
-            seen_event: `event_name` of the question that was seen. The answer is refused if the task has asked anew since.
+            seen_event: The `event_name` of the `OpenQuestion` that you saw. The answer is refused if the task has asked again
+                since.
 
         Raises:
             InvalidValue: The answer does not fit the question.
@@ -162,16 +169,17 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_claim_token: int | None = None,
     ) -> datetime:
-        """Let the lease of a running run end `by_secs` from now, unless it ends later anyway.
+        """Make the lease of a run end `by_secs` seconds from now, unless it ends later anyway.
+
+        Even a lease that has expired can be extended, as long as the run has not been reclaimed.
 
         Args:
             run_id: The run.
             by_secs: How long from now, in seconds.
-            claim_token: The holder's token; inside a handler it is known. It works after the end of the lease too, until the run is taken
-                back.
-            actor: The operator who extends another's lease, for the audit.
+            claim_token: The token of the worker's claim. You can leave it out inside a handler.
+            actor: The operator who extends a worker's lease, for the audit.
             reason: Why, for the audit.
-            seen_claim_token: The token that the operator saw.
+            seen_claim_token: The token that an operator saw. An operator passes this instead of `claim_token`.
 
         Returns:
             When the lease ends.
@@ -198,22 +206,28 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_run_id: str | None = None,
     ) -> TaskRef:
-        """Give a failed or cancelled task one more attempt.
+        """Give a failed or cancelled task one more attempt, even if it has reached `max_attempts`.
 
-        At least that one attempt is granted, whatever `max_attempts` was. It is due now, or when the task's delay ends. Sleeps keep
-        their ends too, unless the task repeats steps. Waits get fresh deadlines.
+        The task is due now, or when its delay ends. Its sleeps keep their ends too, unless the task repeats steps. The timeouts of
+        its waits start anew.
 
-        A task whose steps were undone is replaced by a new one with the same parameters and key: the result has `created=True`. That task
-        repeats every step. If only steps of `ctx.on_exit` ran, it asks before it repeats a step with `once=True`, unless `keep_checkpoints`
-        is False. If undoing has failed, it goes on. A task whose children have failed needs `requeue_children` first.
+        If the task's steps were undone, the call spawns a new task in its place, with the same parameters and idempotency key.
+        **The new task repeats every step.** If only steps of `ctx.on_exit` ran, it asks a person before it repeats a step with
+        `once=True`, unless `keep_checkpoints` is false. A task can be replaced only once, so if the new task fails too, requeue the
+        new task. If an undo step has failed, the task goes on with undoing its steps.
+
+        The call does not requeue the task's children. Call `requeue_children` first for that.
 
         Args:
             task_id: The task.
-            keep_checkpoints: False runs every step again.
-            from_step: Runs this step and those that finished after it again, and keeps those before.
+            keep_checkpoints: Whether the task keeps its finished steps. If false, it repeats all steps.
+            from_step: The name of a finished step. The task repeats this step and the steps that finished after it.
             actor: Who requeues, for the audit.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
+            seen_run_id: The id of the task's latest run when you looked at the task.
+
+        Returns:
+            The task, or with `created=True` the new task that replaces it.
 
         Raises:
             ActionRefused: The task is neither failed nor cancelled, has moved on, or has not finished `from_step`.
@@ -237,18 +251,20 @@ class OperatorCalls(OpenedStore):
     ) -> tuple[str, ...]:
         """Requeue the failed and cancelled descendants that a task needs in order to resume. Call `requeue_task` next.
 
-        These are the children that were cancelled with it or whose results it still needs, and their children in turn. A child that was
-        cancelled on purpose returns only if its end has failed its parent. Children come before their parents, in short transactions, so
+        These are the children that were cancelled with it or whose results it still needs, and their children in turn. A child that
+        was
+        cancelled on purpose returns only if its end has failed its parent. Children come before their parents, in short
+        transactions, so
         after a crash the same call does the rest. There are none if `requeue_task` would refuse or replace the task.
 
         Args:
             task_id: The task.
-            from_step: As it will be given to `requeue_task`.
-            any_error: Also if a parent has failed with an error of its own. By default, only if it was cancelled, has missed its
-                deadline, or has failed with `TaskFailed`.
+            from_step: The `from_step` that you are going to pass to `requeue_task`.
+            any_error: If false, children are requeued only if their parent failed with `TaskFailed`, missed its deadline or was
+                cancelled. If true, the parent's error does not matter, as with `dura requeue --with-children`.
             actor: Who requeues, for the audit, where they share one entry.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
+            seen_run_id: The id of the task's latest run when you looked at the task.
 
         Returns:
             The ids of the tasks that were requeued or replaced.
@@ -278,21 +294,24 @@ class OperatorCalls(OpenedStore):
     ) -> TaskRef:
         """Give a step its result by hand, and let the task resume with it. A failed task is requeued.
 
-        The failures of its other steps stay. The step must be between two attempts, have failed the task, poll, wait for a rate, be in doubt,
-        or have received an event whose payload the code refuses. A result that was given this way can be corrected until the task has gone
+        The failures of its other steps stay. The step must be between two attempts, have failed the task, poll, wait for a rate, be
+        in doubt,
+        or have received an event whose payload the code refuses. A result that was given this way can be corrected until the task
+        has gone
         on with it.
 
         Args:
             task_id: The task.
-            step: The step, with its scope.
+            step: The name of the step, including the prefix of its scope.
             value: The result, a JSON value. It is checked against the step's type if that is known.
             actor: Who gives it, for the audit and the task's page.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
+            seen_run_id: The id of the task's latest run when you looked at the task.
 
         Raises:
             InvalidValue: The value does not fit the step, or cannot be stored.
-            ActionRefused: The task is running, completed or cancelled, has begun to undo its steps, or has moved on since it was seen.
+            ActionRefused: The task is running, completed or cancelled, has begun to undo its steps, or has moved on since it was
+                seen.
                 Or it has no such step, or a call of the step still executes.
             TaskNotFound: The task does not exist.
         """
@@ -324,15 +343,19 @@ class OperatorCalls(OpenedStore):
         actor: str | None = None,
         reason: str | None = None,
     ) -> TaskRef:
-        """Spawn a copy of a task in any state, without its steps, key and parent. If it has failed, that is acknowledged.
+        """Spawn a copy of a task in any state, as `dura rerun` does, and return the copy.
+
+        The copy repeats all steps, and has neither the idempotency key nor the parent of the original. If the original has failed,
+        its failure is acknowledged.
 
         Args:
             task_id: The original.
-            edit: Returns the parameters of the copy, given those of the original. By default they are the same.
-            idempotency_key: Of the copy. If a task has it already, that one is returned, with `created=False`.
-            available_after: How long before the copy may start.
-            priority: By default that of the original.
-            queue: By default that of the original.
+            edit: A function that gets the stored parameters of the original, and returns the parameters of the copy. By default
+                they are the same.
+            idempotency_key: A key for the copy. If a task has this key already, the call returns that task with `created=False`.
+            available_after: How long the copy waits before it may start.
+            priority: The priority of the copy, by default that of the original.
+            queue: The queue of the copy, by default that of the original.
             actor: Who runs it again, for the audit.
             reason: Why, for the audit.
 
@@ -365,18 +388,19 @@ class OperatorCalls(OpenedStore):
         undo: bool = True,
         children: bool = True,
     ) -> None:
-        """Cancel a task. A handler that is running gets TaskCancelledError at its next call.
+        """Cancel a task. If its handler is running, the handler's next call of the engine raises `TaskCancelledError`.
 
-        Nothing happens to a task that is terminal already, unless something seen was given: then it is refused. A function with a context
-        that has begun runs once more before the task is cancelled, to undo its steps (`ctx.on_failure`).
+        Nothing happens to a task that has already ended, but the call is refused for such a task if you have passed a `seen_`
+        argument. If a function with a context has begun, it runs once more before the task is cancelled, in order to undo its
+        steps.
 
         Args:
             task_id: The task.
             actor: Who cancels, for the audit.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
-            seen_claim_token: Its claim token that was seen.
-            undo: False cancels the task at once, and nothing is undone.
+            seen_run_id: The id of the task's latest run when you looked at the task.
+            seen_claim_token: The claim token of that run when you looked at the task.
+            undo: Whether the task runs its undo steps first. If false, it is cancelled at once, and nothing is undone.
             children: Whether the tasks that it has spawned are cancelled too.
 
         Raises:
@@ -399,13 +423,16 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_run_id: str | None = None,
     ) -> TaskRef:
-        """Make a task due now that sleeps because of a delay, a backoff or a deferral.
+        """Make a task due now that is held back by a delay, by the pause after a failed attempt, or because a worker has deferred it.
+
+        The call cannot end a wait for an event, or a sleep in the task's code. If the task waits for its rate, it is woken and asks
+        the rate again.
 
         Args:
             task_id: The task.
             actor: Who wakes it, for the audit.
             reason: Why, for the audit.
-            seen_run_id: The latest run that the operator saw.
+            seen_run_id: The id of the task's latest run when you looked at the task.
 
         Raises:
             ActionRefused: The task does not sleep, waits for an event or in a step, or has moved on.
@@ -424,17 +451,18 @@ class OperatorCalls(OpenedStore):
         seen_run_id: str | None = None,
         seen_claim_token: int | None = None,
     ) -> TaskRef:
-        """Take a running task away from its worker now, because that hangs or cannot be reached, and give it to another one.
+        """Take a running task away from a worker that hangs or cannot be reached, so that another worker can claim it.
 
-        The old worker may go on executing its step, and store its result if no other worker has. It cannot settle the run.
-        That counts as an expired lease, not as a failed attempt.
+        This counts as a reclaim, as if the lease had expired, and does not use up an attempt. The old worker may go on executing
+        its step, and may store the result if no other worker has. Its next call of the engine raises `LeaseLost`, so it cannot
+        complete or fail the run.
 
         Args:
             task_id: The task.
             actor: Who releases it, for the audit.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
-            seen_claim_token: Its claim token that was seen.
+            seen_run_id: The id of the task's latest run when you looked at the task.
+            seen_claim_token: The claim token of that run when you looked at the task.
 
         Raises:
             ActionRefused: The task is not running, or has moved on since it was seen.
@@ -460,7 +488,7 @@ class OperatorCalls(OpenedStore):
             task_id: The task.
             actor: Who acknowledges it, for the audit.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
+            seen_run_id: The id of the task's latest run when you looked at the task.
 
         Returns:
             False if this failure was acknowledged already.
@@ -481,16 +509,17 @@ class OperatorCalls(OpenedStore):
         reason: str | None = None,
         seen_run_id: str | None = None,
     ) -> datetime:
-        """Ask the pool of a running task to store where it is. A `Monitor` then has that in `TaskDetail.in_progress`.
+        """Ask the pool of a running task to store the task's current stack. The call does not wait for the answer.
 
         Args:
             task_id: The task.
             actor: Who asks, for the audit.
             reason: Why, for the audit.
-            seen_run_id: The latest run that was seen.
+            seen_run_id: The id of the task's latest run when you looked at the task.
 
         Returns:
-            When it was asked. The answer has a `stack_at` that is not earlier.
+            The time of the request. A `Monitor` finds the answer in `TaskDetail.in_progress`, once the `stack_at` there is no
+                earlier than this time.
 
         Raises:
             ActionRefused: The task is not running, or has moved on since it was seen.
@@ -501,10 +530,10 @@ class OperatorCalls(OpenedStore):
         return from_text(self.database.write(lambda tx: operators.request_stack(tx, task_id, seen, by)))
 
     def cancel_duplicate_tasks(self, task_name: str) -> tuple[str | None, int]:
-        """Cancel all live tasks of a name except the oldest.
+        """Cancel all tasks with the name `task_name` that have not ended, except the oldest.
 
         Returns:
-            The id of the oldest (None if there is none), and how many were cancelled.
+            The id of the oldest task, or None if there is no such task, and the number of tasks that were cancelled.
         """
         check_name(task_name, "task_name")
         return self._retry_without_damaged_runs(

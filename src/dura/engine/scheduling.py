@@ -48,7 +48,7 @@ class SchedulingCalls(OpenedStore):
 
         Args:
             queue: The queue. It need not have tasks yet.
-            concurrency: How many; None removes the limit.
+            concurrency: The number of tasks. Pass None to remove the limit.
         """
         check_name(queue, "queue")
         if concurrency is not None:
@@ -76,7 +76,7 @@ class SchedulingCalls(OpenedStore):
         )
 
     def resume_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
-        """Resume a paused schedule. The times that have passed meanwhile get no tasks.
+        """Resume a paused schedule. The due times that have passed during the pause are skipped.
 
         Args:
             name: The schedule.
@@ -98,6 +98,8 @@ class SchedulingCalls(OpenedStore):
     def run_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> TaskRef:
         """Spawn the task of a schedule now, even if it is paused or its last task has not ended. Its next due time stays as it is.
 
+        The task's `ctx.scheduled_for` is the present time.
+
         Args:
             name: The schedule.
             actor: Who acts, for the audit.
@@ -116,7 +118,9 @@ class SchedulingCalls(OpenedStore):
         )
 
     def delete_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> None:
-        """Delete a schedule; its tasks stay. The next worker that starts with it in its code registers it again.
+        """Delete a schedule, but keep the tasks that it has spawned.
+
+        A worker that has the schedule in its code registers it again when it starts.
 
         Args:
             name: The schedule.

@@ -24,14 +24,14 @@ class StateCalls(OpenedStore):
     """
 
     def get_state(self, *, namespace: str, key: str, default: Any = None) -> Any:
-        """The value of a key, or `default` if it has none."""
+        """Return the value of a key, or `default` if the key does not exist."""
         check_text(namespace, "namespace")
         check_text(key, "key")
         found = self.database.read(lambda connection: state.get(connection, namespace, key))
         return default if found is None else self._decoded(found, f"the value of {namespace}/{key}")
 
     def has_state(self, namespace: str) -> bool:
-        """Whether the namespace has any key."""
+        """Return whether the namespace has any key."""
         check_text(namespace, "namespace")
         return self.database.read(lambda connection: state.has(connection, namespace))
 
@@ -45,7 +45,7 @@ class StateCalls(OpenedStore):
         reason: str | None = None,
         seen_at: datetime | None = None,
     ) -> None:
-        """Set a key to a JSON value; the last write wins.
+        """Store a JSON value under a key, in place of any earlier value.
 
         Args:
             namespace: The namespace.
@@ -53,7 +53,8 @@ class StateCalls(OpenedStore):
             value: Any JSON value.
             actor: The operator who sets it by hand, for the audit.
             reason: Why, for the audit.
-            seen_at: When the value that the operator saw was written; refused if it was written or deleted since.
+            seen_at: The `updated_at` of the monitor's `StateRow` that you saw. The call is refused if the key has been written or
+                deleted since.
 
         Raises:
             InvalidValue: The namespace is reserved, or the value cannot be stored as JSON (`NotStorable`).
@@ -66,7 +67,7 @@ class StateCalls(OpenedStore):
         self.database.write(lambda tx: operators.change_state(tx, namespace, key, text, at, by))
 
     def set_state_many(self, *, namespace: str, items: Mapping[str, Any]) -> int:
-        """Set many keys in one transaction. Returns how many.
+        """Store all keys and values of `items` in one transaction, and return the number of keys.
 
         Raises:
             InvalidValue: The namespace is reserved, or a value cannot be stored as JSON (`NotStorable`); nothing is set.
@@ -103,7 +104,8 @@ class StateCalls(OpenedStore):
             key: The key.
             actor: The operator who deletes it by hand, for the audit.
             reason: Why, for the audit.
-            seen_at: When the value that the operator saw was written; refused if it was written or deleted since.
+            seen_at: The `updated_at` of the monitor's `StateRow` that you saw. The call is refused if the key has been written or
+                deleted since.
 
         Returns:
             Whether it existed.
@@ -118,7 +120,7 @@ class StateCalls(OpenedStore):
         return self.database.write(lambda tx: operators.change_state(tx, namespace, key, None, at, by))
 
     def list_state(self, namespace: str) -> dict[str, Any]:
-        """All keys and values of the namespace, ordered by key."""
+        """Return all keys of the namespace with their values, in the order of the keys."""
         check_text(namespace, "namespace")
         pairs = self.database.read(lambda connection: state.items(connection, namespace))
         return {key: self._decoded(value, f"the value of {namespace}/{key}") for key, value in pairs}
@@ -133,19 +135,20 @@ class StateCalls(OpenedStore):
         actor: str | BulkAction | None = None,
         reason: str | None = None,
     ) -> Any:
-        """Read, change and write a key in one transaction, which no other writer can come between.
+        """Read a value, change it and write it back in one transaction, so that no other writer can come in between.
 
         Args:
             namespace: The namespace.
             key: The key.
-            fn: Given the present value, returns the new one. It runs while the store's write lock is held: keep it
-                quick. Engine calls that it makes join the transaction. If it raises, nothing is changed.
+            fn: A function that gets the current value, and returns the new value. It runs while the write lock is held, so keep it
+                quick. Any calls of the engine that it makes become part of the same transaction. If it raises an exception, nothing
+                changes.
             default: What `fn` is given if the key has no value.
             actor: The operator who changes it by hand, for the audit.
             reason: Why, for the audit.
 
         Returns:
-            The new value, as JSON has it.
+            The new value, as plain JSON.
         """
         check_unreserved_name(namespace, "namespace")
         check_name(key, "key")

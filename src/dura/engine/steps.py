@@ -45,20 +45,30 @@ class StepCalls(OpenedStore):
         owner_run_id: str | None = None,
         claim_token: int | None = None,
     ) -> T:
-        """Run `fn` unless this step of the task has finished before, and return its result.
+        """Return the step's stored result if it has one. Otherwise call `fn()`, store its result and return it.
 
-        `fn` runs outside any transaction. If the process dies after `fn` and before its result is committed, `fn` runs again, so make its
-        effects idempotent. Storing the result renews the lease of the claim.
+        `fn` runs outside any transaction. If it raises an exception, nothing is stored. If the process dies before the result is
+        committed, `fn` is called again, so make its effects safe to repeat.
+
+        Storing the result renews the lease, if at least a tenth of the lease has passed since the last renewal. A renewal never
+        shortens a lease. A step does not renew the lease of a claim that another process has made, so call `extend_claim` in that
+        case.
+
+        When a claim has ended, the call raises an error instead of calling `fn`. However, it can take 50 ms to notice that another
+        process has ended the claim. A step that starts within that time may still call `fn`, and raises the error afterwards.
 
         Args:
             task_id: The task.
-            step_name: The step; unique within the task.
-            fn: Computes the result, any JSON value. It is returned as JSON has it (a tuple as a list).
-            owner_run_id: The run that the step belongs to.
-            claim_token: The token of that run's claim; inside a handler both are known.
+            step_name: The name under which the result is stored. It must be unique within the task, because a second call with the
+                same name returns the result of the first.
+            fn: A function that computes the result, which must be a JSON value. A tuple comes back as a list, even the first time.
+            owner_run_id: The id of the claimed run. You need it only outside a handler, where you pass it together with
+                `claim_token`.
+            claim_token: The token of the worker's claim. You can leave it out inside a handler.
 
         Raises:
-            LeaseLost: The claim is no longer live. If it ended while `fn` ran, the result is stored only if the run can still go on.
+            LeaseLost: The claim is no longer live. If it ended while `fn` ran, the result is stored only if the run can still go
+                on.
             TaskCancelledError: The task was cancelled; nothing is stored.
             TaskNotFound: The task does not exist.
             StepConflict: The step waits for an event or sleeps.
@@ -132,7 +142,7 @@ class StepCalls(OpenedStore):
         return self._decoded(stored, f"the result of step {step_name!r} of task {task_id}")
 
     def get_checkpoint(self, *, task_id: str, step_name: str) -> Any:
-        """A step's stored result; None if it has none, or was a wait that timed out."""
+        """Return a step's stored result, or None if the step has no result or was a wait that timed out."""
         check_text(task_id, "task_id")
         check_text(step_name, "step_name")
         found = self.database.read(lambda connection: outcomes.peek(connection, task_id, step_name))
@@ -151,10 +161,11 @@ class StepCalls(OpenedStore):
         claim_token: int | None = None,
         on_timeout: Any = None,
     ) -> tuple[bool, Any]:
-        """`wait_for_event` for callers that settle runs themselves.
+        """Work like `wait_for_event`, but do not raise `WorkflowSuspended`. It is for code that claims and completes runs itself.
 
         Returns:
-            `(True, None)` if the run was parked: the caller must neither complete nor fail it. Else `(False, outcome)`.
+            `(False, outcome)` if the wait is over, where `outcome` is the payload or `on_timeout`. If the task has been suspended,
+                the result is `(True, None)`, and you must then neither complete nor fail the run.
 
         Raises:
             StepConflict: The step already waits for another event.
@@ -185,18 +196,21 @@ class StepCalls(OpenedStore):
         claim_token: int | None = None,
         on_timeout: Any = None,
     ) -> Any:
-        """Wait for an event without occupying a worker: the run is parked, and its handler starts again when the wait is over.
+        """Wait for an event, and return its payload.
 
-        The event may have been emitted before. The deadline is set when the step first waits, and holds across retries. An event that is
-        emitted at or before it counts. A requeue sets a new deadline.
+        If the event has not been emitted yet, the call raises `WorkflowSuspended`, which your handler must let pass. The task is
+        then suspended, and frees its worker. The handler is replayed when the event is emitted or the timeout has passed.
+
+        The timeout counts from the first time that the step waits, and only a requeue starts it anew. An event counts if it is
+        emitted no later than the end of the timeout.
 
         Args:
             run_id: The claimed run.
             task_id: Its task.
             step_name: The step; unique within the task. Its outcome is stored like a checkpoint.
-            event_name: The event.
-            timeout_secs: How long to wait, in seconds; by default without end. With zero or less it does not wait.
-            claim_token: The token of the claim; inside a handler it is known.
+            event_name: The name of the event. Names that begin with `dura.` are reserved.
+            timeout_secs: How long to wait, in seconds. By default there is no timeout. With zero or less, the call does not wait.
+            claim_token: The token of the worker's claim. You can leave it out inside a handler.
             on_timeout: What to return if the step times out.
 
         Returns:
@@ -225,9 +239,9 @@ class StepCalls(OpenedStore):
     def sleep(
         self, *, run_id: str, task_id: str, step_name: str, seconds: float, claim_token: int | None = None
     ) -> None:
-        """Sleep without occupying a worker: the run is parked, and its handler starts again after `seconds`.
+        """Suspend the task for `seconds`, by raising `WorkflowSuspended` as `wait_for_event` does.
 
-        The end is set when the step first sleeps, and holds across retries and restarts.
+        The time to wake up is fixed when the step first sleeps, and later attempts of the task do not move it.
 
         Raises:
             WorkflowSuspended: The run is parked; let it pass through the handler.

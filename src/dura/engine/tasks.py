@@ -75,18 +75,34 @@ class TaskCalls(OpenedStore):
     ) -> TaskRef:
         """Create a task and its first run.
 
+        You can also spawn a function that has `@app.task`, with its arguments as a dict in `params`. The call checks neither the
+        name nor the arguments. It cannot see the decorator, so only some of the decorator's options apply:
+
+        - `queue` and `priority` are ignored. The task has the queue and the priority of this call.
+        - `debounce` is ignored, so each call creates a task.
+        - `limit` and `deadline` apply as soon as a worker that has the function first claims the task. The deadline still counts
+          from the spawn.
+        - `attempts`, `retry` and `crashes` apply, unless you override them with `max_attempts`, `retry` or `max_reclaims`.
+        - `rate` and `give_up_on` apply as usual, and so do undo steps.
+
+        The call does not run the application's `spawning` hooks, so the task lacks the metadata that they would add.
+
         Args:
-            name: The name of its handler.
+            name: The task's name, by which a worker finds its handler.
             params: The handler's input; any JSON value.
-            idempotency_key: Only one task in the store can have a key. If there is one already, it is returned.
-            retry: How long to wait after a failed attempt. By default there is no wait before the second attempt; without `max_attempts`,
-                later ones wait for 1 s, doubled with each attempt up to a minute.
-            max_attempts: Attempts before the task fails; by default no limit.
+            idempotency_key: A key that only one task in the store can have. If a task has this key already, the call creates
+                nothing, and returns that task.
+            retry: Sets the pauses between the task's attempts. By default, each attempt of a handler follows the previous attempt
+                at once. There is one exception, so that a failing task cannot spin. A task that has neither a pause nor
+                `max_attempts` waits 1 second before its third attempt, and that pause doubles with each further attempt, up to a
+                minute.
+            max_attempts: How many attempts the task has before it fails. By default, a handler is retried for ever.
             available_after: How long before the first attempt may start.
-            priority: Runs with a higher one are claimed first.
+            priority: A 64-bit integer. Among the runs that are due, those with a higher priority are claimed first.
             queue: Only workers that serve this queue claim the task.
-            steps: The names of the handler's steps in order, so that monitors can show progress.
-            max_reclaims: How often the lease of an attempt may expire before the task fails; by default no limit.
+            steps: The names of the handler's steps, in order. Monitors use them to show progress, and they have no other effect.
+            max_reclaims: How many times the lease of one run may expire. If it expires once more, the task fails with `PoisonRun`.
+                By default there is no limit.
 
         Returns:
             The new task, or with `created=False` the one that has the idempotency key.
@@ -107,12 +123,16 @@ class TaskCalls(OpenedStore):
     ) -> list[TaskRef]:
         """Create many tasks in one transaction: all of them, or none if one is refused.
 
-        This is many times faster than spawning one by one. The transaction holds the write lock for about 10 ms per thousand tasks, so
+        This is many times faster than spawning one by one. The transaction holds the write lock for about 10 ms per thousand tasks,
+        so
         divide very many among several calls.
+
+        Like `spawn_task`, the call takes only JSON values, and ignores the `queue`, `priority` and `debounce` of `@app.task`. To
+        keep those options, use `tx.spawn` in a transaction.
 
         Args:
             tasks: The arguments of `spawn_task`, a mapping for each task.
-            actor: The operator who spawns them, for the audit.
+            actor: Who spawns the tasks. If you pass it, the call writes one audit entry for all the tasks.
             reason: Why, for the audit.
 
         Returns:
@@ -145,15 +165,19 @@ class TaskCalls(OpenedStore):
         max_priority: int | None = None,
         queue: str | Sequence[str] | None = None,
     ) -> ClaimedTask | None:
-        """Claim the best run that is due. Returns None if there is none.
+        """Claim a run that is due and return it, or return None if no run is due.
 
-        The best run has the highest priority, then the earliest due time. Runs whose lease has expired come first, with the same attempt.
+        The call first takes back the runs whose leases have expired. It then chooses the run with the highest priority, and among
+        equal priorities the run that has been due longest.
+
+        If your process dies, other workers wait until the lease has expired. The reason is that you may have handed the task to
+        another process, which can still complete it.
 
         Args:
             worker_id: The worker's name, for monitors.
             timeout_secs: The length of the lease, in seconds: how long the worker may go without finishing a step.
-            max_priority: Only runs up to this priority.
-            queue: Only runs of this queue, or of these; by default of any.
+            max_priority: Only a run with at most this priority is claimed.
+            queue: The name of a queue, or several names. By default, a run of any queue is claimed.
         """
         wanted = ClaimRequest(
             worker_id=check_name(worker_id, "worker_id"),
@@ -164,7 +188,10 @@ class TaskCalls(OpenedStore):
         return self.claim_next(wanted)
 
     def claim_next(self, wanted: ClaimRequest) -> ClaimedTask | None:
-        """`claim_task`, for a pool that has checked its arguments once."""
+        """Claim a run as `claim_task` does, with arguments that were checked in advance.
+
+        This call exists for dura's own worker pool, and can change in any release.
+        """
         try:
             return self._claim_next(wanted)
         except DamagedValue:
@@ -186,6 +213,8 @@ class TaskCalls(OpenedStore):
     ) -> tuple[EngineError | None, ClaimedTask | None]:
         """Settle a run and claim the next one in one transaction, for a pool.
 
+        This call exists for dura's own worker pool, and can change in any release.
+
         Returns:
             Why the run could not be settled (it is no longer the caller's), or None; and the next run, or None.
         """
@@ -205,6 +234,8 @@ class TaskCalls(OpenedStore):
         """Complete or fail a run. Returns why that was not possible, if the run is no longer the caller's.
 
         The task's name and queue are read from the store, since an application may have made the `ClaimedTask` itself.
+
+        This call exists for dura's own worker pool, and can change in any release.
         """
 
         def operation(tx: Transaction) -> None:
@@ -236,7 +267,10 @@ class TaskCalls(OpenedStore):
         return lost, task, task is None
 
     def seconds_until_due(self) -> float | None:
-        """Seconds until a run becomes due, below zero if it is already; None if none will."""
+        """Return the seconds until the next run becomes due, or None if no run is going to become due.
+
+        The number is negative if a run is due already. This call exists for dura's own worker pool, and can change in any release.
+        """
         now = self.database.now()
         return self._retry_without_damaged_runs(
             lambda: self.database.read(partial(seconds_until_due, now=now))
@@ -248,7 +282,7 @@ class TaskCalls(OpenedStore):
         Args:
             run_id: The claimed run.
             result: What the task produced; any JSON value.
-            claim_token: The token of the claim; inside a handler it is known.
+            claim_token: The token of the worker's claim. You can leave it out inside a handler.
 
         Raises:
             NotStorable: The result cannot be stored as JSON; the run goes on running.
@@ -270,13 +304,13 @@ class TaskCalls(OpenedStore):
     def fail_run(
         self, *, run_id: str, reason: dict[str, Any], retryable: bool = True, claim_token: int | None = None
     ) -> None:
-        """Fail the attempt, and schedule the next one if attempts remain.
+        """Fail the task's current attempt, and schedule the next attempt if the task has one left.
 
         Args:
             run_id: The claimed run.
-            reason: Why, as a JSON object.
-            retryable: False fails the task without another attempt.
-            claim_token: The token of the claim; inside a handler it is known.
+            reason: A JSON object that says what went wrong. Monitors show its keys `type`, `message` and `traceback`.
+            retryable: If false, the task fails for good even if it has attempts left.
+            claim_token: The token of the worker's claim. You can leave it out inside a handler.
 
         Raises:
             NotStorable: The reason cannot be stored as JSON; the run continues.
@@ -291,7 +325,7 @@ class TaskCalls(OpenedStore):
         self._end_claim(run_id)
 
     def give_back_run(self, *, run_id: str, claim_token: int | None = None) -> None:
-        """End the claim without having worked: the run is due now, and no attempt is charged.
+        """End the claim, and make the run due again at once. This does not use up an attempt.
 
         Raises:
             LeaseLost: The claim is no longer live.
@@ -306,6 +340,8 @@ class TaskCalls(OpenedStore):
 
         Call it by `start_clean_up` in the handler of the interrupt, so that another one cannot prevent it. If the store
         cannot be written, or the process ends at once, the run is due again when its lease expires.
+
+        This call exists for dura's own worker pool, and can change in any release.
         """
 
         def give_back() -> None:
@@ -319,17 +355,18 @@ class TaskCalls(OpenedStore):
             Thread(target=give_back, name="dura-give-back").start()
 
     def defer_run(self, *, run_id: str, claim_token: int | None = None, unfit: str | None = None) -> float:
-        """Leave the run to other workers, because this one has no handler for it.
+        """Leave the run to other workers, for example because this worker has no handler for it.
 
-        That lasts 1 s, doubled by each deferral of the run up to 30 s, less up to a fifth at random.
+        The run becomes due again after a delay. The delay is 1 second at first, and doubles each time the run is deferred, up to 30
+        seconds. Each delay is shortened at random by up to a fifth.
 
         Args:
             run_id: The claimed run.
-            claim_token: The token of the claim; inside a handler it is known.
+            claim_token: The token of the worker's claim. You can leave it out inside a handler.
             unfit: Why this worker's handler cannot run it, for the monitor.
 
         Returns:
-            How long, in seconds.
+            The delay, in seconds.
 
         Raises:
             LeaseLost: The claim is no longer live.
@@ -342,7 +379,7 @@ class TaskCalls(OpenedStore):
         return delay
 
     def get_task(self, task_id: str) -> TaskInfo:
-        """A task's present state.
+        """Return the task's current state.
 
         Raises:
             TaskNotFound: There is no such task.
@@ -351,19 +388,22 @@ class TaskCalls(OpenedStore):
         return self.database.read(lambda connection: lookup.task_info(connection, task_id))
 
     def ready_run_count(self) -> int:
-        """How many runs are due and wait for a worker, also in paused queues."""
+        """Return how many runs are due and wait for a worker. That includes the runs in paused queues, which no worker takes."""
         now = self.database.now()
         return self.database.read(lambda connection: lookup.ready_runs(connection, now))
 
     def task_counts_by_state(self) -> dict[str, int]:
-        """The number of tasks in each state that has any. Equally fast in stores of any size."""
+        """Return the number of tasks in each state, such as `{"pending": 3, "completed": 40}`.
+
+        States without tasks are left out. The call takes the same time in a store of any size.
+        """
         found: dict[str, int] = {}
         for _, _, state, count in self.database.read(counts):
             found[state] = found.get(state, 0) + count
         return found
 
     def task_counts_by_name_and_state(self) -> dict[str, dict[str, int]]:
-        """The number of tasks by name, then by state. Equally fast in stores of any size."""
+        """Work like `task_counts_by_state`, but count each task name separately, as in `{"resize": {"pending": 3}}`."""
         found: dict[str, dict[str, int]] = {}
         for _, task_name, state, count in self.database.read(counts):
             by_state = found.setdefault(task_name, {})
@@ -371,7 +411,10 @@ class TaskCalls(OpenedStore):
         return found
 
     def recent_failures(self, *, limit: int = 20) -> list[FailureInfo]:
-        """The latest failed attempts, newest first. A task that has failed three times is listed three times."""
+        """Return up to `limit` of the latest failed attempts of tasks, the newest first.
+
+        A task that has failed three attempts appears three times.
+        """
         check_integer(limit, "limit", least=0)
         return self.database.read(lambda connection: lookup.recent_failures(connection, limit))
 

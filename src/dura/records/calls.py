@@ -17,33 +17,41 @@ def maker(record: type[R]) -> Callable[..., R]:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TaskRef:
-    """A task and its run, from `spawn_task` and `requeue_task`."""
+    """A task that a call has spawned or changed, with its run."""
 
     task_id: str
     run_id: str
     attempt: int
+    """The number of the attempt that this run records, counted from 1."""
     created: bool
-    """False if the task existed already: its idempotency key was known, or it was requeued."""
+    """True if the call has created the task. It is false if the task existed before, for example because its idempotency key was
+    known.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, weakref_slot=True)
 class ClaimedTask:
-    """A run that `claim_task` gave to a worker, with the fencing token that proves the claim."""
+    """A run that a worker has claimed. A handler gets it as its second argument."""
 
     run_id: str
+    """The id of the claimed run."""
     task_id: str
     attempt: int
+    """The number of the task's attempt, counted from 1."""
     name: str
     params: Any
+    """The parameters with which the task was spawned."""
     claim_token: int | None = None
-    """Raised by every claim of the run, also across a restored backup; calls with an old token change nothing."""
+    """The fencing token, a number that identifies this claim. It rises with every claim of the run, even after a backup was restored,
+    and a call with an old token changes nothing.
+    """
     queue: str = "default"
     reclaims: int = 0
-    """How often the lease of this attempt has expired."""
+    """How many times the lease of this attempt has expired."""
     deferrals: int = 0
-    """How often a worker without a handler for this name has put the run back."""
+    """How many times a worker has put the run back because it could not run it."""
     linked: int = 0
-    """1 if the end of the task concerns others: the one that spawned it, or those that share its limit."""
+    """1 if the end of the task concerns other tasks, namely its parent or the tasks that share its limit, and otherwise 0."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -52,11 +60,13 @@ class TaskInfo:
 
     task_id: str
     state: str
+    """`pending`, `running`, `sleeping`, `completed`, `failed` or `cancelled`."""
     attempts: int
+    """How many attempts the task has had, including the one that is waiting or under way."""
     result: Any = None
-    """What the handler returned, if the task is completed."""
+    """What the handler returned, if the task has completed."""
     failure_reason: Any = None
-    """Why the last attempt failed, if the task is failed."""
+    """Why the last attempt failed, if the task has failed."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -64,18 +74,23 @@ class FailureInfo:
     """A failed attempt, from `recent_failures`."""
 
     run_id: str
+    """The id of the run that failed."""
     task_id: str
     task_name: str
     attempt: int
+    """The number of the attempt that failed. The count goes on across calls of `ctx.restart`."""
     failed_at: str
-    """In the store's time format."""
+    """When the attempt failed, as text in the store's time format."""
     failure_reason: Any
+    """Why the attempt failed, as a decoded value."""
     reason_text: str | None = None
-    """The reason as it is stored: JSON text."""
+    """The reason as it is stored, as JSON text."""
     params: str | None = field(default=None, compare=False)
-    """In a snapshot of a monitor, as `TaskRow.params`. `recent_failures` does not read them."""
+    """The task's parameters, as JSON text. Only a monitor's snapshot fills in this field."""
     round: int = field(default=1, compare=False)
-    """In a snapshot of a monitor, the round in which it failed. `attempt` counts the runs of all rounds."""
+    """The round in which the attempt failed, counted from 1. Each `ctx.restart` begins a new round. Only a monitor's snapshot fills in
+    this field.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -84,9 +99,9 @@ class Emitted:
 
     event_name: str
     first: bool
-    """False if the event had been emitted before; then nothing changed."""
+    """False if the event had been emitted before, in which case nothing has changed."""
     woken: tuple[str, ...]
-    """Ids of the tasks that were waiting for the event and are now due."""
+    """The ids of the tasks that were waiting for the event, and are now due."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -96,17 +111,20 @@ class OpenQuestion:
     task_id: str
     task_name: str
     step: str
+    """The name of the step that asks."""
     question: str
     details: Any
+    """The details that the task has attached to the question."""
     form: dict[str, Any]
-    """What an answer must look like: see `dura.forms`."""
+    """What an answer must look like, in a subset of JSON Schema."""
     to: str | None
-    """Whom it is for."""
+    """Whom the question is for, or None."""
     asked_at: str
+    """When the question was asked, as text in the store's time format."""
     expires_at: str | None
-    """In the store's time format; None: never."""
+    """When the time for an answer ends, as text in the store's time format. It is None if that time never ends."""
     event_name: str
-    """Identifies the question. If its details change, it is another one."""
+    """The name that identifies the question. If the details change, the question gets another name."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -114,6 +132,6 @@ class Finding:
     """Something wrong in a store, from `check`."""
 
     rule: str
-    """What should be true."""
+    """What should be true of the store, but is not."""
     breaches: tuple[str, ...]
-    """Up to 20 ids for which it is not, or SQLite's own messages."""
+    """Up to 20 ids of the rows that break the rule, or SQLite's own messages."""

@@ -8,15 +8,16 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class KnownWords:
-    """Words with which a filter can be completed, from at most 500 recent rows of each kind, in alphabetical order."""
+    """Words that a user may want in a filter. They come from at most 500 recent rows of each kind, and are in alphabetical order."""
 
     steps: tuple[str, ...]
+    """The names of steps."""
     errors: tuple[str, ...]
-    """Types of errors."""
+    """The types of errors."""
     workers: tuple[str, ...]
-    """Workers that hold a lease."""
+    """The ids of the workers that hold a lease."""
     events: tuple[str, ...]
-    """Events that runs wait for."""
+    """The names of the events that runs wait for."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -32,16 +33,16 @@ class Removable:
     """What a cleanup would remove."""
 
     before: datetime
-    """The cleanup would remove tasks that ended before this time."""
+    """The time that you gave. The cleanup would remove tasks that ended before it."""
     completed: int
     failed: int
     cancelled: int
     events: int
-    """Number of events that are no longer needed."""
+    """How many events are no longer needed, and would be removed."""
     capped: bool
-    """Whether there may be more."""
+    """True if there may be more."""
 
     @property
     def tasks(self) -> int:
-        """Number of tasks in all states."""
+        """How many tasks would be removed, in all states."""
         return self.completed + self.failed + self.cancelled

@@ -17,74 +17,87 @@ class MessageState(StrEnum):
     UNREAD = "unread"
     READ = "read"
     SET_ASIDE = "set_aside"
-    """It did not fit the type of the receive."""
+    """The message did not fit the type that the step expects."""
     NEVER_READ = "never_read"
-    """Its task has ended. A requeue makes it unread again."""
+    """The task ended without reading the message. A requeue makes it unread again."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SentMessage:
-    """The outcome of sending a message."""
+    """The outcome of sending a message, from `send_message`."""
 
     task_id: str
+    """The task that the message was sent to."""
     number: int
-    """Among the task's messages, from 1."""
+    """The message's number among the messages of that task, counted from 1."""
     topic: str
     first: bool
-    """False if the task has had a message with this key. `number` and `topic` are then those of that one."""
+    """False if the task already had a message with the same key. `number` and `topic` then describe that earlier message."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class MessageRow:
-    """A message into a task."""
+    """A message that was sent to a task."""
 
     number: int
+    """The message's position among the task's messages, from 1."""
     topic: str
     key: str | None
     state: MessageState
+    """A `MessageState`: `unread`, `read`, `set_aside` if it did not fit the type that the step expects, or `never_read` if the task
+    ended without reading it.
+    """
     value: str
-    """JSON text, the first 20,000 characters."""
+    """The first 20,000 characters of the message, as JSON text."""
     sent_at: datetime | None
     sent_by: str | None
-    """A person, or `task ID`; None if a program has sent it."""
+    """The name of the person who sent it, `task ID` if a task did, or None if another program did."""
     read_at: datetime | None
+    """When a step took it."""
     step_name: str | None
-    """The step that has received it, until the task restarts."""
+    """The step that received it. The name is kept until the task restarts."""
     refusal: str | None
-    """Why it was set aside."""
+    """Why it was set aside, or None."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Passage:
-    """A part of a stream: the strings that one step has published in a row, joined, or one item that is not a string."""
+    """A part of a stream. It is either the strings that one step has published in a row, or one item that is not a string."""
 
     stream: str
     step_name: str | None
-    """None outside of steps."""
+    """The step that published the items, or None if they were published between steps."""
     first: int
+    """The number of the passage's first item."""
     last: int
-    """The number of its last item, as `first` is that of its first one."""
+    """The number of the passage's last item."""
     published_at: datetime | None
-    """Of its first item."""
+    """When the first item was published."""
     text: str | None = None
+    """The strings, joined together. It is None for any other item."""
     value: str | None = None
-    """JSON text; None if it has `text`."""
+    """The item as JSON text, or None if the passage has `text`."""
     cut: bool = False
-    """Whether its beginning may not have been read."""
+    """True if the beginning of the passage may not have been read."""
     finished: bool = True
-    """False while its step may add to it."""
+    """False while the step may still add to the passage."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Conversation:
-    """The latest messages and items of a task, the oldest first. Withdrawn items are not among them."""
+    """The latest messages to a task, and the latest items that the task has published. Withdrawn items are left out.
+
+    It has the latest 100 messages. Of the published items, it has the latest 4,000, or about 120,000 characters.
+    """
 
     messages: tuple[MessageRow, ...] = ()
+    """The messages, oldest first."""
     unread: int = 0
-    """Number of all its messages that no step has received."""
+    """How many of all the task's messages no step has received."""
     passages: tuple[Passage, ...] = ()
+    """The published items, oldest first."""
     items_from: int = 0
-    """The number from which on items were read; 0 if all were."""
+    """The number of the item at which reading began, or 0 if all items were read."""
 
 
 def shared_length(one: str, other: str) -> int:

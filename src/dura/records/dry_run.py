@@ -57,18 +57,19 @@ class Judgement(StrEnum):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Finding:
-    """The same thing would happen to these tasks. A task can be in several findings."""
+    """One thing that would happen to several tasks under the new code. A task can be in several findings."""
 
     kind: FindingKind
     judgement: Judgement
+    """`unsafe`, `undecided`, `safe`, or `allowed` if it would be unsafe but `allow` names its step."""
     task_name: str
     count: int
     example: str
-    """The id of one of the tasks. The fields below are of that one."""
+    """The id of one of the tasks. `step`, `recorded`, `file`, `line` and `source` describe that task."""
     step: str | None
     """The call that the code makes."""
     recorded: str | None
-    """The name in the task's history that it concerns."""
+    """The name in the task's history that the finding concerns."""
     message: str
     """A sentence that begins with the count, such as "412 tasks of `order` would run `pay`, and ..."."""
     advice: str
@@ -88,7 +89,7 @@ class DeployReport:
     unsafe: int
     """How many of them have an unsafe finding."""
     undecided: int
-    """How many others have an undecided one."""
+    """How many of the other tasks have an undecided finding."""
     findings: tuple[Finding, ...]
     """In the order of `Judgement`, and then the largest first."""
     failed: int = 0
@@ -101,5 +102,5 @@ class DeployReport:
 
     @property
     def is_safe(self) -> bool:
-        """Whether all tasks would go on as they should."""
+        """True if no task is unsafe or undecided."""
         return not (self.unsafe or self.undecided)

@@ -17,26 +17,36 @@ class Symptom:
     """A way in which the tasks of a name do worse than usual."""
 
     name: str
+    """The name of the tasks."""
     kind: SymptomKind
+    """`failing` if they fail more than usual, `stuck` if tasks in the name's line do not move, `growing` if that line keeps growing,
+    `slower` if they take longer, or `overdue` if they have waited for an event or another task far longer than any task took
+    before.
+    """
     since: datetime | None = None
-    """When it was first found; None in a store in which no pool records."""
+    """When the symptom was first found. It is None in a store in which no pool records."""
     tasks: int = 0
-    """Number of live tasks that have it, or of unread messages; 0 if it is about tasks that have ended."""
+    """How many unfinished tasks have the symptom, or how many messages are unread. It is 0 if the symptom is about tasks that have
+    ended.
+    """
     capped: bool = False
-    """Whether they were too many to be counted one by one."""
+    """True if they were too many to be counted one by one."""
     behind: Behind = ""
+    """What most of the line waits for: `worker`, `key`, `rate`, `retry` or `message`. It may be empty."""
     seconds: float | None = None
-    """How long the tasks have waited or failed, or how long they take now."""
+    """For how many seconds the tasks have waited or failed, or how many seconds they take now."""
     usual_seconds: float | None = None
+    """How many seconds are usual, for comparison."""
     growth: int = 0
-    """By how much the line has grown in `seconds`."""
+    """By how much the line has grown within `seconds`."""
     failed: int = 0
-    """Number of attempts or, if `for_good`, of tasks that have failed in `seconds`."""
+    """How many attempts have failed within `seconds`, or how many tasks if `for_good` is true."""
     for_good: bool = False
+    """True if `failed` counts tasks that failed for good, instead of attempts."""
     completed: int = 0
-    """Number of tasks that have completed meanwhile."""
+    """How many tasks have completed in the same time."""
     fading: bool = False
-    """Whether the latest minutes were better. It ends if they stay so."""
+    """True if the latest minutes were better. The symptom ends if they stay so."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -44,12 +54,13 @@ class FailingTasks:
     """The live tasks of a name that have made no progress since an attempt failed."""
 
     name: str
+    """The name of the tasks."""
     tasks: int
     capped: bool
     """Whether there may be more."""
     since: datetime | None
-    """The earliest of these failures."""
+    """When the earliest of these failures happened."""
     seconds: float
-    """The longest time from the first to the latest failure of one task."""
+    """The longest time, in seconds, from the first to the latest failure of one task."""
     error: str
-    """Type and message of the name's latest failure."""
+    """The type and message of the latest failure of a task with this name."""

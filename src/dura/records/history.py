@@ -12,52 +12,68 @@ HistoryPeriod = Literal["1h", "24h", "7d"]
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class HistoryQuery:
-    """Which history to read. It covers the tasks of a name in all queues."""
+    """Asks for what pools have recorded about the tasks of one name, in all queues.
+
+    For example, `Want(history=HistoryQuery(name="send_mail", period="24h"))` reads the last day of `send_mail`.
+    """
 
     name: str
+    """The name of the tasks."""
     period: HistoryPeriod = "1h"
+    """How far back the history goes: `"1h"`, `"24h"` or `"7d"`. A point of the history covers a minute for `"1h"`, and an hour for the
+    longer periods.
+    """
     most_points: int = 168
-    """A point is a minute of an hour, or an hour of a longer period. If that makes too many, the points get longer, down to 12 points."""
+    """The largest number of points. If there would be more, each point covers a longer time. There are always at least 12 points."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class HistoryPoint:
-    """What the tasks of a name did between two times."""
+    """What the tasks of a name did between two times.
+
+    The last point may be unfinished, so divide a count by `recorded_seconds` to get a rate.
+    """
 
     began_at: datetime
     ended_at: datetime
     recorded_seconds: float
-    """How much of that time the numbers cover; 0 if no pool has recorded it yet."""
+    """How many seconds of that time the numbers cover. It is 0 if no pool has recorded the time yet."""
     averaged: bool
-    """Whether the numbers are a share of a longer recording, as after a time in which no pool ran."""
+    """True if the numbers are a share of a longer recording, as after a time in which no pool ran."""
     arrived: int
-    """Tasks that were spawned or requeued."""
+    """How many tasks were spawned or requeued."""
     completed: int
     failed: int
-    """Tasks that failed for good."""
+    """How many tasks failed for good."""
     failed_attempts: int
+    """How many attempts failed."""
     cancelled: int
     ran_median: float | None
-    """Seconds that the completed tasks ran, without waits for people and timers, to within a tenth; None if there are none."""
+    """The median of how many seconds the completed tasks ran, without waits for people and timers. It is exact to within a tenth, and
+    None if no task completed.
+    """
     ran_p95: float | None
+    """The 95th percentile of the times that `ran_median` describes."""
     backlog: int | None
-    """The most tasks that waited for dura or its workers at the end of a minute; None if no pool looked."""
+    """The largest backlog at the end of a minute. The backlog is the work that waits for a worker, a limit, a rate or a retry. It is
+    None if no pool looked.
+    """
     running: int
-    """The most tasks that were running at the end of a minute."""
+    """The largest number of tasks that were running at the end of a minute."""
     waited_seconds: int
-    """The longest that a task of the backlog had waited."""
+    """The longest time, in seconds, that a task of the backlog had waited."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class History:
-    """The history of a task name, up to the present."""
+    """The recorded history of a task name, up to the present. To see when pools were started in that period, also ask for `pools`."""
 
     query: HistoryQuery
     points: tuple[HistoryPoint, ...]
-    """The oldest first."""
+    """The history, oldest first."""
     total: HistoryPoint
-    """All of them as one."""
+    """One `HistoryPoint` for the whole period."""
     latest_at: datetime | None
-    """When the name's latest recording ended, also if that was before the period; None if it has none."""
+    """When the latest recording for this name ended, even if that was before the period. It is None if nothing was recorded."""
     supported: bool
-    """False for a store whose format is too old to have series."""
+    """False if the store's format is too old to have a history."""

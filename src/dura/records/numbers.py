@@ -8,32 +8,43 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Throughput:
-    """Completed tasks and failed attempts in equal periods, the oldest first; None for periods that were not counted.
+    """Completed tasks and failed attempts, in buckets of equal length that cover `Want.period`.
 
-    The numbers of a day include tasks that a cleanup has removed.
+    The numbers for a day include tasks that a cleanup has removed.
     """
 
     bucket_seconds: float
+    """The length of a bucket in seconds: 10 for `"10m"`, 60 for `"1h"`, and 3,600 for `"24h"`."""
     ends_at: datetime
+    """When the last bucket ends."""
     completed: tuple[int | None, ...]
+    """The number of completed tasks in each bucket, oldest first. A bucket that was not counted has None."""
     failed: tuple[int | None, ...]
+    """The number of failed attempts of tasks in each bucket, oldest first. A bucket that was not counted has None."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TaskTimes:
-    """How long the tasks of a name took that were completed in a period, in seconds."""
+    """How long the tasks of one name took that completed during `Want.period`. All times are in seconds."""
 
     name: str
+    """The name of the tasks."""
     completed: int
-    """How many were completed, or of how many the times were read."""
+    """How many completed tasks were measured."""
     capped: bool
-    """Whether there are more."""
+    """True if more tasks have completed than were measured."""
     wait_median: float
-    """From being due to the start of the attempt that completed."""
+    """The median time from being due to the start of the attempt that completed. Time behind a `Limit` or a `Rate` is left out, and a
+    task that was suspended in that attempt counts as zero.
+    """
     wait_p95: float
+    """The 95th percentile of the times that `wait_median` describes."""
     run_median: float
-    """From that start to the end, without the time in which the task was parked, as for an answer."""
+    """The median time from the start of the attempt that completed to its end. Time in which the task was suspended, for example for
+    an answer, is left out.
+    """
     run_p95: float
+    """The 95th percentile of the times that `run_median` describes."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -41,40 +52,47 @@ class FailureBurst:
     """The latest failed attempts of a group in the last day, each less than five minutes after the one before."""
 
     since: datetime | None
-    """When the first of them failed."""
+    """When the first of these attempts failed."""
     attempts: int
+    """How many attempts the burst has."""
     tasks: int
-    """Number of their tasks that are failed now."""
+    """How many of their tasks are failed now."""
     names: tuple[str, ...]
-    """Names of their tasks, those of the group with the most attempts first."""
+    """The names of their tasks. The names with the most attempts in the group come first."""
     alike: bool
-    """Whether all their messages are the same."""
+    """True if all their error messages are the same."""
     capped: bool
-    """Whether the burst may have begun earlier, with attempts that were not read."""
+    """True if the burst may have begun earlier, with attempts that were not read."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FailureGroup:
-    """Attempts that failed with the same error, or in the same step.
+    """The attempts of tasks that failed with the same type of error, or in the same step.
 
-    An attempt failed in the step that its reason names. Failing that, it is the first declared step that had not finished, or
-    else whatever came after the last finished step.
+    An attempt counts for the step that its failure names. If the failure names no step, the attempt counts for the first declared
+    step that had not finished, or else for whatever came after the last finished step.
     """
 
     by: str
     key: str
-    """With `by`, the group's `FailureKey`."""
+    """What identifies the group. Put `by` and `key` in a `FailureKey` to get the group's tasks."""
     tasks: int
-    """Number of tasks that are failed now and whose last attempt is in the group."""
+    """How many tasks are failed now, and have their last attempt in this group."""
     attempts: int
+    """How many failed attempts the group has."""
     names: tuple[str, ...]
-    """Names of the tasks."""
+    """The names of their tasks."""
     hour: tuple[int | None, ...]
-    """Attempts in the last 12 periods of five minutes, the oldest first, the last one not over; None for those not counted."""
+    """The number of failed attempts in each of the last 12 periods of five minutes, oldest first. The last period is not over yet. A
+    period that was not counted has None.
+    """
     day: tuple[int | None, ...]
-    """Attempts in the last 24 hours, which begin on the hour."""
+    """The number of failed attempts in each of the last 24 hours, oldest first. Each begins on the hour, and has None if it was not
+    counted.
+    """
     latest_at: datetime | None
     latest_task_id: str
     latest_error: str
-    """Type and message, shortened."""
+    """The type and message of the latest failure, shortened."""
     burst: FailureBurst
+    """The group's latest series of failures."""

@@ -8,32 +8,38 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RateWait:
-    """A wait for a turn under a rate limit. Numbers that cannot be read of a damaged one are None."""
+    """A call that waits for its turn, which is the time that a rate has reserved for it.
+
+    If the stored wait is damaged, the numbers that cannot be read are None.
+    """
 
     key: str
     count: int | None
-    """How much the rate allows within `per_seconds`."""
+    """How many units the rate allows within `per_seconds` seconds."""
     per_seconds: float | None
     cost: int | None
-    """How much of `count` this call takes."""
+    """How many of the rate's units this call takes."""
     step_name: str | None
-    """None if it is the rate of the task itself."""
+    """The step that waits, or None if the rate is that of the task itself."""
     turn_at: datetime | None
+    """When the call's turn comes."""
     missed_deadline: datetime | None
-    """The task's deadline, if that comes before its turn, so that it will fail."""
+    """The task's deadline if it comes before the turn, so that the task will fail. Otherwise None."""
     waiting: int | None = None
-    """How many wait under this key, with this one. They are counted only at the end of a task's `why`."""
+    """How many calls wait under this key, including this call. They are counted only in the last reason of a task's `why`, and the
+    field is None elsewhere.
+    """
     waiting_capped: bool = False
-    """Whether there may be more: at most 10,000 are counted."""
+    """True if more calls may wait. At most 10,000 are counted."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Debouncing:
-    """How a debounced task has gathered spawns."""
+    """The spawns that a debounced task has merged."""
 
     key: str | None
-    """None once further spawns no longer replace its parameters."""
+    """The debounce key. It is None once further spawns no longer replace the task's arguments."""
     spawns: int
-    """How many it stands for."""
+    """How many spawns were merged into the task."""
     latest_start: datetime | None
-    """Until when further spawns can put off its start."""
+    """The latest time to which further spawns can put off the task's start."""

@@ -19,9 +19,9 @@ class StackFrame:
     line: int
     function: str
     code: str
-    """The line of source; empty if the worker could not read it."""
+    """The text of that line. It is empty if the worker could not read it."""
     own: bool
-    """Whether it is the application's code, and not that of a library or of Python."""
+    """True if the code belongs to your application, and not to a library or to Python."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -29,18 +29,23 @@ class StepInProgress:
     """A step whose function is executing. Quick steps are not recorded."""
 
     step_name: str
-    """Empty for the code between the steps."""
+    """The step's name. It is empty for the code between steps."""
     since: datetime | None
+    """When the call began."""
     attempt: int | None = None
+    """The number of this attempt of the step."""
     attempts: int | None = None
-    """How many attempts the step has."""
+    """How many attempts the step has in all."""
     stack: tuple[StackFrame, ...] = ()
-    """The outermost call first; empty unless the step takes long, or an operator has asked."""
+    """Where the step is, with the outermost call first. It is empty unless the step takes long, or an operator has asked for the
+    stack.
+    """
     stack_at: datetime | None = None
+    """When that stack was taken."""
     sleep_seconds: float | None = None
-    """The length of the `asyncio.sleep` that it was in then."""
+    """If the step was in an `asyncio.sleep` at that time, the length of the sleep in seconds."""
     logged_at: datetime | None = None
-    """When its run last logged a line during the step. It is stored every 15 seconds."""
+    """When the task last logged a line during the step. This time is stored every 15 seconds."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -48,9 +53,11 @@ class BlockedLoop:
     """An event loop that runs none of its async tasks, because one of them does not await anything."""
 
     since: datetime | None
+    """Since when the loop has been blocked."""
     task_id: str | None
-    """The task that blocks it, if the pool could tell."""
+    """The task that blocks the loop, or None if the pool could not tell."""
     stack: tuple[StackFrame, ...]
+    """Where the loop is blocked."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -58,25 +65,29 @@ class PoolRow:
     """The workers of one process, as they registered when they started."""
 
     pool_id: str
+    """The id of this registration."""
     host: str
     pid: int
     version: str
-    """Of dura."""
+    """The version of dura that the process runs."""
     presence: str
-    """`alive`, `stopped` if it has said so, `gone` if it ended without that, or `unknown`."""
+    """`alive`, `stopped` after a clean stop, `gone` if the process ended without a clean stop, or `unknown`."""
     worker_ids: tuple[str, ...]
-    """Each runs one ordinary task at a time."""
+    """The ids of its workers. Each worker runs one ordinary task at a time."""
     concurrency: int | None
-    """How many async tasks it runs at once; None if it runs none."""
+    """How many async tasks it runs at once, or None if it runs none."""
     queues: tuple[str, ...] | None
-    """None if it serves all."""
+    """The queues that it serves, or None if it serves all."""
     task_names: tuple[str, ...]
     async_names: tuple[str, ...]
-    """Those of them that are async."""
+    """The names of the async tasks among `task_names`."""
     schedules: tuple[str, ...]
+    """The names of the schedules in its code."""
     started_at: datetime | None
     stopped_at: datetime | None
+    """When the pool stopped cleanly."""
     blocked: BlockedLoop | None = None
+    """While its event loop is blocked, a `BlockedLoop`. Otherwise None."""
 
     def serves(self, queue: str) -> bool:
         """Whether it takes the tasks of a queue."""
@@ -90,17 +101,17 @@ def living(pools: Iterable[PoolRow]) -> list[PoolRow]:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RegisteredTask:
-    """A kind of task, as the newest pool that knows it has registered it."""
+    """A task's definition, as registered by the newest pool that knows the task."""
 
     name: str
     queue: str
-    """Where its definition spawns it."""
+    """The queue that the task's definition gives it."""
     priority: int
     form: str | None
-    """JSON text: its parameters as they are stored, as an object of `dura.forms`. None for a handler of the engine."""
+    """The form of the task's parameters as they are stored, as JSON text. It is None for a handler of the engine."""
     about: str
-    """The first line of its docstring."""
+    """The first line of the function's docstring."""
     served: bool
-    """Whether a pool that knows it is alive."""
+    """True if a pool that knows the task is alive."""
     app: str | None = None
-    """Where its application is imported from, as `MODULE:APP`; None if that is not known."""
+    """Where its application is imported from, as `MODULE:APP`, or None if that is unknown."""

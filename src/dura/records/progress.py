@@ -8,14 +8,16 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Progress:
-    """How far a run is, as its function has reported it."""
+    """What a function has reported with `ctx.progress`."""
 
     done: float
+    """How much is done, in the function's own unit."""
     total: float | None
-    """None if the function does not know it."""
+    """How much there is in all, or None if the function does not know it."""
     note: str
+    """The text that the function gave with the numbers."""
     at: datetime | None
-    """When it was reported."""
+    """When the function made the report."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -23,7 +25,8 @@ class Remaining:
     """What is left of several things that a run waits for."""
 
     kind: str
-    """`child`, `task`, `answer`, or `thing` for anything else."""
+    """What the run waits for: `child`, `task`, `answer`, or `thing` for anything else."""
     count: int
+    """How many of them are left."""
     total: int | None = None
-    """Of children: how many the step has spawned."""
+    """For children, how many the step has spawned. Otherwise None."""

@@ -13,15 +13,16 @@ class PausedQueue:
 
     queue: str
     at: datetime | None
-    """Since when."""
+    """When the queue was paused."""
     by: str | None
-    """The operator who paused it; None if a program did."""
+    """The operator who paused it, or None if a program did."""
     reason: str | None
+    """The reason that was given, or None."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class QueueLimit:
-    """A queue of which only so many tasks may run at once."""
+    """A queue that has a limit on how many of its tasks may run at once."""
 
     queue: str
     concurrency: int
@@ -29,28 +30,28 @@ class QueueLimit:
 
     @property
     def reached(self) -> bool:
-        """Whether no more of its tasks can start now."""
+        """True if no further task of the queue can start now."""
         return self.running >= self.concurrency
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class KeyLimit:
-    """The limit that a task shares with all others that have the same key."""
+    """The `Limit` that a task shares with all tasks that have the same key."""
 
     key: str
     count: int
-    """How many of them may have begun and not ended."""
+    """The number of slots, which is how many tasks with this key may be under way at once."""
     holders: tuple[str, ...]
-    """Ids of the first ten tasks that hold a slot."""
+    """The ids of the first ten tasks that hold a slot."""
     ahead: int | None
-    """How many tasks get a slot before this one; None if it does not wait for one."""
+    """How many tasks get a slot before this task does, or None if this task does not wait for a slot."""
     ahead_capped: bool
-    """Whether there may be more: at most 10,000 are counted."""
+    """True if more tasks may be ahead. At most 10,000 are counted."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class QueueRow:
-    """A queue, its tasks by state, and how fast they come and go."""
+    """A queue, the number of its tasks in each state, and how fast tasks come and go."""
 
     queue: str
     pending: int
@@ -60,25 +61,30 @@ class QueueRow:
     failed: int
     cancelled: int
     ready: int
-    """Number of runs that can be claimed now: pending ones, and sleepers that are due."""
+    """How many of its runs could be claimed now. These are the pending runs, and the sleepers that are due."""
     ready_capped: bool
-    """Whether there may be more: at most 2,000 due sleepers are read, of all queues together."""
+    """True if more runs may be ready. At most 2,000 due sleepers are read, of all queues together."""
     oldest_due: datetime | None
-    """When the longest-waiting of them became claimable."""
+    """Since when the run that has waited longest could have been claimed."""
     in_per_minute: float
-    """Tasks spawned a minute, over the last five minutes or as far as the newest 2,000 cover them."""
+    """How many tasks were spawned per minute. The rate covers the last five minutes, or as much of them as the newest 2,000 tasks
+    cover.
+    """
     out_per_minute: float
-    """Tasks that ended a minute, in any state, over the same period."""
+    """How many tasks ended per minute in the same time, in any state."""
     paused_at: datetime | None = None
-    """Since when the queue is paused; None if it is not."""
+    """Since when the queue has been paused, or None if it is not paused."""
     paused_by: str | None = None
-    """The operator who paused it; None if a program did."""
+    """The operator who paused it, or None if a program did."""
     concurrency: int | None = None
-    """How many of its tasks may run at once; None: any number."""
+    """How many of its tasks may run at once, or None if there is no limit."""
 
     @property
     def drain_seconds(self) -> float | None:
-        """Time until nothing is ready, at the current rates: 0.0 if nothing is, None if the queue does not get shorter."""
+        """In how many seconds no run will be ready any more, at the current rates.
+
+        It is 0.0 if none is ready now, and None if the queue is not getting shorter.
+        """
         if not self.ready:
             return 0.0
         net = self.out_per_minute - self.in_per_minute
@@ -92,48 +98,50 @@ class ScheduledTask:
     task_id: str
     spawned_at: datetime | None
     state: str | None
-    """None if cleanup has removed it."""
+    """The task's state, or None if cleanup has removed the task."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ScheduleRow:
-    """A schedule, with its next due time and its latest tasks. What cannot be read of a damaged one is None."""
+    """A schedule, with its next due time and its latest tasks. If it is damaged, the fields that cannot be read are None."""
 
     name: str
     app: str | None
-    """The name of the application that has registered it."""
+    """The name of the application that registered the schedule."""
     task_name: str | None
     cron: str | None
+    """Its cron expression, or None if it has an interval."""
     tz: str | None
+    """The time zone of its cron expression, or None if it has an interval."""
     every_seconds: float | None
-    """Its interval, if it has no cron expression."""
+    """Its interval in seconds, or None if it has a cron expression."""
     missed: str | None
-    """`once`, `all` or `skip`."""
+    """What happens to missed due times: `once`, `all` or `skip`."""
     next_at: datetime | None
-    """None while it is paused."""
+    """The next due time, or None while the schedule is paused."""
     paused_at: datetime | None
     paused_by: str | None
     paused_reason: str | None
     recent: tuple[ScheduledTask, ...]
-    """Up to ten tasks, the latest first."""
+    """Up to ten tasks that it has spawned, newest first."""
     description: str | None = None
-    """When it is due, in words: `every day at 02:00 (Europe/Berlin)`."""
+    """Its due times in words, such as `every day at 02:00 (Europe/Berlin)`."""
     next_times: tuple[datetime, ...] = ()
-    """`next_at`, and the next two due times that have not passed; empty while it is paused."""
+    """`next_at`, and the next two due times that have not passed. It is empty while the schedule is paused."""
     added: bool = False
-    """Whether `add_schedule` has stored it, so that every pool with its task serves it."""
+    """True if `add_schedule` stored it at run time. Every pool that knows its task then serves it."""
     overlap: str = "allow"
-    """`skip` if it spawns no task while an earlier one has not ended."""
+    """`skip` if it spawns no task while an earlier task has not ended. Otherwise `allow`."""
     skipped: int = 0
-    """How many due times it has skipped for that reason."""
+    """How many due times it has skipped because an earlier task had not ended."""
     skipped_in_a_row: int = 0
-    """How many of them since it last spawned a task for a due time."""
+    """How many due times it has skipped since it last spawned a task for one."""
     skipped_at: datetime | None = None
-    """The latest of them."""
+    """The latest due time that it skipped."""
     skipped_for: ScheduledTask | None = None
-    """The task that had not ended then, with its present state."""
+    """The task that had not ended at `skipped_at`, with its present state."""
     stuck: bool = False
-    """Whether it still waits for that task, which takes unusually long."""
+    """True if the schedule still waits for that task, and the task takes unusually long."""
 
 
 OVERDUE_SECONDS: Final = 30.0
@@ -142,17 +150,18 @@ OVERDUE_SECONDS: Final = 30.0
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AddedSchedules:
-    """The schedules of one task that were added at run time, of which there may be very many."""
+    """A summary of the schedules of one task that were added at run time, since there may be very many."""
 
     task_name: str
+    """The name of the task that they spawn."""
     next_at: datetime | None
-    """The earliest due time; None if all are paused."""
+    """Their earliest due time, or None if all of them are paused."""
     overdue: int
-    """How many are more than `OVERDUE_SECONDS` late."""
+    """How many of the schedules are more than 30 seconds late."""
     overdue_capped: bool
     """Whether there may be more."""
     paused: int
     paused_capped: bool
     stuck: int = 0
-    """How many skip their due times for a task that takes unusually long."""
+    """How many of the schedules skip their due times because a task takes unusually long."""
     stuck_capped: bool = False

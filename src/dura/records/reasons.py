@@ -21,28 +21,52 @@ UNFIT_PAYLOAD: Final = "the payload of its event"
 
 
 class Cause(StrEnum):
-    """The kinds of reasons. The values are part of the JSON, and never change."""
+    """The kinds of reasons why a task is not finished. The values are part of the JSON, and never change.
+
+    `key`, `children`, `task`, `queue_limit`, `workers_busy` and `loop` lead to another task, whose reason comes next in the chain.
+    The other causes end a chain.
+
+    `paused`, `hung`, `blocked_loop`, `crashes`, `worker_died`, `lease_expired`, `no_pool`, `not_taken`, `cannot_run` and `deadlock`
+    mean that the task has the problem of that kind in docs/reference/problems.md. It needs an operator, unless another worker takes
+    over.
+    """
 
     # These lead to another task.
     KEY = "key"
+    """The task waits for a slot of its `Limit`, which other tasks with the same key hold."""
     CHILDREN = "children"
+    """The task waits for its children."""
     TASK = "task"
+    """The task waits for the result of another task."""
     QUEUE_LIMIT = "queue_limit"
+    """The task waits for room under the limit of its queue."""
     WORKERS_BUSY = "workers_busy"
+    """The task waits for a worker, because all workers are busy."""
     LOOP = "loop"
+    """The task waits for its event loop, which another async task blocks."""
 
     # These end by themselves, or when somebody acts.
     RUNNING = "running"
     READY = "ready"
+    """The task is due, and a worker can take it."""
     TIMER = "timer"
+    """The task waits for a time."""
     RATE = "rate"
+    """The task waits for its turn under a rate."""
     DEBOUNCE = "debounce"
+    """The task is debounced, and waits for further spawns."""
     RETRY = "retry"
+    """The task waits for its own next attempt, or for that of a step."""
     ABANDONED = "abandoned"
+    """The task waits for a step that has overrun its time and not returned."""
     EVENT = "event"
+    """The task waits for an event."""
     QUESTION = "question"
+    """The task waits for an answer."""
     MESSAGE = "message"
+    """The task waits for a message."""
     UNKNOWN = "unknown"
+    """dura cannot tell the reason."""
 
     # These need an operator, unless another worker takes over.
     PAUSED = "paused"
@@ -62,51 +86,57 @@ class Reason:
     """Why one task is not finished. In a chain, the next reason is that of the task that it waits for."""
 
     cause: Cause
+    """The kind of the reason."""
     task_id: str
     name: str
     queue: str
     subject: str = ""
-    """The key, event, topic, step, worker or operator that the cause is about."""
+    """The key, event, topic, step, worker or operator that the cause is about. It may be empty."""
     note: str = ""
-    """The text of a question, the error before a retry, the worker of an abandoned step, a cancelled task that holds a slot,
-    why no worker can run the task, or the topics of unread messages."""
+    """A text that depends on the cause: the question, the error before a retry, the worker of an abandoned step, the id of a cancelled
+    task that still holds a slot, why no worker can run the task, or the topics of unread messages. It may be empty.
+    """
     since: datetime | None = None
+    """When the reason began."""
     until: datetime | None = None
-    """When it ends at the latest."""
+    """When the reason ends at the latest."""
     count: int | None = None
-    """Of slots, busy or idle workers, crashes, or unread messages."""
+    """A number that depends on the cause: of slots, of busy or idle workers, of crashes, or of unread messages."""
     step: StepInProgress | None = None
+    """The step that is executing."""
     stack: tuple[StackFrame, ...] = ()
-    """Where it hangs, the outermost call first."""
+    """Where the task hangs, with the outermost call first."""
     usual_seconds: float | None = None
-    """How long the step took in completed tasks of the same name."""
+    """How many seconds the step took in completed tasks of the same name."""
     rate: RateWait | None = None
+    """The task's wait for its turn under a rate, or None."""
     debounce: Debouncing | None = None
+    """If the task waits because it is debounced, the spawns that it has merged."""
     is_late: bool = False
-    """Whether the task has missed its deadline, and only waits to undo its steps."""
+    """True if the task has missed its deadline, and only waits to undo its steps."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Holdup:
-    """Chains that end for the same reason."""
+    """The chains of reasons that end for the same reason."""
 
     chain: tuple[Reason, ...]
-    """The longest of them."""
+    """The longest of these chains."""
     tasks: int
-    """Number of tasks that have the reason at its end."""
+    """How many tasks have the last reason of the chain."""
     waiting: int
-    """Number of tasks that wait for those."""
+    """How many other tasks wait for the tasks that have the last reason."""
     waiting_since: datetime | None
     growing: bool = False
-    """Whether tasks have joined the line for a key since it last moved."""
+    """True if further tasks have joined the line for a key since the line last moved."""
     capped: bool = False
-    """Whether there may be more."""
+    """True if there may be more tasks than were counted."""
     task_ids: tuple[str, ...] = ()
-    """The tasks that do not fit the code, if there are at most 20."""
+    """If the tasks do not fit the code and there are at most 20 of them, their ids."""
 
     @property
     def end(self) -> Reason:
-        """The reason at the end of the chains."""
+        """The last reason of the chain."""
         return self.chain[-1]
 
 
@@ -115,14 +145,15 @@ class OpenFailures:
     """Tasks that failed with the same type of error in the last day, and that nobody has dealt with."""
 
     error_type: str
+    """The type of the error."""
     names: tuple[str, ...]
-    """Those with the most tasks first."""
+    """The names of the tasks. The name with the most tasks comes first."""
     tasks: int
     capped: bool
     """Whether there may be more."""
     first_at: datetime | None
     latest_at: datetime | None
     latest_error: str
-    """Type and message, shortened."""
+    """The type and message of the latest failure, shortened."""
     alike: bool
-    """Whether all their messages are the same."""
+    """True if all their error messages are the same."""

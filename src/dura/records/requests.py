@@ -22,23 +22,30 @@ TASK_SORTS: Final = (
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Condition:
-    """One condition on a task, or on the task of a run."""
+    """One term of a filter, which a task has to meet.
+
+    You rarely need to build one yourself. `dura.filters.parse(line)` reads a filter and returns a tuple of conditions, or raises
+    `InvalidFilter`. `dura.filters.to_line(conditions)` does the reverse.
+    """
 
     field: str
-    """`name`, `queue`, `state`, `step` and `worker` are compared as a whole, or with a pattern in which `*` matches anything;
-    `id`, `key`, `parent`, `error` and `event` match by a part. `text` is a part of the name, the id, the idempotency key or the
-    parameters. Parts match in any letter case. `age`, `ended` and `attempts` are numbers. `acknowledged` is `yes` or `no`, and
-    matches only failed tasks."""
+    """What is compared: a field of a filter, or `text` for free text.
+
+    `name`, `queue`, `state`, `step` and `worker` are compared as a whole, or with a pattern in which `*` matches anything. `id`,
+    `key`, `parent`, `error` and `event` match by a part. `text` is a part of the name, the id, the idempotency key or the
+    arguments. Parts match in any letter case. `age`, `ended` and `attempts` are numbers. `acknowledged` is `yes` or `no`, and
+    matches only failed tasks.
+    """
     values: tuple[str, ...] = ()
-    """One of them has to match; empty for numbers."""
+    """The texts of which one has to match. It is empty if `field` is a number."""
     relation: str = ":"
-    """`:` for equal; for numbers also `>`, `>=`, `<` and `<=`."""
+    """How the field is compared. `":"` means equal. For numbers, you can also give `">"`, `">="`, `"<"` or `"<="`."""
     amount: float = 0.0
-    """The number to compare with: seconds of age or since the end, or a number of attempts."""
+    """The number to compare with: seconds for `age` and `ended`, or a number of attempts for `attempts`."""
     negated: bool = False
-    """Whether the condition must not hold."""
+    """If true, the condition must not hold."""
     moment: datetime | None = None
-    """For `ended`, instead of `amount`: the time to compare with, so that `>` means after it."""
+    """For `ended`, a datetime to compare with instead of `amount`. `">"` then means after that time."""
 
     @property
     def names_states(self) -> bool:
@@ -48,19 +55,23 @@ class Condition:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TaskQuery:
-    """Which tasks a list shows, in which order, and where its page begins."""
+    """Chooses and sorts tasks as `dura tasks` does. A task must meet all the conditions that you give."""
 
     state: str | None = None
+    """The task's state, such as `"failed"`."""
     name: str | None = None
-    """The whole name, or a pattern with `*`."""
+    """The task's whole name, or a pattern in which `*` stands for any text."""
     queue: str | None = None
     text: str | None = None
-    """A part of the name, the id, the idempotency key or the parameters; up to 1,000 characters."""
+    """A part of the task's name, id, idempotency key or arguments. It may have up to 1,000 characters."""
     where: tuple[Condition, ...] = ()
-    """More conditions; `dura.filters.parse` reads them from a line."""
+    """Further conditions, such as `dura.filters.parse("age>1h")`."""
     sort: str = "newest"
-    """One of `TASK_SORTS`, with or without a `-` before it."""
+    """The order of the tasks: `newest`, `oldest`, `due`, `priority`, `attempts`, `name`, `queue`, `state`, `id`, `progress` or
+    `error`. A `-` before the name reverses the order. `TASK_SORTS` lists these names.
+    """
     limit: int = 200
+    """The largest number of tasks on the page."""
     after: str | None = None
     """The `next_page` of the previous page."""
 
@@ -75,31 +86,39 @@ class TaskQuery:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AuditQuery:
-    """Which audit entries a list shows, the latest first, and where its page begins."""
+    """Chooses entries of the audit, which records what operators have done. The newest entry comes first.
+
+    `actor`, `action`, `target` and `text` match a part of the text, in any letter case.
+    """
 
     actor: str | None = None
-    """A part of the actor, in any case; the same for the other fields."""
+    """A part of the name of the person or program that made the change."""
     action: str | None = None
+    """A part of the action's name."""
     target: str | None = None
-    """A part of a task's or run's id, an event's name, or a state's namespace and key. It also finds actions on many targets."""
+    """A part of the id of a task or run, of an event's name, or of a state's namespace and key. This also finds actions on many
+    targets.
+    """
     text: str | None = None
-    """A part of the reason, or of what was before or after."""
+    """A part of the reason, or of what the entry says about before and after."""
     where: tuple[Condition, ...] = ()
-    """More conditions on `actor`, `action`, `target` and `text`."""
+    """A tuple of further conditions on `actor`, `action`, `target` and `text`."""
     limit: int = 200
+    """The largest number of entries on the page."""
     after: str | None = None
     """The `next_page` of the previous page."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FailureKey:
-    """Names a group of failures."""
+    """Names one group of failures. Take `by` and `key` from a `FailureGroup`."""
 
     by: str
-    """`error`: grouped by the error's type; `step`: by the task's name and the step that failed."""
+    """`"error"` if failures are grouped by the error's type, or `"step"` if they are grouped by task name and step."""
     key: str
+    """The `key` of the `FailureGroup`."""
     where: tuple[Condition, ...] = ()
-    """Conditions on its tasks."""
+    """A tuple of conditions that the group's tasks must meet."""
 
 
 Period = Literal["10m", "1h", "24h"]
@@ -108,128 +127,160 @@ Period = Literal["10m", "1h", "24h"]
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Want:
-    """The parts that a snapshot should have. Parts that are not wanted cost nothing."""
+    """Says which parts a snapshot should have. A part that you do not ask for is empty, and costs nothing.
+
+    Each part arrives in the snapshot's field of the same name, unless the description of the field says otherwise. Where a part has
+    a number, set it to the largest number of rows that you want. Where a field takes several values, it must be a tuple.
+    """
 
     where: tuple[Condition, ...] = ()
-    """Conditions on the tasks of leases, sleepers, approvals and groups of failures."""
+    """Conditions that a task must meet to be included in `leases`, `sleepers`, `approvals` and `failure_groups`."""
     leases: int = 0
-    """Maximum number of rows, the next to expire first; 0 for none. The other numbers are maximums too."""
+    """The running runs, as `Lease` records. The lease that expires next comes first."""
     sleepers: int = 0
-    """The next due first."""
+    """The sleeping runs, as `Sleeper` records. The run that is due next comes first."""
     deferred: bool = False
-    """Tasks that no worker can run."""
+    """The tasks that no worker can run, as `DeferredTasks` records."""
     retrying: bool = False
-    """Tasks that wait to call a step again."""
+    """The tasks that wait to try a step again, as `RetryingTasks` records. Only the 1,000 sleeping runs that are due next are read."""
     awaited: int = 0
-    """Events that runs wait for, the next deadline first."""
+    """The events that runs wait for, as `AwaitedEvent` records. The event with the next timeout comes first."""
     events: int = 0
-    """Emitted events, the latest first."""
+    """The emitted events, as `EventRow` records, newest first."""
     events_like: str | None = None
-    """A part of the names of events: emitted ones, awaited ones, and those of approvals; or a part of a question."""
+    """A text that the name of an event, or the text of a question, must contain. It applies to `events`, `awaited` and `approvals`."""
     event: str | None = None
-    """An event's exact name: whether it was emitted, and which runs wait for it."""
+    """Give an event's exact name. The snapshot gets the event in `event`, the runs that wait for it in `event_waits`, and the forms
+    that they expect in `event_forms`.
+    """
     waiting: bool = False
-    """The number of open questions, and of runs that sleep on an event."""
+    """The number of open questions and of runs that wait for an event, added together."""
     approvals: int = 0
-    """Open questions, then runs that sleep on an event, the next timeout first. It also fills `waiting`."""
+    """The open questions, and then the runs that wait for an event, as `Approval` records. The next timeout comes first. This also
+    fills `waiting`.
+    """
     questions: int = 0
-    """Open questions alone."""
+    """Only the open questions, as `Approval` records."""
     template: str | None = None
-    """An event's name: what its payload may look like."""
+    """Give an event's name. The snapshot gets an example of the event's payload, as a `PayloadTemplate`, or None if no example is
+    known.
+    """
     failures: int = 0
-    """Failed attempts, the latest first."""
+    """The failed attempts of tasks, as `FailureInfo` records, newest first."""
     failure_groups: str | None = None
-    """The latest failed attempts, grouped by `error` or by `step`."""
+    """Give `"error"` or `"step"`. The snapshot gets the failed attempts, grouped by the error's type or by the step that failed."""
     failed_tasks: FailureKey | None = None
-    """The failed tasks of this group."""
+    """Give a `FailureKey`. The snapshot gets the failed tasks of that group, as `FailedTasks`."""
     workers: bool = False
+    """The workers, as `WorkerRow` records. This also fills `pools`."""
     pools: bool = False
-    """The pools that have registered. `workers` reads them too."""
+    """The pools that have registered in the store, as `PoolRow` records."""
     registered: bool = False
-    """The tasks that they know, with their parameters."""
+    """The task definitions that the registered pools know, as `RegisteredTask` records."""
     holdups: bool = False
-    """Why live tasks are not finished. It also fills `queues`, `workers` and `pools`."""
+    """Why unfinished tasks are not finished, as `Holdup` records. Only reasons that need an operator, or that other tasks wait for,
+    are included. This also fills `queues`, `workers` and `pools`.
+    """
     open_failures: bool = False
-    """Failed tasks of the last day that nobody has dealt with."""
+    """The failed tasks of the last day that nobody has dealt with, as `OpenFailures` records."""
     other_arguments: bool = False
-    """The tasks in which a call of `spawn` has got an earlier task with other arguments in the last day."""
+    """The tasks whose call of `spawn` got an earlier task with other arguments in the last day, as `TasksWithOtherArguments` records."""
     symptoms: bool = False
-    """The task names that do worse than usual, and the tasks that only fail. It also fills `pools`."""
+    """The task names that do worse than usual, as `Symptom` records. This also fills `failing` and `pools`."""
     queues: bool = False
+    """The queues, as `QueueRow` records."""
     schedules: bool = False
-    """The schedules of the code, and by task a summary of those that were added at run time."""
+    """The schedules that are declared in code, as `ScheduleRow` records. Schedules that were added at run time are only summed up for
+    each task, as `AddedSchedules` records in the snapshot's `added_schedules`.
+    """
     added_schedules: int = 0
-    """How many of the latter are listed in `schedules` too."""
+    """The schedules that were added at run time. They are listed in the snapshot's `schedules`, and `more_schedules` says whether
+    there are more.
+    """
     schedules_like: str | None = None
-    """Only list schedules with this in their names, or in the names of their tasks."""
+    """A text that the name of a listed schedule, or the name of its task, must contain."""
     throughput: bool = False
-    """Completed tasks and failed attempts in equal periods."""
+    """How many tasks completed and how many attempts failed during `period`, as a `Throughput`."""
     period: Period = "10m"
-    """How far back these go."""
+    """How far back `throughput` and `times` go: `"10m"`, `"1h"` or `"24h"`."""
     times: bool = False
-    """How long tasks waited and ran, by name, over the same period."""
+    """How long tasks waited and ran during `period`, as a `TaskTimes` for each task name."""
     history: HistoryQuery | None = None
-    """The recorded history of a task name."""
+    """Give a `HistoryQuery`. The snapshot gets the recorded history of a task name, as a `History`."""
     tasks: TaskQuery | None = None
+    """Give a `TaskQuery`. The snapshot gets one page of the matching tasks, as a `TaskPage`."""
     matching: tuple[Condition, ...] = ()
-    """The number of tasks that meet these conditions."""
+    """Give a tuple of conditions. The snapshot gets the number of tasks that meet them, counted up to 1,000."""
     task_id: str | None = None
-    """Everything about this task."""
+    """Give a task's id. The snapshot gets everything about that task, as a `TaskDetail` in `task`. It is None if the task does not
+    exist.
+    """
     namespaces: bool = False
+    """The namespaces of the state, as `NamespaceRow` records."""
     namespace: str | None = None
-    """The keys of this state namespace."""
+    """Give a namespace of the state. The snapshot gets its keys, as `StateRow` records in `state`."""
     state_keys: int = 500
-    """Maximum number of them."""
+    """The largest number of keys that are read from `namespace`."""
     state_like: str | None = None
-    """Only keys that contain this, in any letter case."""
+    """A text that the keys of `namespace` must contain, in any letter case."""
     state_key: str | None = None
-    """Only this key, with its full value."""
+    """The only key that is read from `namespace`. Its value is not cut."""
     audit: int = 0
-    """Audit entries as they are stored. `audit_query` returns them decoded, filtered and by page."""
+    """The entries of the audit as they are stored, as `StateRow` records. To get them decoded, use `audit_query`."""
     audit_query: AuditQuery | None = None
+    """Give an `AuditQuery`. The snapshot gets one page of the audit, as an `AuditPage` in `audit_page`."""
     find: str | None = None
-    """The task with this id, or with a run of this id; else tasks whose idempotency keys, ids or names contain it. The snapshot
-    has them in `found`."""
+    """Give a text. The snapshot gets `TaskRow` records in `found`. If the text is the id of a task or a run, you get that task.
+    Otherwise you get the tasks whose id, idempotency key or name contains the text.
+    """
     found: int = 20
-    """Maximum number of tasks that `find` returns."""
+    """The largest number of tasks that `find` returns."""
     known: bool = False
-    """Words from recent rows, to complete a filter with."""
+    """Words with which a user can complete a filter, as `KnownWords`."""
     chosen: tuple[str, ...] = ()
-    """The tasks with these ids."""
+    """Give a tuple of task ids. The snapshot gets those of the tasks that still exist, as `TaskRow` records in the order of your ids."""
     finished_steps: tuple[str, ...] = ()
-    """The steps that the tasks with these ids have finished."""
+    """Give a tuple of task ids. The snapshot gets the steps that these tasks have finished, as `StepCount` records in the order in
+    which they were first finished.
+    """
     removable: datetime | None = None
-    """What a cleanup of everything that ended before this time would remove."""
+    """Give a datetime. The snapshot gets what a cleanup of everything that ended before that time would remove, as a `Removable`."""
     entry: tuple[str, str] | None = None
-    """The state with this namespace and key, with its full value."""
+    """Give a namespace and a key, as a tuple. The snapshot gets that key with its full value, as a `StateRow`, or None if the key does
+    not exist.
+    """
     complete: bool = False
-    """Read without the time limit of half a second, and sort all tasks that match. Set it if you act on the result, or export it.
-    A read that cannot be finished raises `StoreError`."""
+    """Set it if you act on the result, or export it. The parts then have no limit of half a second, a page of `tasks` may have any
+    size and sorts all matches, and `approvals`, `questions` and `awaited` consider all waits. A part that takes more than ten
+    minutes raises `StoreError`.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class BulkAction:
-    """One action on many targets. Engine calls take it as their `actor`, and then share one audit entry.
+    """One action on many targets. Pass it as the `actor` of each call of the engine, so that the calls share one audit entry.
 
-    Each call that changes something rewrites the entry in its own transaction, with one more target than `changed`. Callers
-    update the counts as they go on, so the entry says how far the action came, whatever interrupts it.
+    Give each call the counts that you have reached so far. A call that changes something updates the entry in its own transaction,
+    and counts its own target too. So the entry is correct even if your program is killed halfway. Call `end_bulk` after the last
+    call.
     """
 
     actor: str
-    """Who acts."""
+    """The name of the person or program that makes the change."""
     reason: str | None = None
+    """Why you act. The single calls must not have a `reason` of their own."""
     about: str
-    """What the targets have in common, for example `all tasks that match state:failed`."""
+    """What the targets have in common, such as `"all tasks that match state:failed"`."""
     total: int
-    """Number of targets."""
+    """The number of targets."""
     changed: int = 0
-    """Number of targets changed so far."""
+    """How many targets have been changed so far."""
     skipped: int = 0
-    """Number of targets that had changed since they were seen."""
+    """How many targets were skipped because they had changed since you saw them."""
     refused: int = 0
-    """Number of targets that the action did not apply to."""
+    """How many targets the action did not apply to."""
     entry: str = field(default_factory=new_id)
-    """The key of the audit entry."""
+    """The key of the audit entry. Keep it when you update the counts, for example with `dataclasses.replace`."""
 
 
 def check_types(value: Any, hint: Any, what: str) -> None:

@@ -39,100 +39,129 @@ class TaskRow:
 
     task_id: str
     run_id: str
-    """The run of the latest attempt."""
+    """The id of the task's latest run."""
     name: str
     queue: str
     state: str
+    """`pending`, `running`, `sleeping`, `completed`, `failed` or `cancelled`."""
     attempts: int
+    """The number of the task's latest run, counted over all rounds."""
     max_attempts: int | None
+    """The highest number that `attempts` may reach, or None if there is no limit."""
     priority: int
     enqueued_at: datetime | None
+    """When the task was spawned."""
     started_at: datetime | None
+    """When the task first started."""
     ended_at: datetime | None
     due_at: datetime | None
-    """When a sleeping task is due, or the lease of a running one expires."""
+    """For a sleeping task, when it is due. For a running task, when its lease expires."""
     sleep_cause: str | None
+    """For a sleeping task, why it sleeps: `delay`, `backoff`, `event`, `sleep` or `deferred`."""
     wake_event: str | None
+    """For a sleeping task, the name of the event that it waits for. dura's own waits have reserved names."""
     claim_token: int
+    """The fencing token of the latest run, a number that rises with each claim."""
     steps_done: int
-    """Number of finished steps; if the task declares its steps, of those."""
+    """How many steps the task has finished. If the task declares its steps, only the declared steps count. Cancelled calls, asyncio
+    timers, spawns inside steps and writes between steps never count.
+    """
     steps_total: int | None
-    """Number of declared steps; else the number that completed tasks of this name took, or None if there are none."""
+    """How many steps the task declares. If it declares none, this is how many steps completed tasks of the same name took, or None if
+    there are no such tasks.
+    """
     steps_declared: bool
+    """True if the task was spawned with a list of its steps."""
     idempotency_key: str | None
+    """The task's idempotency key, or None."""
     error: str | None
-    """Type and message of the latest failure, shortened; None if no attempt has failed."""
+    """The type and message of the latest failure, shortened. It is None if no attempt has failed."""
     ending: str | None = None
-    """`failed` or `cancelled`, if the task will end so once its handler has undone its steps; else None."""
+    """`failed` or `cancelled` if the task will end in that state once it has undone its steps. Otherwise None."""
     undoes: bool = False
-    """Whether its handler undoes finished steps before the task fails or is cancelled."""
+    """True if the task undoes its finished steps before it fails or is cancelled."""
     progress: Progress | None = None
-    """What the running function has reported; None if it reports nothing, or does not run."""
+    """What the running function has reported. It is None if the function reports nothing or is not running."""
     parent_id: str | None = None
-    """The task that has spawned it, which cleanup may have removed."""
+    """The id of the task that spawned this task, or None. Cleanup may have removed that task."""
     remaining: Remaining | None = None
-    """What is left, if it waits for several things."""
+    """If the task waits for several things, what is left of them."""
     next_retry: StepRetry | None = None
-    """The step that its run waits to call again. None if it sleeps after a failed run."""
+    """The step that the run waits to try again. It is None if the task sleeps because its own attempt has failed."""
     undo: UndoStatus | None = None
-    """None unless it has begun to undo its steps, and has ended."""
+    """If the task began to undo its steps and has ended, how far it got. Otherwise None."""
     acknowledged: bool = False
-    """Whether it has failed, and an operator has acknowledged that."""
+    """True if the task has failed, and an operator has acknowledged the failure."""
     params: str | None = None
-    """JSON text. Of more than 2,000 characters, the beginning, with long values moved to the end. None if the parameters of the
-    list are so large that there was no time; a later snapshot has them."""
+    """The task's arguments, as JSON text. The text is cut after 2,000 characters, and long values are moved to its end first. It is
+    None if the time for reading ran out.
+    """
     debounce: Debouncing | None = None
+    """For a debounced task, the spawns that it has merged."""
     round: int = 1
-    """Each `ctx.restart` begins a round. `attempts` and `max_attempts` count the runs of all rounds."""
+    """The task's current round, from 1. Each `ctx.restart` begins a new round."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Loss:
-    """The last time that a run was taken back: the lease of its worker had expired, or an operator released it."""
+    """The last time that a run was taken from its worker, because the lease had expired or an operator released the run."""
 
     at: datetime | None
     worker_id: str
-    """The worker that lost it."""
+    """The worker that lost the run."""
     taken_over_by: str | None
-    """The worker that went on with it; None if none has yet, and if the run has slept since."""
+    """The worker that continued the run. It is None if no worker has done so yet, or if the run has slept since."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AttemptRow:
-    """An attempt of a task."""
+    """One run of a task."""
 
     run_id: str
     attempt: int
+    """The run's number, from 1, counted over all rounds."""
     state: str
     worker_id: str | None
+    """The worker that executes the run or has ended it."""
     available_at: datetime | None
+    """When the run is or was last due."""
     started_at: datetime | None
+    """When the run was first claimed."""
     ended_at: datetime | None
     claim_expires_at: datetime | None
+    """When the lease expires, if the run is running."""
     claim_token: int
+    """The fencing token of the run's latest claim."""
     reclaims: int
+    """How often a lease of this run has expired."""
     deferrals: int
+    """How often a worker has put the run back because it could not run it."""
     sleep_cause: str | None
+    """For a sleeping run, why it sleeps: `delay`, `backoff`, `event`, `sleep` or `deferred`."""
     wake_event: str | None
+    """For a sleeping run, the name of the event that it waits for."""
     failure_reason: str | None
-    """JSON text."""
+    """Why the attempt failed, as JSON text. A `Monitor` leaves the key `exception` out of all stored failures, since only a replay
+    needs it.
+    """
     unfit: str | None = None
-    """Why the latest worker could not run it with its version of the code."""
+    """Why the latest worker could not run the task with its version of the code, or None."""
     unreached: tuple[str, ...] = ()
-    """Finished steps that its code no longer asks for."""
+    """The names of finished steps that the code no longer calls."""
     progress: Progress | None = None
-    """The last report of its function."""
+    """The last report of the function."""
     log: str | None = None
-    """The last lines that its function logged; only those of the latest five attempts are read."""
+    """The last lines that the function logged. They are read only for the latest five attempts."""
     loss: Loss | None = None
-    """None if no worker has lost it."""
+    """The last time that the run was taken from a worker. It is None if that never happened."""
     round: int = 1
+    """The round that the run belongs to, from 1. Each `ctx.restart` begins a new round."""
     attempt_in_round: int = 1
-    """Each `ctx.restart` begins a round. Both count from 1, while `attempt` counts the runs of all rounds."""
+    """The run's number within its round, from 1."""
 
     @property
     def interrupted(self) -> bool:
-        """Whether it was claimed more than once, or sleeps, so that other workers may have had it before."""
+        """True if the run was claimed more than once or is sleeping, so that other workers may have had it before."""
         waited = self.available_at is None or self.started_at is None or self.available_at > self.started_at
         return bool(self.reclaims or self.deferrals) or waited
 
@@ -142,25 +171,26 @@ class Question:
     """What a step asks people."""
 
     step_name: str
+    """The step that asks."""
     event_name: str
-    """Identifies it. If its details change, it is another question."""
+    """The name that identifies the question. If the question's details change, it counts as another question."""
     text: str
     details: str
-    """JSON text, as is `form`."""
+    """The question's details, as JSON text."""
     form: str
-    """What an answer must look like: see `dura.forms`."""
+    """The form that an answer must fit, as JSON text."""
     to: str | None
-    """Whom it is for."""
+    """Whom the question is for, or None."""
     asked_at: datetime | None
     expires_at: datetime | None
-    """None if it waits for ever."""
+    """When the time for an answer ends, or None if there is no limit."""
     in_doubt: bool = False
-    """Whether it is about a call of its own step, which has `once=True`."""
+    """True if the question is about a call of a step with `once=True`, whose effect is unknown."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Waiter:
-    """A step that waits for an event."""
+    """A step that waits."""
 
     run_id: str
     task_id: str
@@ -169,13 +199,15 @@ class Waiter:
     step_name: str
     event_name: str
     timeout_at: datetime | None
+    """When the wait times out, or None if it never does."""
     waiting: bool
-    """Whether the run sleeps on it now; a wait is kept when its attempt fails."""
+    """True if the run sleeps on this wait now. It can be false because a wait is kept when the task's attempt fails."""
     question: Question | None = None
-    """What it asks, if it waits for an answer that can still be given."""
+    """If the step waits for an answer that can still be given, the `Question`."""
     remaining: Remaining | None = None
-    """What is left, if it waits for several things."""
+    """If the step waits for several things, what is left of them."""
     rate: RateWait | None = None
+    """The step's wait for its turn under a rate, or None."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -184,20 +216,24 @@ class Descendant:
 
     task: TaskRow
     depth: int
-    """1 for a child, 2 for a child's child."""
+    """1 for a child, 2 for a grandchild, and so on."""
     step_name: str
-    """The step of its parent that has spawned it."""
+    """The step of its parent that spawned it."""
     params: str
-    """JSON text, the first 2,000 characters."""
+    """The first 2,000 characters of its arguments, as JSON text."""
     children: int
+    """How many children it has."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Family:
-    """A task's children, their children and so on: how many have which state, and some of them."""
+    """A task's descendants: its children, their children, and so on.
+
+    The fields that are named after states count the descendants in each state. At most 20,000 tasks are counted.
+    """
 
     children: int
-    """Number of the task's own children."""
+    """How many children the task itself has."""
     pending: int
     running: int
     sleeping: int
@@ -205,72 +241,93 @@ class Family:
     failed: int
     cancelled: int
     capped: bool
-    """Whether there may be more than were counted by state."""
+    """True if there may be more descendants than were counted."""
     tree: tuple[Descendant, ...]
-    """Some children, each followed by some of its own. Failed and live ones are preferred."""
+    """Up to eight children, each followed by up to three of its own children, and those by up to two of theirs. Failed and unfinished
+    tasks are preferred.
+    """
 
     @property
     def live(self) -> int:
-        """Number of those that have not ended."""
+        """How many descendants have not ended."""
         return self.pending + self.running + self.sleeping
 
     @property
     def total(self) -> int:
-        """Number of those in all states."""
+        """How many descendants there are in all."""
         return self.live + self.completed + self.failed + self.cancelled
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TaskDetail:
-    """Everything about one task."""
+    """Everything that the store knows about one task.
+
+    It has up to 200 each of `attempts`, `retries` and `abandoned`, and up to 20 `other_arguments`.
+    """
 
     task: TaskRow
     params: str
-    """JSON text, as are `result` and `retry`."""
+    """The task's arguments, as JSON text."""
     result: str | None
+    """The task's result, as JSON text. It is None until the task has completed."""
     steps: tuple[str, ...]
-    """Names of the declared steps."""
+    """The names of the steps that the task declares."""
     retry: str | None
+    """The task's `RetryStrategy` as JSON text, or None."""
     max_reclaims: int | None
+    """How often the lease of one run may expire before a further expiry fails the task. None means any number of times."""
     attempts: tuple[AttemptRow, ...]
-    """The latest 200, oldest first."""
+    """The task's latest runs, oldest first."""
     checkpoints: tuple[CheckpointRow, ...]
-    """In the order in which the steps finished."""
+    """The stored outcomes of its steps, in the order in which the steps finished."""
     waits: tuple[Waiter, ...]
+    """The steps that wait."""
     parent: TaskRow | None = None
-    """None if no task has spawned it, or that was removed."""
+    """The task that spawned this task. It is None if there is no parent, or if the parent was removed."""
     family: Family | None = None
-    """None if it has no children."""
+    """The task's descendants, or None if it has no children."""
     paused: PausedQueue | None = None
-    """Its queue, if that is paused."""
+    """The pause of the task's queue, or None if the queue is not paused."""
     queue_limit: QueueLimit | None = None
+    """The limit of the task's queue, or None if the queue has no limit."""
     limit: KeyLimit | None = None
+    """The task's `Limit` and who holds its slots, or None if the task has no `Limit`."""
     worker_gone: bool = False
-    """Whether it is running, but the process of its worker is not there any more."""
+    """True if the task's state is `running`, but the process of its worker no longer exists."""
     retries: tuple[StepRetry, ...] = ()
-    """The steps that will be called again, the one that is due first at the top."""
+    """The steps that will be tried again. The step that is due next comes first."""
     abandoned: tuple[AbandonedStep, ...] = ()
+    """The steps that have overrun their time and not returned."""
     in_progress: tuple[StepInProgress, ...] = ()
+    """The steps that are executing now."""
     why: tuple[Reason, ...] = ()
-    """Why it is not finished, then why the task that it waits for is not, and so on. Empty if it has ended."""
+    """Why the task is not finished. The task's own reason comes first, then the reason of the task that it waits for, and so on. It is
+    empty if the task has ended.
+    """
     meta: str | None = None
-    """JSON text; None if it has no metadata."""
+    """The task's metadata as JSON text, or None."""
     notice_of: str | None = None
-    """The id of the task whose failure or question it reports, as a notice or a descendant of one."""
+    """If the task is a notice or descends from one, the id of the task whose failure or question it reports."""
     reported: TaskRow | None = None
-    """That task; None if cleanup has removed it."""
+    """The task that `notice_of` names. It is None if cleanup has removed that task."""
     conversation: Conversation | None = None
-    """None if it has neither messages nor items."""
+    """The task's messages and published items, or None if it has neither."""
     failed_calls: tuple[FailedCall, ...] = ()
-    """Those of the current round, oldest first: of each step the first and the latest 19, and at most 200."""
+    """The failed calls of steps in the current round, oldest first. Each step has its first call and its latest 19 here, and there are
+    at most 200 in all.
+    """
     other_arguments: tuple[OtherArguments, ...] = ()
-    """Its calls of `spawn` that got an earlier task with other arguments; at most 20."""
+    """The task's calls of `spawn` that got an earlier task with other arguments."""
     result_forms: tuple[ResultForm, ...] = ()
-    """Of the steps that have no result of their own, as far as their types are known."""
+    """What a result that you give by hand must look like. They cover the steps that have no result of their own, as far as their types
+    are known.
+    """
     app: str | None = None
-    """Where its application is imported from, as `MODULE:APP`; None if no pool has registered that."""
+    """Where the task's application is imported from, as `MODULE:APP`. It is None if no pool has registered that."""
     unfit_payload: ResultForm | None = None
-    """The step whose event has brought a payload that the code refuses, if an operator may replace it; with `{}` for an unknown form."""
+    """If the task's code refuses an event's payload that `dura set-result` can replace, the step and its form. An unknown form is
+    `{}`.
+    """
 
     def result_form(self, step: str) -> str | None:
         """The form (JSON text) of a step's result, if it is known."""
@@ -280,7 +337,10 @@ class TaskDetail:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SeenTask:
-    """A task and its latest run as they were seen; an action is refused if the task has another run by then."""
+    """A task and its latest run at the time of a snapshot.
+
+    An action that is given this run is refused if the task has another run by then.
+    """
 
     task_id: str
     run_id: str
@@ -292,7 +352,7 @@ class SeenTask:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Lease:
-    """A running run and the claim that holds it."""
+    """A running run, and the worker's claim on it."""
 
     run_id: str
     task_id: str
@@ -300,74 +360,87 @@ class Lease:
     queue: str
     attempt: int
     max_attempts: int | None
+    """The highest number that `attempt` may reach, or None if there is no limit."""
     reclaims: int
+    """How often a lease of this run has expired."""
     max_reclaims: int | None
+    """How often a lease of this run may expire, or None if there is no limit."""
     claim_token: int
+    """The fencing token of this claim."""
     worker_id: str
+    """The worker that holds the lease."""
     started_at: datetime | None
-    """When the attempt was first claimed, by any worker."""
+    """When any worker first claimed the run."""
     held_since: datetime | None
-    """When this worker claimed it."""
+    """When this worker claimed the run."""
     held_exact: bool
-    """False if the attempt was interrupted, so that the worker may have claimed it later."""
+    """False if the run was interrupted, so that the worker may have claimed it later than `held_since`."""
     expires_at: datetime | None
+    """When the lease expires, unless the worker renews it."""
     progress: Progress | None = None
-    """What the function has reported; None if it reports nothing."""
+    """What the function has reported, or None."""
     in_progress: tuple[StepInProgress, ...] = ()
+    """The steps that are executing now."""
     params: str | None = None
-    """As `TaskRow.params`; None among the leases of a worker."""
+    """The same as `TaskRow.params`. It is None in the leases of a `WorkerRow`."""
     round: int = 1
-    """As `TaskRow.round`."""
+    """The task's current round, from 1."""
 
     @property
     def fails_at_expiry(self) -> bool:
-        """Whether the task fails when the lease expires; else the attempt becomes pending again."""
+        """True if the task fails when this lease expires. Otherwise the run becomes pending again."""
         return self.max_reclaims is not None and self.reclaims >= self.max_reclaims
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Sleeper:
-    """A sleeping run."""
+    """A run that waits for a time or an event, and holds no worker meanwhile."""
 
     run_id: str
     task_id: str
     name: str
     queue: str
     attempt: int
+    """The number of this attempt of the task."""
     cause: str
-    """A `SleepCause`."""
+    """Why the run sleeps: `delay`, `backoff`, `event`, `sleep` or `deferred`."""
     due_at: datetime | None
-    """None if only the event wakes it."""
+    """When the run is due, or None if only an event wakes it."""
     event_name: str | None
+    """The event that the run waits for, or None."""
     step_name: str | None
+    """The step that waits, or None."""
     deferrals: int
+    """How often a worker has put the run back because it could not run it."""
     stray: bool = False
-    """Whether its task has ended already, as dura 1.3.0 can leave it; it will wake nevertheless."""
+    """True if the run's task has already ended, which dura 1.3.0 can cause. The run will wake all the same."""
     question: Question | None = None
-    """What it asks, if it waits for an answer."""
+    """If the run waits for an answer, the `Question`."""
     remaining: Remaining | None = None
-    """What is left, if it waits for several things."""
+    """If the run waits for several things, what is left of them."""
     unfit: str | None = None
-    """Why the latest worker could not run it with its version of the code."""
+    """Why the latest worker could not run the task with its version of the code, or None."""
     resumes: bool = False
-    """Whether it has begun, and goes on after its backoff. Otherwise a backoff follows a failed run."""
+    """True if the run has begun, and continues after its backoff. If false, a backoff follows a failed attempt of the task."""
     next_retry: StepRetry | None = None
-    """The step that it calls again then, also after a failed run."""
+    """The step that is tried again after the backoff. It is also set after a failed attempt of the task."""
     params: str | None = None
-    """As `TaskRow.params`."""
+    """The same as `TaskRow.params`."""
     rate: RateWait | None = None
+    """The run's wait for its turn under a rate, or None."""
     debounce: Debouncing | None = None
+    """For a debounced task, the spawns that it has merged."""
     round: int = 1
-    """As `TaskRow.round`."""
+    """The task's current round, from 1."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DeferredTasks:
-    """Sleeping tasks of one name that workers keep putting back, since none of them can run it."""
+    """The tasks of one name that workers keep putting back, because no worker can run them."""
 
     name: str
     unfit: str | None
-    """Why the latest worker could not run them with its version of the code; None if it does not know the name."""
+    """Why the latest worker could not run them with its version of the code. It is None if the worker does not know the name at all."""
     tasks: int
 
 
@@ -384,29 +457,29 @@ class LostRun:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class WorkerRow:
-    """A worker of a registered pool, or one that holds leases, or that settled or lost runs within the last hour."""
+    """A worker that belongs to a registered pool, holds a lease, or has ended or lost a run within the last hour."""
 
     worker_id: str
     presence: str
-    """`alive`, `gone`, or `unknown` if the id does not tell where to look."""
+    """Whether its process is `alive` or `gone`. It is `unknown` if the id does not say where to look for the process."""
     leases: int
     leases_capped: bool
-    """Whether it may hold more: at most 2,000 leases are read."""
+    """True if the worker may hold more leases. At most 2,000 leases are read."""
     holding: tuple[Lease, ...]
-    """Up to five of its leases, the one that expires first at the top."""
+    """Up to five of its leases. The lease that expires next comes first."""
     lost: tuple[LostRun, ...]
-    """Runs that were taken back from it within the last hour, the latest first."""
+    """The runs that were taken from the worker within the last hour, newest first."""
     completed: int
-    """Number of tasks within the last hour."""
+    """How many tasks it has completed within the last hour."""
     failed: int
-    """Number of attempts within the last hour."""
+    """How many attempts of tasks have failed in this worker within the last hour."""
     per_minute: float
-    """Tasks and attempts a minute, over the last five minutes or as far as the rows read cover them."""
+    """Its completed tasks and failed attempts per minute. The rate covers the last five minutes, or as much of them as was read."""
     first_seen: datetime | None
-    """When it first did something within the last hour; None if earlier rows were not read."""
+    """When the worker first did something within the last hour. It is None if the earlier rows were not read."""
     last_seen: datetime | None
     sampled: bool
-    """Whether `completed` and `failed` are lower bounds: at most 2,000 rows of each kind are read."""
+    """True if `completed` and `failed` are lower bounds. At most 2,000 rows of each kind are read."""
 
 
 def strangers(workers: Iterable[WorkerRow], pools: Iterable[PoolRow]) -> list[WorkerRow]:
@@ -424,10 +497,10 @@ class EventRow:
 
     event_name: str
     payload: str | None
-    """JSON text."""
+    """The event's payload, as JSON text."""
     emitted_at: datetime | None
     emitted_by: str | None
-    """The operator who emitted it; None if a program did."""
+    """The operator who emitted it, or None if a program did."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -435,38 +508,42 @@ class AwaitedEvent:
     """An event that runs wait for."""
 
     event_name: str
+    """The name of an event that runs wait for."""
     waiter_count: int
+    """How many steps wait for the event."""
     soonest_timeout: datetime | None
+    """When the first of these waits times out, or None if they have no timeouts."""
     waiters: tuple[Waiter, ...]
-    """The first 50, the soonest timeout first."""
+    """The first 50 waits. The wait with the next timeout comes first."""
     capped: bool = False
     """Whether there may be more than `waiter_count`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Approval:
-    """A run that sleeps on an event, with what is needed to answer it."""
+    """A run that waits for an answer or an event, with what a person needs in order to respond."""
 
     run_id: str
     task_id: str
     name: str
     queue: str
     attempt: int
+    """The number of this attempt of the task."""
     step_name: str
     event_name: str
     timeout_at: datetime | None
-    """None if it waits for ever."""
+    """When the wait times out, or None if it never does."""
     enqueued_at: datetime | None
     params: str
-    """JSON text, the first 2,000 characters."""
+    """The first 2,000 characters of the task's arguments, as JSON text."""
     steps_after: tuple[str, ...]
-    """The declared steps that follow the waiting one."""
+    """The declared steps that follow the waiting step."""
     question: Question | None = None
-    """What it asks people; None if it waits for an event of the application."""
+    """The `Question`, or None if the run waits for an event of your application."""
 
     @property
     def since(self) -> datetime | None:
-        """When the question was asked; of a run that waits for an event, when its task was created."""
+        """When the question was asked. For a wait for an event, it is when the task was spawned."""
         return self.question.asked_at if self.question else self.enqueued_at
 
 
@@ -475,11 +552,14 @@ class PayloadTemplate:
     """What the payload of an event may look like."""
 
     event_name: str
+    """The event that you asked about."""
     source: str
-    """`state` for a template in the namespace `templates`, `event` for the payload of an earlier event of the same kind."""
+    """`state` if the example is a template in the state namespace `templates`, or `event` if it is the payload of an earlier event of
+    the same kind.
+    """
     taken_from: str
     """The template's key, or the earlier event's name."""
     payload: str
-    """JSON text."""
+    """The example, as JSON text."""
     at: datetime | None
-    """When the template was stored or the earlier event emitted."""
+    """When the template was stored, or the earlier event was emitted."""

@@ -42,13 +42,17 @@ class TaskPage:
 
     query: TaskQuery
     tasks: tuple[TaskRow, ...]
+    """The tasks of this page."""
     next_page: str | None
-    """Where the next page begins; None on the last."""
+    """The value to pass as `after` for the next page, or None on the last page."""
     truncated: bool = False
-    """Whether some tasks may not have been searched: either the time limit was exceeded, and the next page continues there, or only the
-    newest matching tasks were sorted."""
+    """True if some tasks may not have been searched. Either the time ran out, and the next page continues the search, or only the
+    newest matching tasks were sorted.
+    """
     sorted_of: int | None = None
-    """How many of the newest tasks that match were sorted, if there are more and no index gives the order."""
+    """If only the newest matching tasks were sorted, their number. That happens when many tasks match and no index has the order that
+    you asked for. Otherwise None.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -57,60 +61,79 @@ class AuditPage:
 
     query: AuditQuery
     entries: tuple[AuditRow, ...]
+    """The entries of this page."""
     next_page: str | None
-    """Where the next page begins; None on the last."""
+    """The value to pass as `after` for the next page, or None on the last page."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FailureGroups:
-    """Failed attempts in groups."""
+    """Failed attempts, grouped by the error's type or by the step that failed.
+
+    The groups cover the latest 5,000 failed attempts. If you group by error and give no `where`, they cover all failed attempts,
+    unless the store was upgraded from 1.3.0.
+    """
 
     by: str
+    """How the failed attempts are grouped: `error` or `step`."""
     groups: tuple[FailureGroup, ...]
-    """Those with the most failed tasks first, then those with the most attempts."""
+    """The groups. They are sorted by their failed tasks and then by their attempts, largest first."""
     attempts: int
-    """Number of attempts that were grouped: all of them, or the latest."""
+    """How many failed attempts were grouped."""
     capped: bool
-    """Whether there may be more, so that the attempts of each group are a lower bound."""
+    """True if there may be more failed attempts, so that each group's `attempts` is a lower bound."""
     tasks_capped: bool
-    """Whether the failed tasks of each group are a lower bound, and groups of older failures may be missing."""
+    """True if each group's `tasks` is a lower bound, and groups of older failures may be missing."""
     reaches_to: datetime | None
-    """When the earliest of these attempts failed."""
+    """When the earliest of the grouped attempts failed."""
     hour_bucket_seconds: float
+    """How many seconds each number in a group's `hour` covers."""
     day_bucket_seconds: float
+    """How many seconds each number in a group's `day` covers."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FailedTasks:
-    """The failed tasks of a group, those that failed last first."""
+    """The failed tasks of one group of failures."""
 
     key: FailureKey
     tasks: tuple[SeenTask, ...]
-    """At most 20,000."""
+    """Up to 20,000 failed tasks of that group. The task that failed last comes first."""
     capped: bool
-    """Whether there may be more."""
+    """True if the group may have more tasks."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Snapshot:
-    """A consistent view of a store: all parts were read in one transaction."""
+    """A consistent view of a store. All parts were read in one transaction.
+
+    Every snapshot has `taken_at`, `read_seconds`, `file`, `counts`, `counts_exact`, `ready`, `oldest_due`, `paused`,
+    `queue_limits`, `moved`, `copy_stage`, `records_pools`, `truncated` and `hidden`. The other fields are empty or None unless you
+    have asked for them, and `Want` describes them.
+    """
 
     taken_at: datetime
-    """The engine's time."""
+    """When the snapshot was taken, by the monitor's clock."""
     file: StoreFile
+    """The store that was read."""
     counts: tuple[CountRow, ...]
+    """The number of tasks for each queue, name and state. The method `totals()` adds them up, and returns a dict of numbers by state."""
     counts_exact: bool
-    """False if counting a large file of dura 1.3.0 took too long: the counts are a lower bound."""
+    """False if counting a large store of dura 1.3.0 took too long. The counts are then lower bounds."""
     ready: int
-    """Number of runs that can be claimed now."""
+    """The number of runs that a worker could claim now."""
     oldest_due: datetime | None
-    """When the longest-waiting of them became claimable."""
+    """Since when the run that has waited longest could have been claimed."""
     paused: tuple[PausedQueue, ...] = ()
+    """The paused queues."""
     queue_limits: tuple[QueueLimit, ...] = ()
+    """The queues that have a limit."""
     moved: str | None = None
-    """If `dura copy` has closed the store, for example `has moved to ADDRESS`."""
+    """If `dura copy` has closed the store, a text that says so, such as `has moved to ADDRESS`. Otherwise None."""
     copy_stage: Literal["leaving", "moved", "arriving"] | None = None
-    """Its part in that copy: the source of an unfinished or of a finished one, or the target of an unfinished one."""
+    """The store's part in a `dura copy`. It is `leaving` for the source of an unfinished copy, `moved` for the source of a finished
+    copy, and `arriving` for the target of an unfinished copy.
+    """
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()
     deferred: tuple[DeferredTasks, ...] = ()
@@ -118,52 +141,62 @@ class Snapshot:
     awaited: tuple[AwaitedEvent, ...] = ()
     events: tuple[EventRow, ...] = ()
     event: EventRow | None = None
-    """None also if the event was not emitted."""
+    """The event that you asked about, or None if it was not emitted."""
     event_waits: AwaitedEvent | None = None
-    """Which runs wait for the event; None also if none does."""
+    """The runs that wait for the event that you asked about, or None if there are none."""
     event_forms: tuple[ResultForm, ...] = ()
-    """The different forms that their payloads must have; empty unless tasks wait, and all have recorded a form."""
+    """The forms of which the event's payload should fit one. It is empty unless between 1 and 999 steps wait for the event, and all
+    have recorded a type.
+    """
     waiting: int | None = None
-    """Number of open questions, and of runs that sleep on an event."""
+    """The number of open questions and of runs that wait for an event, added together."""
     waiting_capped: bool = False
-    """Whether there may be more."""
+    """True if there may be more waits than `waiting` says. It is filled if you ask for `waiting`."""
     waiting_questions: int = 0
-    """How many of them are questions."""
+    """How many of the waits that `waiting` counts are questions. It is filled if you ask for `waiting`."""
     in_use: tuple[str, ...] = ()
-    """Which of `events`, `state`, `audit` and `schedules` have entries, apart from the engine's own; read with `waiting`."""
+    """Which of `events`, `state`, `audit` and `schedules` have entries in this store, apart from dura's own. It is filled if you ask
+    for `waiting`.
+    """
     next_expiry: datetime | None = None
-    """When the next lease expires; None also if there is none. Read with `waiting`."""
+    """When the next lease expires, or None if no run has a lease. It is filled if you ask for `waiting`."""
     approvals: tuple[Approval, ...] = ()
     questions: tuple[Approval, ...] = ()
     template: PayloadTemplate | None = None
-    """None also if nothing is known."""
+    """An example of the event's payload, or None if no example is known."""
     failures: tuple[FailureInfo, ...] = ()
     failure_groups: FailureGroups | None = None
     failed_tasks: FailedTasks | None = None
     workers: tuple[WorkerRow, ...] = ()
     pools: tuple[PoolRow, ...] = ()
     records_pools: bool = True
-    """False for a store that an older dura wrote, which has neither pools nor steps in progress."""
+    """False if the store's format is too old to record pools and steps in progress."""
     registered: tuple[RegisteredTask, ...] = ()
     holdups: tuple[Holdup, ...] = ()
-    """The ends of chains that need an operator, and those that others wait for."""
+    """Why unfinished tasks are not finished. Only reasons that need an operator, or that other tasks wait for, are included."""
     write_faults: tuple[WriteFault, ...] = ()
-    """What keeps the store from being written. Read with `holdups`."""
+    """What keeps the store from being written. It is filled if you ask for `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
     other_arguments: tuple[TasksWithOtherArguments, ...] = ()
     symptoms: tuple[Symptom, ...] = ()
     failing: tuple[FailingTasks, ...] = ()
-    """Those with the most tasks first; read with `symptoms`."""
+    """The tasks that do nothing but fail. The name with the most tasks comes first. It is filled if you ask for `symptoms`."""
     recording_lags: bool = False
-    """Whether pools run and do not record, so that `symptoms` may be out of date; read with them."""
+    """True if pools are running but do not record the history, so that the symptoms may be out of date. It is filled if you ask for
+    `symptoms`.
+    """
     queues: tuple[QueueRow, ...] = ()
     schedules: tuple[ScheduleRow, ...] = ()
-    """Those of the code by name, then added ones: the overdue, the paused, and the others by name."""
+    """The schedules that are declared in code come first, by name. The added schedules follow: first the overdue ones, then the paused
+    ones, and then the others by name.
+    """
     more_schedules: bool = False
-    """Whether more added schedules match than were wanted."""
+    """True if more added schedules match than you asked for. It is filled if you ask for `added_schedules`."""
     added_schedules: tuple[AddedSchedules, ...] = ()
     removed_schedules: tuple[str, ...] = ()
-    """Those that are not in the store, though a living pool has them in its code. Read with `schedules` and `pools`."""
+    """The names of the schedules that a living pool has in its code, but that are missing from the store. It is filled if you ask for
+    `schedules` and `pools` together.
+    """
     throughput: Throughput | None = None
     times: tuple[TaskTimes, ...] = ()
     history: History | None = None
@@ -171,9 +204,9 @@ class Snapshot:
     matching: int | None = None
     """Number of tasks that meet the conditions."""
     matching_capped: bool = False
-    """Whether there may be more."""
+    """True if more tasks may match than `matching` says. It is filled if you ask for `matching`."""
     task: TaskDetail | None = None
-    """None also if the task is not in the store."""
+    """The task that `Want.task_id` names, or None if it does not exist."""
     namespaces: tuple[NamespaceRow, ...] = ()
     state: tuple[StateRow, ...] = ()
     audit: tuple[StateRow, ...] = ()
@@ -181,18 +214,20 @@ class Snapshot:
     found: tuple[TaskRow, ...] = ()
     known: KnownWords | None = None
     chosen: tuple[TaskRow, ...] = ()
-    """Those that still exist, in the order of their ids in `Want`."""
+    """The chosen tasks that still exist, in the order of their ids in `Want.chosen`."""
     finished_steps: tuple[StepCount, ...] = ()
-    """In the order in which they were first finished."""
+    """The steps that the tasks have finished, in the order in which they were first finished."""
     removable: Removable | None = None
     entry: StateRow | None = None
-    """None also if the key does not exist."""
+    """The key of the state that you asked for, or None if it does not exist."""
     truncated: tuple[str, ...] = ()
-    """The parts, by field name, that hold less than there is, since reading them reached a limit of time or rows."""
+    """The names of the parts that are incomplete, because reading took more than half a second or reached a limit of rows. For
+    example, `approvals` and `awaited` may miss some waits if the store has more than 1,000. See `Want.complete`.
+    """
     hidden: bool = False
-    """Whether the monitor's `redaction` has hidden something."""
+    """True if the monitor's `redaction` has hidden a value."""
     read_seconds: float = field(default=0.0, compare=False)
-    """How long the read took."""
+    """How many seconds it took to read the snapshot."""
 
     def totals(self) -> dict[str, int]:
         """Return the number of tasks by state, over all queues and names."""

@@ -27,8 +27,9 @@ class StateRow:
     namespace: str
     key: str
     value: str
-    """JSON text."""
+    """The value, as JSON text."""
     updated_at: datetime | None
+    """When the value was last written."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -36,25 +37,31 @@ class AuditRow:
     """An action of an operator."""
 
     key: str
-    """Its key in the state namespace `dura.audit`."""
+    """The entry's key in the state namespace `dura.audit`."""
     at: datetime | None
     actor: str
     action: str
-    """The name of the `dura` command; `set` or `delete` for state; `pause-schedule` and so on for schedules."""
+    """The name of the `dura` command. For the state, it is `set` or `delete`. For schedules, it is `pause-schedule` and so on."""
     target: str
-    """The task's id, the event's name, the state's namespace and key, or what was cleaned up."""
+    """What was acted on: a task's id, an event's name, a state's namespace and key, or a description of what was cleaned up."""
     run_id: str | None
+    """The run that was acted on, if there is one."""
     before: str | None
+    """A text that describes the target before the action, or None."""
     after: str | None
+    """A text that describes the target after the action, or None. For an action on many targets, it says how many were changed."""
     reason: str | None
+    """The reason that the operator gave, or None."""
     value: str
-    """The whole entry: JSON text."""
+    """The whole entry, as JSON text."""
     total: int | None = None
-    """Number of targets of an action on many; else None."""
+    """For an action on many targets, their number. Otherwise None."""
     on_task: bool = False
-    """Whether the target is a task, or many tasks."""
+    """True if the target is one task or many tasks. Older entries do not store this, and count as being about tasks if their action is
+    in `ON_TASKS`.
+    """
 
     @property
     def task_id(self) -> str | None:
-        """The task that was acted on; None if the target is not a single task."""
+        """The id of the task that was acted on, or None if the target is not a single task."""
         return self.target or None if self.on_task and self.total is None else None

@@ -36,28 +36,33 @@ class CheckpointRow:
     """A stored outcome, usually that of a finished step."""
 
     name: str
+    """The step's name."""
     value: str | None
-    """JSON text; None for a wait that timed out."""
+    """The outcome as JSON text, or None for a wait that timed out."""
     size: int
-    """Size of the stored value in bytes."""
+    """The size of the stored value in bytes."""
     finished_at: datetime | None
+    """When the outcome was stored."""
     seconds: float | None
-    """How long the last call of its function took. For a wait, and where that was not measured: the time since the previous step
-    finished, or since the attempt started if that was later."""
+    """How long the last call of the step's function took. For a wait, and where the call was not measured, it is the time since the
+    previous step finished, or since the task's attempt started if that was later.
+    """
     seconds_exact: bool
-    """False if the attempt was interrupted, so that the step may have taken less."""
+    """False if the task's attempt was interrupted, so that the step may have taken less than `seconds`."""
     run_id: str | None
+    """The run that finished the step."""
     kind: str | None = None
-    """An `OutcomeKind`; None for a plain value. In a file older than version 8, it is derived from the name and the value, and is
-    None for spawns."""
+    """The kind of the outcome, or None for a plain value. In a file whose format is older than version 8, it is derived from the name
+    and the value, and is None for spawns.
+    """
     topic: str | None = None
-    """That of the message, if the step has received one."""
+    """If the step has received a message, the message's topic."""
     given_by: str | None = None
-    """Who has given this result by hand; None if the task has produced it."""
+    """The operator who gave this result by hand, or None if the task produced it."""
 
     @property
     def began_at(self) -> datetime | None:
-        """When the last call of its function began, or its wait: `seconds` before it finished."""
+        """When the last call or the wait began, which is `seconds` before `finished_at`."""
         if self.finished_at is None or self.seconds is None:
             return None
         try:
@@ -67,17 +72,17 @@ class CheckpointRow:
 
     @property
     def timed_out(self) -> bool:
-        """Whether the step was a wait that timed out."""
+        """True if the step was a wait that timed out."""
         return self.value is None
 
     @property
     def failed(self) -> bool:
-        """Whether the step has failed for good."""
+        """True if the step has failed for good."""
         return self.kind in (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
 
     @property
     def is_step(self) -> bool:
-        """False for a cancelled call, a timer of asyncio, a spawn inside a step, and a write between steps."""
+        """False for a cancelled call, an asyncio timer, a spawn inside a step, and a write between steps."""
         return self.kind not in NOT_STEPS
 
 
@@ -86,12 +91,13 @@ class FailedCall:
     """A call of a step's function that has raised an exception or overrun its timeout. `RetryAfter` is not a failure."""
 
     step_name: str
-    """With `was=`, its former name until the step has finished, as in `StepRetry`."""
+    """The step's name. For a step with `was=`, it is the former name until the step has finished."""
     number: int
-    """Which attempt of the step it was, from 1. The count begins anew after a requeue, and after a poll's successful call."""
+    """Which attempt of the step this was, from 1. The count starts again after a requeue, and after a successful call of a poll."""
     run_id: str
+    """The run that made the call."""
     began_at: datetime | None
-    """None if an older dura made the call, so that only its failed run is known."""
+    """When the call began. It is None if a version of dura before 2.2.0 made the call."""
     ended_at: datetime | None
     error_type: str
     message: str
@@ -103,35 +109,37 @@ class StepRetry:
     """A step that will be called again, since it has failed or raised `RetryAfter`."""
 
     step_name: str
-    """Its former name if it has `was=`; empty for the code between the steps."""
+    """The step's name, or its former name if it has `was=`. It is empty for the code between steps."""
     failures: int
+    """How many attempts of the step have failed."""
     pauses: int
-    """How often it has raised `RetryAfter`."""
+    """How often the step has raised `RetryAfter`."""
     due_at: datetime | None
-    """None if it is due at once."""
+    """When the step is called again, or None if it is due at once."""
     reason: str
-    """Type and message of its latest exception."""
+    """The type and message of the step's latest exception."""
     attempts: int | None = None
-    """How many attempts the step has; None if an older dura has recorded it."""
+    """How many attempts the step has in all. It is None if an older version of dura recorded the failure."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ResultForm:
-    """What a result must look like that an operator gives to a step."""
+    """What a result must look like if an operator gives it to a step."""
 
     step_name: str
-    """With `was=`, its former name until the step has an outcome."""
+    """The step's name. For a step with `was=`, it is the former name until the step has an outcome."""
     form: str
-    """JSON text: a form of `dura.forms`."""
+    """The form that the result must fit, as JSON text."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RetryingTasks:
-    """Sleeping tasks of one name that wait to call the same step again, in the same run."""
+    """The sleeping tasks of one name that wait to try the same step again."""
 
     name: str
+    """The name of the tasks."""
     retry: StepRetry
-    """That of the task that is due first."""
+    """The `StepRetry` of the task that is due first."""
     tasks: int
     capped: bool
     """Whether there may be more."""
@@ -139,15 +147,17 @@ class RetryingTasks:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AbandonedStep:
-    """A step that has overrun its time, and has not returned since."""
+    """A step that has overrun its time, and whose function has not returned since."""
 
     step_name: str
     calls: int
+    """How many of its calls were abandoned and have not returned."""
     at: datetime | None
     """When the last of these calls was abandoned."""
     worker_id: str
+    """The worker whose process executes the call."""
     presence: str
-    """Whether the process that executes it is `alive`, `gone` or `unknown`."""
+    """Whether the process that executes the call is `alive`, `gone` or `unknown`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -155,10 +165,10 @@ class UndoStatus:
     """How far a task that has ended got with undoing its steps. It decides what a requeue does."""
 
     done: bool
-    """If true, a requeue spawns a new task. Otherwise it undoes the rest."""
+    """True if everything was undone, so that a requeue spawns a new task. If false, a requeue undoes the rest."""
     needs: str | None
-    """A step that the task has never run, and that a requeue runs first because the undo steps need it."""
+    """A step that the task has never executed, and that a requeue executes first because the undo steps need it. Otherwise None."""
     unknown: tuple[str, ...]
-    """The steps that still executed when it ended. A requeue does not wait for them."""
+    """The steps that were still executing when the task ended. A requeue does not wait for them."""
     replaced_by: str | None = None
-    """The task that a requeue has spawned in its place. It cannot be requeued again."""
+    """The id of the task that a requeue has spawned in this task's place, or None. A replaced task cannot be requeued again."""

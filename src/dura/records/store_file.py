@@ -10,18 +10,20 @@ class StoreServer:
     """The PostgreSQL server that a snapshot was read from."""
 
     host: str
-    """Its name, or the folder of its socket."""
+    """The server's host name, or the folder of its socket."""
     port: int
     version: str
     is_replica: bool
     replicas: int
-    """How many replicas are connected to it."""
+    """How many replicas are connected to the server."""
     lag_seconds: float | None
-    """How far this replica is behind, or the slowest replica of this primary; None if there is none, or it is not known."""
+    """How many seconds this replica is behind. On a primary, it is the lag of the slowest replica. It is None if there is no replica,
+    or if the lag is unknown.
+    """
     may_write: bool
-    """Whether the user of the address has the permission to change tasks."""
+    """True if the user in the address has the permission to change tasks."""
     clock_offset: float
-    """Seconds by which its clock is ahead of this machine's; 0 if the monitor was given a clock."""
+    """By how many seconds the server's clock is ahead of this machine's. It is 0 if you gave the monitor a clock."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -31,12 +33,14 @@ class StoreFile:
     path: str
     """The file's path, or the address without its password."""
     origin: str
-    """Which engine wrote its schema: `dura` or `1.3.0`."""
+    """Which engine wrote the store's schema: `dura` or `1.3.0`."""
     size: int
-    """Size of the database in bytes."""
+    """The size of the database in bytes. On PostgreSQL, it is the size of the store's tables and indexes."""
     wal_size: int
-    """Size of the write-ahead log in bytes; 0 if there is none."""
+    """The size of SQLite's write-ahead log in bytes. It is 0 if there is no log, and on PostgreSQL."""
     reading: str
-    """How it was read: `live` (shared with writers), `still` (no writer) or `copy` (a private copy)."""
+    """How the store was read: `live` if it was shared with writers, `still` if it had no writer, or `copy` if the monitor read a
+    private copy.
+    """
     server: StoreServer | None = None
-    """None for a file."""
+    """The PostgreSQL server, or None for a file."""

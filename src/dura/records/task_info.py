@@ -11,39 +11,52 @@ from dura.records.calls import TaskInfo
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AttemptInfo:
-    """One attempt of a task. Its times are in UTC."""
+    """One run of a task, as an item of `FullTaskInfo.runs`. Its times are in UTC."""
 
     attempt: int
-    """From 1."""
+    """The attempt's number, from 1."""
     state: str
     worker_id: str | None
-    """The worker that executes it or has ended it; None while it waits."""
+    """The worker that executes the attempt or has ended it. It is None while the attempt waits."""
     started_at: datetime | None
     ended_at: datetime | None
     error_class: str | None
-    """If it has failed: the dotted path of the exception's class, or of the nearest base class at the top level of a module."""
+    """If the attempt has failed, the dotted path by which the exception's class can be imported. If that class is not at the top level
+    of a module, this is its nearest base class that is.
+    """
     error_message: str | None
     traceback: str | None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FullTaskInfo(TaskInfo):
-    """A task with its parameters, times and attempts. Its times are in UTC, and no secrets are hidden."""
+    """A task with its arguments, times and runs, from `app.info` or `handle.info`.
+
+    Its times are datetimes in UTC. Its values are decoded JSON, in which nothing is hidden or cut.
+
+    `attempts` is the number of the task's latest run, from 1. It also rises when a step is retried, so it can exceed
+    `@app.task(attempts=...)`, which limits only the failures outside of steps.
+    """
 
     name: str
     queue: str
     priority: int
     params: Any
-    """Decoded JSON, whole."""
+    """The task's arguments, as decoded JSON."""
     meta: dict[str, str]
+    """The task's metadata."""
     parent_id: str | None
+    """The id of the task that spawned this task, or None."""
     enqueued_at: datetime
+    """When the task was created, or when it last called `ctx.restart`."""
     started_at: datetime | None
-    """When its first attempt began."""
+    """When the first attempt of its current round began, or None until then."""
     ended_at: datetime | None
     available_at: datetime | None
     """When its latest attempt is or was due; None if it waits without a time limit."""
     runs: tuple[AttemptInfo, ...]
     """Its latest 100 attempts, oldest first. The last one may not have begun."""
     replaced_by: str | None = None
-    """The id of the task that a requeue has spawned in its place, because its steps were undone. It stays ended itself."""
+    """The id of the task that a requeue has spawned in this task's place because its steps were undone, or None. This task stays
+    ended.
+    """

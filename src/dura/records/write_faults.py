@@ -16,11 +16,14 @@ class WriteFault:
     """A lock that blocks writes, or a pool whose writes fail."""
 
     cause: WriteCause
+    """`locked` if the store is locked, or `rows_locked` if only some rows are locked on PostgreSQL. For failing writes, it is `full`,
+    `read_only` or `disk_error`.
+    """
     pid: int | None = None
-    """The process or the server's session that holds the lock, or the process of the pool; None if it is not known."""
+    """The id of the process or server session that holds the lock, or of the pool's process. It is None if it is unknown."""
     command: str = ""
-    """The name of that program, without its arguments; empty if it is not known."""
+    """The name of that program without its arguments. It is empty if it is unknown."""
     seconds: float | None = None
-    """Of a lock: for how long nothing was written to the file, or the session's transaction has been open."""
+    """For a lock, how many seconds nothing was written to the file, or how long the session's transaction has been open."""
     confirmed: bool = True
-    """False for a lock that may have been taken a moment ago. A snapshot some seconds later tells."""
+    """False for a lock that may have been taken only a moment ago. Take another snapshot some seconds later to find out."""

@@ -21,18 +21,17 @@ SHOW_VARIABLE: Final = "DURA_SHOW"
 
 @dataclass(frozen=True, slots=True)
 class Redaction:
-    """Which values are hidden.
+    """The rules for hiding secret values: the built-in rules, and your own patterns.
 
-    A pattern is one word, or several that are next to each other in the name; the last may be in the plural (`api_key` matches
-    `oldApiKeys`). With `*`, which matches anything, it must match the whole name (`*_pin`). Your own patterns take precedence over
-    the built-in ones, and `show` over `hide`.
+    A pattern is one word, or several words that are next to each other in a name. The last word may be in the plural, so `api_key`
+    matches `oldApiKeys`. A pattern with `*`, which matches anything, must match the whole name, as in `*_pin`.
 
-    Below such a name, every text and every number becomes `MARK`. `null`, `true` and `false` stay, and so do numbers below a
-    plural, which are counts.
+    Under a name that is hidden, every text and every number becomes `MARK`. `null`, `true` and `false` stay, and so do numbers
+    under a plural, which are counts.
 
     Args:
-        hide: More patterns of names whose values are hidden.
-        show: Patterns of names whose values are shown.
+        hide: Further patterns of names whose values are hidden. They take precedence over the built-in rules.
+        show: Patterns of names whose values are shown, even if `hide` or a built-in rule matches them.
 
     Raises:
         InvalidValue: A pattern is not text, or cannot match any name.
@@ -63,7 +62,7 @@ class Redaction:
         return cls(hide=hide, show=show)
 
     def hides(self, name: str) -> bool:
-        """Return whether texts below this name are hidden.
+        """Return whether a text that is stored under this name would be hidden.
 
         Raises:
             InvalidValue: `name` is not a string.
@@ -72,14 +71,14 @@ class Redaction:
         return self._level(name) is not Level.NOTHING
 
     def json(self, text: str, names: Iterable[str] = (), *, bare: bool = False) -> str:
-        """Hide secrets in JSON text, which may have been cut; return the same object if there are none.
+        """Return JSON text with each secret replaced by `MARK`. A text without secrets is returned as the same object.
 
         Args:
-            text: The value. Text that is not JSON is treated as running text.
-            names: The names it is stored under. The last part counts, and parts end at `.`, `:` and `/`: `shop.api_key`. A part
-                with a digit in it is an id, and the part before it counts too: `otp:user_7`.
-            bare: Whether `names` hide only values without a key, as in results of steps: of `fetch_token` a text is hidden, but
-                in an object the keys decide.
+            text: The JSON text, which may have been cut. If it is not JSON, it is treated as ordinary text.
+            names: The names under which the value is stored, such as a state's key. A secret name hides the value itself. The last
+                part of a name counts, and parts end at `.`, `:` and `/`, as in `shop.api_key`. A part with a digit in it is an id,
+                so the part before it counts too, as in `otp:user_7`.
+            bare: If true, `names` do not apply to objects, whose own keys decide instead. dura uses this for the results of steps.
 
         Raises:
             InvalidValue: `text` is not a string.
@@ -95,7 +94,9 @@ class Redaction:
         return text if found == text else found
 
     def text(self, text: str) -> str:
-        """Hide secrets in running text; return the same object if there are none.
+        """Return ordinary text, such as an error message, with each secret replaced by `MARK`.
+
+        A text without secrets is returned as the same object.
 
         Raises:
             InvalidValue: `text` is not a string.
@@ -125,7 +126,7 @@ class Redaction:
 
 
 def holds_mark(value: Any) -> bool:
-    """Return whether a JSON value contains `MARK` anywhere, so that it must not be stored."""
+    """Return whether a decoded JSON value contains `MARK` anywhere, which means that you should not store the value again."""
     left = [value]
     while left:
         part = left.pop()

@@ -35,13 +35,23 @@ def keep_alive(
     at_most_secs: float,
     lease_secs: float = DEFAULT_LEASE_SECONDS,
 ) -> Iterator[None]:
-    """Keep extending the task's lease while the block runs.
+    """Keep extending the task's lease from a background thread while the block runs, for steps that may take longer than the lease.
+
+    This handler keeps its lease for up to an hour:
+
+    ```python
+    def convert(engine, task):
+        with keep_alive(engine, task, at_most_secs=3600):
+            engine.checkpoint(task_id=task.task_id, step_name="convert", fn=convert_film)
+    ```
 
     Args:
         engine: The engine that the task was claimed from.
         task: The claimed task.
-        at_most_secs: How long to keep extending it, in seconds: the longest that the block can take unless it hangs.
-        lease_secs: The length of each extension, in seconds; there are three in that time.
+        at_most_secs: The number of seconds after which the thread stops extending the lease, so that a handler that hangs cannot
+            keep its run for ever.
+        lease_secs: Each extension makes the lease last this many seconds from then on. The thread extends the lease three times
+            within that period.
 
     Raises:
         InvalidValue: A duration is not a finite number above zero.

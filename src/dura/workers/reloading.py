@@ -40,17 +40,28 @@ _IGNORED: Final = {"__pycache__", "site-packages", "node_modules"}
 def run_reloading(
     command: Sequence[str], paths: Sequence[str | Path], *, grace: float = SHUTDOWN_GRACE_SECONDS
 ) -> int:
-    """Run a program of workers, and restart it whenever Python files change, until SIGINT or SIGTERM. Needs the main thread.
+    """Start a program that runs workers as a child process, and restart it whenever a `.py` file changes.
 
-    The program gets SIGTERM, and the next one starts when it has ended. One that ends by itself starts again at the next change.
+    This is what `dura worker --reload` does. Call it on the main thread. It needs the package `watchfiles`, which dura's extra
+    `reload` installs. On network drives, and in some folders that are shared with containers, the operating system does not report
+    changes. Set the environment variable `WATCHFILES_FORCE_POLLING=1` there.
+
+    When a file changes, the program gets SIGTERM, and it is started again as soon as it has ended. If the program ends by itself,
+    it is started again at the next change. If your process gets SIGINT or SIGTERM, the function passes the signal on to the
+    program, and returns. If your process is killed, the program gets SIGTERM. Ctrl-Z does not reach the program.
+
+    On Windows, the program's pool is asked to stop as if it had got SIGTERM, and a program that has no running pool is killed. The
+    program is also killed if your process is killed. Stop it with Ctrl-C rather than Ctrl-Break. Ctrl-Break reaches both processes,
+    so it cuts the drain short as a second signal does.
 
     Args:
-        command: The program and its arguments.
-        paths: The folders to watch, with those below them. Hidden files and installed packages in them are ignored.
+        command: The program and its arguments, as a list of strings.
+        paths: The folders to watch, including the folders below them. Hidden files and folders, links to folders, `site-packages`
+            and `node_modules` are ignored.
         grace: The program's grace period, in seconds. It is killed if it has not ended 15 seconds after that.
 
     Returns:
-        The exit code of the latest program; 128 plus the signal's number if one has ended it.
+        The exit code of the program that was started last, or 128 plus the signal's number if a signal has ended it.
 
     Raises:
         ImportError: `watchfiles` is not installed.

@@ -23,7 +23,10 @@ _apps: dict[str, ProjectApp] = {}
 
 
 def get_app(alias: str = "default") -> Dura:
-    """The `Dura` of a backend in `TASKS`, for hooks, schedules and answers. This does not open the store."""
+    """Return the `Dura` of a backend in `TASKS`, for hooks, schedules and answers.
+
+    Its methods accept Django's tasks. The call does not open the store.
+    """
     if not isinstance(backend := task_backends[alias], DuraBackend):
         raise ImproperlyConfigured(
             f'the backend {alias!r} is not dura\'s. Set TASKS = {{"{alias}": {{"BACKEND": "dura.contrib.django.DuraBackend"}}}}.'
@@ -49,7 +52,7 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
 
     @property
     def dura(self) -> Any:
-        """The task as dura has it, for `options` and `spawn`."""
+        """The task as dura's own `Task`, whose `options` and `spawn` take an idempotency key and metadata."""
         self.get_backend().validate_task(self)  # A test may have changed its options in the settings.
         return get_app(self.backend).tasks[self.module_path]
 
