@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+import textwrap
 from collections.abc import Sequence
 from itertools import pairwise, takewhile
 from typing import TYPE_CHECKING, Any, Final
@@ -41,6 +42,14 @@ class Parser(argparse.ArgumentParser):
             print(message, end="", file=file, flush=True)
         else:
             super()._print_message(message, file)
+
+
+def wrapped(text: str) -> str:
+    """Break the lines of a help text for a terminal of 80 columns. Lines that begin with `- ` are items of a list."""
+    return "\n".join(
+        textwrap.fill(line, 79, subsequent_indent="  " * line.startswith("- "), break_on_hyphens=False)
+        for line in text.splitlines()
+    )
 
 
 def address(value: str) -> str:

@@ -45,15 +45,15 @@ def reveal(parser: argparse.ArgumentParser) -> None:
 
 def lock_timeout(parser: argparse.ArgumentParser, default: str) -> None:
     """Add `--lock-timeout`."""
-    help_text = f"how long to wait for other writers (default {default})"
+    help_text = f"how long to wait for other writers, up to 24d (default {default})"
     seconds = parse_duration(default)
     add(parser, "--lock-timeout", "DURATION", help_text, values.lock_timeout, default=seconds)
 
 
 def operator(parser: argparse.ArgumentParser, wait: str = "5s") -> None:
     """Add the options of every action: `--reason`, `--actor` and `--lock-timeout`."""
-    add(parser, "--reason", "TEXT", "why, for the audit")
-    help_text = "who, for the audit (default: user@host, with the client's address over SSH)"
+    add(parser, "--reason", "TEXT", "why you act, for the audit, which is the record of actions")
+    help_text = "who acts, for the audit (default: user@host, with the client's address over SSH)"
     add(parser, "--actor", "WHO", help_text, default=present_actor())
     lock_timeout(parser, wait)
 
@@ -70,4 +70,8 @@ def ids(parser: argparse.ArgumentParser, *, or_filter: str = "") -> None:
 
 def yes(parser: argparse.ArgumentParser) -> None:
     """Add `--yes`."""
-    parser.add_argument("--yes", action="store_true", help="do not ask first on a terminal")
+    parser.add_argument(
+        "--yes",
+        action="store_true",
+        help="do not ask for confirmation, as a terminal does before acting on several tasks",
+    )

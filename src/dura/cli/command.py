@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import textwrap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, NoReturn
+from typing import NoReturn
 
 from dura.cli.exits import CommandFailed, Exit
-from dura.command_line import Parser, address, advised, without_value
+from dura.command_line import Parser, address, advised, without_value, wrapped
 from dura.text.shell import example
-
-_WIDTH: Final = 79
 
 
 class Group(StrEnum):
@@ -52,7 +49,7 @@ class Command:
     summary: str
     """One line for the list of commands."""
     about: str
-    """The beginning of its own help."""
+    """The beginning of its own help, with each paragraph or item of a list on one line."""
     takes: str = ""
     """Its usage after PATH."""
     has_path: bool = True
@@ -64,10 +61,11 @@ class Command:
 
     def parser(self) -> _Parser:
         """Its parser."""
+        usage = " ".join(filter(None, ("dura", self.name, "PATH" * self.has_path, self.takes, "[OPTIONS]")))
         parser = _Parser(
             prog=f"dura {self.name}",
-            usage=" ".join(filter(None, ("%(prog)s", "PATH" * self.has_path, self.takes, "[OPTIONS]"))),
-            description=textwrap.fill(self.about, _WIDTH),
+            usage=wrapped(f"usage: {usage}").removeprefix("usage: ").replace("\n", "\n       "),
+            description=wrapped(self.about),
             epilog="examples:\n" + "\n".join(f"  {example(line)}" for line in self.examples),
             formatter_class=argparse.RawDescriptionHelpFormatter,
             allow_abbrev=False,

@@ -23,7 +23,7 @@ MEANINGS: Final = {
     Exit.STORE: "the store (missing, busy, no dura store, old) or the output cannot be used",
     Exit.INTERRUPTED: "interrupted by Ctrl-C",
 }
-"""As `dura --help` and the reference explain them."""
+"""As `dura --help` explains them."""
 
 
 class Health(IntEnum):

@@ -26,6 +26,7 @@ from dura.cli.commands import (
     worker,
 )
 from dura.cli.exits import MEANINGS
+from dura.command_line import wrapped
 
 _SUBJECTS: Final = (
     status,
@@ -58,6 +59,23 @@ COMMANDS: Final = {
 }
 """Every command by its name."""
 
+_NOTES: Final = (
+    "On a terminal, lists have the columns that fit, and ids are cut to their last eight characters, "
+    "which every command accepts. In a pipe nothing is cut. For scripts, use --json. Notes and errors go "
+    "to standard error. docs/reference/formats.md describes filters, durations, times and the JSON.\n\n"
+    "The commands that only show accept files of older versions, and so do `replay`, and `answer` without "
+    "an answer. The other commands refuse an older store until you upgrade it.\n\n"
+    "An action first looks its tasks up, and is refused for a task that changes in between.\n\n"
+    "If a name begins with -, write the options first, then --, then PATH and the name. If an option's "
+    "value begins with -, join the two with =, as in --filter=-queue:mail."
+)
+
+_EXIT_NOTES: Final = (
+    "If a command acts on several tasks, 0 means that the action succeeded for all of them. A command "
+    "that lists nothing exits with 1 if you gave it conditions, and with 0 otherwise. An empty filter is "
+    "refused with 2. `dura status --check` has codes of its own."
+)
+
 
 def overall_help() -> str:
     """The text of `dura --help`."""
@@ -72,11 +90,11 @@ def overall_help() -> str:
         lines += ["", f"{group}:", *(f"  {command.name:<12} {command.summary}" for command in members)]
     lines += [
         "",
-        "On a terminal, lists have the columns that fit, and ids are cut to their last eight",
-        "characters, which every command accepts. In a pipe nothing is cut. For scripts, use",
-        "--json. Notes and errors go to standard error.",
+        wrapped(_NOTES),
         "",
         "exit codes:",
         *(f"  {int(code):>3}  {meaning}" for code, meaning in MEANINGS.items()),
+        "",
+        wrapped(_EXIT_NOTES),
     ]
     return "\n".join(lines)

@@ -20,7 +20,11 @@ def _audit_arguments(parser: ArgumentParser) -> None:
     name="audit",
     group=Group.SHOW,
     summary="what operators did, to what, when and why",
-    about="Lists what operators did with this command or the terminal monitor, the latest first.",
+    about=(
+        "Lists what operators have done with this command or the terminal monitor, the latest action first. "
+        "If an action has changed many tasks, `dura tasks PATH --filter audit:KEY` lists them, where KEY is "
+        "the key of the action's entry."
+    ),
     arguments=_audit_arguments,
     examples=("dura audit orders.db", "dura audit orders.db --json | jq '.audit[].value'"),
 )

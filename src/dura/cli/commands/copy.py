@@ -21,7 +21,7 @@ def _copy_arguments(parser: ArgumentParser) -> None:
         parser,
         "target",
         "TARGET",
-        "where the store goes: a postgresql:// address, or a new file",
+        "a new or empty file, or the postgresql:// address of an empty database",
         address,
         nargs="?",
     )
@@ -35,8 +35,14 @@ def _copy_arguments(parser: ArgumentParser) -> None:
     group=Group.MAINTAIN,
     summary="move a store to PostgreSQL, or back to a file",
     about=(
-        "Closes the store for all writes, copies it to TARGET, and checks the result. Running tasks arrive "
-        "pending. PATH stays closed, so this is not a backup. If the command is interrupted, repeat it."
+        "Moves a store to TARGET. This is not a backup, because PATH refuses all writes from then on. TARGET "
+        "also refuses writes until every row has been compared and the copy has passed `dura check`. Running "
+        "tasks arrive as pending.\n\n"
+        "If the copy is interrupted, repeat the command to resume it. Repeating a finished copy changes "
+        "nothing. --abort does not contact the target, which stays closed. A later copy to that target starts "
+        "from the beginning.\n\n"
+        "The exit code is 1, and PATH stays usable, if the target is not empty, if the target cannot hold one "
+        "of the rows, or if the source is damaged."
     ),
     takes="TARGET",
     arguments=_copy_arguments,

@@ -38,7 +38,8 @@ def _events_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="events that tasks wait for, and emitted events",
     about=(
-        "Lists events that tasks wait for, the next deadline first, then emitted events, the latest first."
+        "Lists the events that tasks wait for, with the next timeout first. Then it lists the emitted events, "
+        "with the latest first."
     ),
     arguments=_events_arguments,
     examples=("dura events orders.db", "dura events orders.db --like approved:"),
@@ -53,8 +54,19 @@ def events(args: Namespace) -> Exit:
 def _emit_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "event", "EVENT", f"its name; those that begin with {RESERVED} are reserved")
     payload = parser.add_mutually_exclusive_group()
-    arguments.add(payload, "--payload", "JSON", "the payload (default null)")
-    arguments.add(payload, "--payload-file", "FILE", "read the payload from a file; - is standard input", str)
+    arguments.add(
+        payload,
+        "--payload",
+        "JSON",
+        "the payload that waiting tasks receive (default null); a string needs its JSON quotes",
+    )
+    arguments.add(
+        payload,
+        "--payload-file",
+        "FILE",
+        "read the payload from a file of up to 64 MiB; - is standard input",
+        str,
+    )
     arguments.add(
         parser, "--run", "RUN", "a run that you saw waiting; refused if it no longer waits for the event"
     )
@@ -69,9 +81,12 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="emit an event and wake the tasks that wait for it",
     about=(
-        "An event can be emitted only once. If the name was emitted before, nothing changes and the "
-        "exit code is 1. If tasks wait for it, all have recorded a type, and the payload fits none of these, "
-        "nothing is emitted and the exit code is 2."
+        "Emits an event, and wakes the tasks that wait for it. An event can be emitted only once. If it was "
+        "emitted before, nothing changes and the exit code is 1.\n\n"
+        "If tasks wait for the event, all of them have named a type, and the payload fits none of these "
+        "types, nothing is emitted and the exit code is 2. A task records its type each time it runs, so you "
+        "may need --force after a deploy has changed the type. The check does not run validators, and of a "
+        "pydantic model it checks little more than that the required fields are there."
     ),
     takes="EVENT",
     arguments=_emit_arguments,

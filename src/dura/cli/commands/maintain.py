@@ -44,13 +44,10 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
         "only tasks that ended before this time; in UTC unless it has a zone",
         values.moment,
     )
-    help_text = (
-        "only the ended tasks that match, with their families, for example meta:user=7; "
-        "unless you give an age, it erases them whatever their age and retention"
-    )
+    help_text = "only the ended tasks that match, with their descendants, for example meta:user=7"
     arguments.add(parser, "--filter", "LINE", help_text, values.conditions)
     parser.add_argument("--yes", action="store_true", help="with --filter: do not ask before removing tasks")
-    help_text = "count what would be removed, and remove nothing"
+    help_text = "remove nothing, and report what would be removed; without --filter, it counts up to 100,000 tasks and as many events"
     parser.add_argument("--dry-run", action="store_true", help=help_text)
     arguments.operator(parser, wait="30s")
 
@@ -60,9 +57,14 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
     group=Group.MAINTAIN,
     summary="remove tasks that ended long ago",
     about=(
-        "Removes tasks with their attempts, steps and waits, and events that are no longer needed. "
-        "A task with a longer retention of its own stays, unless --filter chooses it and you give no age. "
-        "State is never removed. Workers can go on working."
+        "Removes tasks that have ended, with their attempts, steps and waits, and events that are no longer "
+        "needed. A task that has a longer retention of its own stays. The state is never removed. Workers can "
+        "keep running.\n\n"
+        "With --filter, the age and the retention of the matching tasks do not matter, unless you also give "
+        "--older-than or --before. The command then removes nothing that this option alone would keep, and "
+        "names what stays.\n\n"
+        "With --filter, the exit code is 1 if nothing matches, or if a matching task has to be kept. If you "
+        "add --dry-run, it is 1 only if nothing matches."
     ),
     arguments=_cleanup_arguments,
     examples=(
@@ -160,7 +162,11 @@ def _ended(monitor: Monitor) -> int:
 
 
 def _check_arguments(parser: ArgumentParser) -> None:
-    parser.add_argument("--repair", action="store_true", help="recount the counters if they are wrong")
+    parser.add_argument(
+        "--repair",
+        action="store_true",
+        help="recount the stored totals if they are wrong; nothing else is repaired",
+    )
     arguments.lock_timeout(parser, "30s")
 
 
@@ -169,8 +175,11 @@ def _check_arguments(parser: ArgumentParser) -> None:
     group=Group.MAINTAIN,
     summary="check the store for damage",
     about=(
-        "Runs SQLite's integrity check, then checks every rule of the store. Reads the whole file. "
-        "The exit code is 1 if anything is wrong."
+        "Checks the store for damage. The command reads every value, and checks the rules that dura's tables "
+        "must obey. For a file, it also runs SQLite's integrity check.\n\n"
+        "Without --repair, the command leaves a file that nobody has open unchanged, so you can check a "
+        "backup without changing its checksum.\n\n"
+        "The exit code is 1 if anything was wrong, even if it was repaired, and 3 if the file cannot be read."
     ),
     arguments=_check_arguments,
     examples=("dura check orders.db", "dura check orders.db --repair"),
@@ -225,9 +234,14 @@ def _upgrade_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--compact",
         action="store_true",
-        help="then rewrite the file without its free pages; nobody else may have it open",
+        help="then rewrite the file without its free pages; no other program may have it open, and the disk needs free space of about the file's size",
     )
-    arguments.add(parser, "--backup", "FILE", "first copy the file as it is, to be able to go back")
+    arguments.add(
+        parser,
+        "--backup",
+        "FILE",
+        "first copy the store to FILE, which must not exist yet, so that you can go back",
+    )
     arguments.lock_timeout(parser, "30s")
 
 
@@ -236,8 +250,8 @@ def _upgrade_arguments(parser: ArgumentParser) -> None:
     group=Group.MAINTAIN,
     summary="upgrade a store of an older version; compact the file",
     about=(
-        "Upgrades the file in one transaction and reports what it repaired. Stop the programs that "
-        "use the store first."
+        "Upgrades a store of an older version in one transaction, and reports what it has changed. Stop all "
+        "programs that use the store first."
     ),
     arguments=_upgrade_arguments,
     examples=(

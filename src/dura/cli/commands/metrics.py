@@ -60,8 +60,10 @@ def _metrics_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="print Prometheus metrics, or serve them",
     about=(
-        "Problems, tasks, queues, pools, workers and the size of the store, in the text format of Prometheus. If the store "
-        "cannot be read, the only metric is dura_up 0. It needs prometheus_client, which is the extra `metrics`."
+        "Prints the store's metrics in the text format of Prometheus. If the store cannot be read, the only "
+        "metric is dura_up 0.\n\n"
+        "The command needs prometheus_client, which is in the extra `metrics`. It exits with 1 if that is not "
+        "installed, or if the port cannot be used."
     ),
     arguments=_metrics_arguments,
     examples=(

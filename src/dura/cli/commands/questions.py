@@ -49,7 +49,13 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
     )
     arguments.add(parser, "task", "TASK", help_text)
-    arguments.add(parser, "answer", "ANSWER", "the answer; without it, the question is shown", nargs="?")
+    arguments.add(
+        parser,
+        "answer",
+        "ANSWER",
+        "yes, no, one of the question's choices, a plain value, or a JSON object if the question is a form",
+        nargs="?",
+    )
     arguments.add(parser, "--step", "STEP", "the step that asks, if the task asks several questions")
     help_text = "the event_name of the question that you saw; refused if the task asks something else by now"
     arguments.add(parser, "--question", "EVENT", help_text)
@@ -62,8 +68,10 @@ def _answer_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="answer a question that a task asks, or show it",
     about=(
-        "Shows the question, its details and what can be answered, or answers it. The first answer counts. "
-        "If there was one before, the exit code is 1."
+        "Answers the question that a task asks. Without ANSWER, the command shows the question, its details "
+        "and what can be answered.\n\n"
+        "An answer that does not fit the question exits with 2. Only the first answer counts, and a second "
+        "answer exits with 1."
     ),
     takes="TASK [ANSWER]",
     arguments=_answer_arguments,

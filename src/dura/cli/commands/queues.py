@@ -30,8 +30,9 @@ def _pause_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="pause a queue, so that no worker starts its tasks",
     about=(
-        "Running tasks go on. The others wait, also those whose delay ends meanwhile, until "
-        "`dura resume`. If the queue was paused before, nothing changes and the exit code is 1."
+        "Pauses a queue, so that no worker starts its tasks until `dura resume`. Tasks that are running "
+        "continue, but sleeping tasks do not resume. You can pause a queue that has no tasks yet. If the "
+        "queue was paused before, nothing changes and the exit code is 1."
     ),
     takes="QUEUE",
     arguments=_pause_arguments,
@@ -47,7 +48,10 @@ def pause(args: Namespace) -> Exit:
     name="resume",
     group=Group.ACT,
     summary="resume a paused queue",
-    about="If the queue is not paused, nothing changes and the exit code is 1.",
+    about=(
+        "Lets workers start the tasks of a paused queue again. If the queue is not paused, nothing changes "
+        "and the exit code is 1."
+    ),
     takes="QUEUE",
     arguments=_pause_arguments,
     examples=("dura resume orders.db mail",),

@@ -41,14 +41,20 @@ _until_exit: Final[list[ExitStack]] = []
 
 def _replay_arguments(parser: ArgumentParser) -> None:
     arguments.app(parser)
-    help_text = "a file or a postgresql:// address (default: the application's store)"
+    help_text = "check this file or postgresql:// address instead of the application's store, for example a copy of the production store"
     arguments.add(parser, "--store", "STORE", help_text, address)
-    arguments.add(parser, "--filter", "LINE", "only the tasks that match, as in `dura tasks`", _filter_line)
-    help_text = "a new step that may run for tasks which are past it; * is a wildcard; can be repeated"
+    arguments.add(
+        parser,
+        "--filter",
+        "LINE",
+        "only the tasks that match, as in `dura tasks`; a state: term can also choose tasks that have ended",
+        _filter_line,
+    )
+    help_text = "accept that this new step will run for tasks that are already past its place; * stands for any text; can be repeated"
     arguments.add(parser, "--allow", "STEP", help_text, action="append")
     help_text = "how long a function may take between two calls (default 10s)"
     arguments.add(parser, "--timeout", "DURATION", help_text, values.extension)
-    help_text = "only this task, in any state: at least 4 characters of its id"
+    help_text = "replay only this task, in any state and without a timeout; it runs on the main thread, so breakpoints work"
     arguments.add(parser, "--task", "ID", help_text)
     help_text = "with --task: stop in pdb at the step that has failed or comes next"
     parser.add_argument("--pdb", action="store_true", help=help_text)
@@ -68,10 +74,20 @@ def _filter_line(value: str) -> str:
     group=Group.RUN,
     summary="check that unfinished tasks can go on under new code; debug one",
     about=(
-        "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a deploy. "
-        "It calls no step and writes nothing, but the code between the steps does run. It exits with 0 if the deploy "
-        "is safe, and with 1 if an effect could repeat, a task could get stuck, or it cannot decide. For failed and "
-        "cancelled tasks, which --filter selects, it also says what a requeue would do. That does not change the exit code."
+        "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a "
+        "deploy. It calls no step and writes nothing. For failed and cancelled tasks, which --filter selects, "
+        "it also says what a requeue would do. That does not change the exit code.\n\n"
+        "The code between the steps does run, and so does the module. Neither can change a store through "
+        "dura, but their other effects happen. What they print is discarded, unless you pass --task.\n\n"
+        "The exit code is 0 if the deploy is safe, which includes the case that no task matches. It is 1 if "
+        "an effect could repeat, a task could get stuck, or the command cannot decide. It is 3 if the store "
+        "does not exist.\n\n"
+        "For some findings, such as a task that the code does not know, --allow takes the task's whole name "
+        "instead of a step's. With Django, that is its dotted path. The docstring of "
+        "dura.testing.check_deploy lists the findings.\n\n"
+        "Read access is enough, and workers may keep running. A store of an older format is copied to TMPDIR "
+        "and upgraded there, so that folder needs room for it. This also works for PostgreSQL. The copy "
+        "leaves no file behind."
     ),
     takes="MODULE:APP",
     has_path=False,

@@ -40,8 +40,11 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="schedules, when they are due, and their latest tasks",
     about=(
-        "Lists the schedules that workers have registered, then those that were added at run time, the overdue, stuck and paused ones "
-        "first. One is overdue if no worker that has it is running."
+        "Lists the schedules that are declared in code, and then the schedules that were added at run time. "
+        "Among the added schedules, those that are overdue, stuck or paused come first. A schedule becomes "
+        "overdue if no running worker has it.\n\n"
+        "The column SKIPPED counts the due times that were skipped because the schedule's last task had not "
+        "ended."
     ),
     arguments=_schedules_arguments,
     examples=("dura schedules orders.db", "dura schedules orders.db --json | jq '.schedules[].next_at'"),
@@ -87,9 +90,12 @@ def _schedule_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="pause, resume or delete a schedule, or run it now",
     about=(
-        "A paused schedule spawns no tasks, and does not make up for them when it is resumed. `run` spawns "
-        "one more task now. `delete` is for a schedule that no program has any more. If nothing changes, "
-        "the exit code is 1."
+        "Acts on one schedule. If nothing changes, the exit code is 1.\n\n"
+        "- `pause` stops the schedule from spawning tasks. The pause stays when workers are restarted.\n"
+        "- `resume` ends the pause. The due times that have passed meanwhile are skipped.\n"
+        "- `run` spawns an extra task now, even if the schedule is paused.\n"
+        "- `delete` deletes the schedule, but keeps its tasks. A worker that has the schedule in its code "
+        "registers it again when it starts."
     ),
     takes="ACTION NAME",
     arguments=_schedule_arguments,

@@ -42,16 +42,27 @@ def _send_arguments(parser: ArgumentParser) -> None:
     )
     arguments.add(parser, "task", "TASK", help_text)
     arguments.add(parser, "text", "TEXT", "the message, which is sent as a string", nargs="?")
-    arguments.add(parser, "--text-file", "FILE", "read the text from a file; - is standard input", str)
+    arguments.add(
+        parser,
+        "--text-file",
+        "FILE",
+        "send the text of this file, without its last line break; - is standard input",
+        str,
+    )
     arguments.add(parser, "--value", "JSON", "send this value instead of a text")
     arguments.add(parser, "--value-file", "FILE", "read the value from a file; - is standard input", str)
     arguments.add(
         parser,
         "--topic",
         "TOPIC",
-        "default: `default` once the task has read from it, else the one that it waits for",
+        "the message's topic, which scripts should always name (default: `default` if the task has read from that topic, else the topic that it waits for or has read last)",
     )
-    arguments.add(parser, "--key", "KEY", "send nothing if the task has had a message with this key")
+    arguments.add(
+        parser,
+        "--key",
+        "KEY",
+        "idempotency key: if the task has had a message with it, nothing is sent, and the exit code is 0",
+    )
     help_text = "print what the task publishes, until it waits for a message or an answer, or ends"
     parser.add_argument("--watch", action="store_true", help=help_text)
     help_text = f"with --watch: give up after this time (default {duration(_PATIENCE)})"
@@ -65,8 +76,10 @@ def _send_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="send a message to a task",
     about=(
-        "The task reads it with ctx.receive, now or later. A task that has ended refuses it. With --watch, the exit "
-        "code is also 1 if the task has not read the message, has failed, or has not answered in time."
+        "Sends a message to a task, which reads it with ctx.receive, now or later. A task that has ended "
+        "refuses the message, and the exit code is 1.\n\n"
+        "With --watch, the exit code is also 1 if the task has not read the message, has set it aside, has "
+        "failed or was cancelled, or if the timeout is over. The message stays sent in all these cases."
     ),
     takes="TASK [TEXT]",
     arguments=_send_arguments,

@@ -36,9 +36,14 @@ def _priority(value: str) -> int:
 def _shared_arguments(parser: ArgumentParser, default: str) -> None:
     arguments.add(parser, "assignments", "PARAM=VALUE", "a parameter; text needs no quotes", nargs="*")
     given = parser.add_mutually_exclusive_group()
-    arguments.add(given, "--params", "JSON", "all parameters")
+    arguments.add(given, "--params", "JSON", "all parameters, as JSON")
     arguments.add(given, "--params-file", "FILE", "read them from this file; - is standard input", str)
-    arguments.add(parser, "--key", "KEY", "idempotency key: if a task has it, no other is spawned")
+    arguments.add(
+        parser,
+        "--key",
+        "KEY",
+        "idempotency key: if a task has it, nothing is spawned, and that is not an error",
+    )
     arguments.add(parser, "--queue", "QUEUE", f"default: {default}")
     arguments.add(parser, "--priority", "N", f"higher ones start first (default: {default})", _priority)
     arguments.add(
@@ -61,8 +66,13 @@ def _spawn_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="start a task, or one for each line of a file",
     about=(
-        "The name and the parameters are checked against what pools have registered. With --lines, all tasks "
-        "are spawned or none, and PARAM=VALUE applies to each. With --key, the command can be repeated safely."
+        "Spawns a task. If pools have registered their tasks in the store, the command checks the name and "
+        "the parameters against those registrations. With --key, the command can be repeated safely.\n\n"
+        "The VALUE of a parameter is read as the parameter's registered type. If no type is known, it is read "
+        "as JSON if possible, and otherwise as text. It overrides the same parameter in the JSON.\n\n"
+        "--lines reads up to 200,000 rows and 64 MiB. All tasks are spawned in one transaction, and each "
+        "PARAM=VALUE applies to all of them. If any lines are bad, the command names up to ten of them, "
+        "spawns nothing, and exits with 2. docs/reference/formats.md says how tables are read."
     ),
     takes="NAME [PARAM=VALUE ...]",
     arguments=_spawn_arguments,
@@ -109,8 +119,13 @@ def _rerun_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="run a task again as a new one, with other parameters",
     about=(
-        "The new task repeats all steps. It has the stored value of each parameter that is not given, or that "
-        "still says [hidden]. If the original has failed, that is acknowledged."
+        "Spawns a copy of a task, whatever that task's state is. The copy has the original's parameters, "
+        "metadata, queue, priority and retry settings. It does not have the original's finished steps, key, "
+        "parent or options(deadline=...), so it repeats all steps. If the original has failed, its failure is "
+        "acknowledged.\n\n"
+        "If you pass back a parameter that was shown as [hidden], the copy gets the stored value. The command "
+        "is refused where that would be ambiguous, as in a URL that you have edited around its hidden "
+        "password."
     ),
     takes="ID [PARAM=VALUE ...]",
     arguments=_rerun_arguments,

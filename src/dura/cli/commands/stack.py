@@ -40,8 +40,9 @@ def _arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="ask in which line of code a running task is",
     about=(
-        "The task's pool stores its stack, without the values of variables, and the task goes on. "
-        "If no answer comes, the command says why, and the exit code is 1."
+        "Asks the pool of a running task where in the code the task is, and prints the stack. The pool stores "
+        "the stack without the values of variables, and the task goes on meanwhile. If no answer comes, the "
+        "command says why and exits with 1."
     ),
     takes="ID",
     arguments=_arguments,

@@ -81,8 +81,10 @@ def _print_value(args: Namespace, snapshot: Snapshot, row: StateRow) -> None:
 def _set_state_arguments(parser: ArgumentParser) -> None:
     _namespace_and_key(parser)
     value = parser.add_mutually_exclusive_group(required=True)
-    arguments.add(value, "--value", "JSON", "the value")
-    arguments.add(value, "--value-file", "FILE", "read the value from a file; - is standard input", str)
+    arguments.add(value, "--value", "JSON", "the new value; a string needs its JSON quotes")
+    arguments.add(
+        value, "--value-file", "FILE", "read the value from a file of up to 64 MiB; - is standard input", str
+    )
     _seen_at(parser)
     arguments.operator(parser)
 
@@ -91,10 +93,13 @@ def _set_state_arguments(parser: ArgumentParser) -> None:
     name="set-state",
     group=Group.ACT,
     summary="set a key of the state",
-    about="Sets a key to a JSON value. With --seen-at, only if the key has not changed since.",
+    about=(
+        "Sets a key of the state to a JSON value. The audit keeps the first 500 characters of the old value "
+        "and of the new value. If nothing changes, the exit code is 1."
+    ),
     takes="NAMESPACE KEY (--value JSON | --value-file FILE)",
     arguments=_set_state_arguments,
-    examples=("""dura set-state orders.db poller cursor --value '{"page": 3}' --reason 'skip page 2'""",),
+    examples=("""dura set-state orders.db poller cursor --value '{"page": 3}' --reason skip""",),
 )
 def set_state(args: Namespace) -> Exit:
     """Set a key."""
@@ -114,7 +119,7 @@ def _delete_state_arguments(parser: ArgumentParser) -> None:
     name="delete-state",
     group=Group.ACT,
     summary="delete a key of the state",
-    about="Deletes a key. With --seen-at, only if it has not changed since.",
+    about="Deletes a key of the state. If nothing changes, the exit code is 1.",
     takes="NAMESPACE KEY",
     arguments=_delete_state_arguments,
     examples=("dura delete-state orders.db poller cursor --reason 'read from the beginning'",),

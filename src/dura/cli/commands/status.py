@@ -41,8 +41,10 @@ def _status_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="how the store is doing, on one page",
     about=(
-        "Tasks by queue, name and state, runs that are ready, workers, the next leases to expire, the "
-        "next sleeping runs to be due, awaited events, the latest failures, and the size of the file."
+        "Shows the whole store on one page, beginning with what is wrong. The page has the numbers of tasks, "
+        "the workers, the next leases to expire, the next sleeping tasks to be due, the awaited events, the "
+        "latest failures and the size of the store. On PostgreSQL, it also names the server and the lag of "
+        "its replicas."
     ),
     arguments=_status_arguments,
     examples=(

@@ -35,7 +35,10 @@ def _extend_arguments(parser: ArgumentParser) -> None:
     name="extend",
     group=Group.ACT,
     summary="extend the lease of a running task",
-    about="The time is counted from now. A lease is never shortened.",
+    about=(
+        "Extends the leases of running tasks, so that their workers keep them for longer. A lease is never "
+        "shortened. If the worker has died, the command warns that a longer lease can only delay the task."
+    ),
     takes="ID [ID ...] (--by SECONDS | --until TIME)",
     arguments=_extend_arguments,
     examples=("dura extend orders.db 7f3a9c12 --by 600", "dura extend orders.db 7f3a9c12 --by 15m"),
@@ -76,11 +79,14 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="give failed or cancelled tasks a new attempt, due now",
     about=(
-        "The tasks get at least one more attempt, whatever their limit. Finished steps are kept, "
-        "unless an option says otherwise. A task that has run undo steps is different: it starts from scratch "
-        "under a new id, and repeats every step. The children that made a task fail, or were cancelled with it, "
-        "are requeued too. On a terminal, the command asks first if a finished step may run again, or if the "
-        "task would go on past a failure that it has reacted to. Otherwise it warns on standard error."
+        "Gives failed or cancelled tasks a new attempt, even if they have used up their attempts. By default, "
+        "a task keeps its finished steps and continues after them. A task that has run undo steps is "
+        "different: it starts from scratch under a new id, and repeats every step.\n\n"
+        "The children that made a task fail, or were cancelled with it, are requeued too. "
+        "docs/reference/rules.md has the exact rules. If the command is interrupted, repeat it.\n\n"
+        "The command prints what will become of the task and its descendants. On a terminal, it asks first if "
+        "a finished step may run again, or if the task would go on past a failure that it has reacted to. "
+        "With --yes, --from-step or --from-scratch, and in a script, that is only a warning."
     ),
     takes="(ID [ID ...] | --filter LINE)",
     arguments=_requeue_arguments,
@@ -124,13 +130,35 @@ def _set_result_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="give a step its result by hand, and resume the task",
     about=(
-        "For a step that is between two attempts, has failed its task, polls, waits for a rate, or is in doubt. "
-        "Its function is not called again. A failed task is requeued, and keeps its finished steps."
+        "Stores a value as the result of a step, so that the step's function is not called again, and makes "
+        "the task due. A failed task is requeued, and keeps its finished steps and the failures of its other "
+        "steps. `dura task` and the monitor show who gave the result, and the audit keeps the first 500 "
+        "characters of the value.\n\n"
+        "You can give a result to a step that:\n"
+        "- waits for its next attempt, polls, or waits for a rate.\n"
+        "- has failed, and its task with it, if a requeue would call it again.\n"
+        "- has once=True and is in doubt. Its question is withdrawn.\n"
+        "- has a result that was given by hand, unless the task has recorded another step or wait since.\n"
+        "- has received an event whose payload the code refuses, unless earlier code has gone on with that "
+        "payload. The value replaces the payload for this task.\n\n"
+        "The command is refused for all other steps. For a step that waits for an event, a message or an "
+        "answer, use `dura emit`, `dura send` or `dura answer`. If a step has timed out or lost its claim, "
+        "the command is refused until the call has returned or its worker has ended. It is also refused while "
+        "the task is running, once the task has begun to undo its steps, and if the task is completed or "
+        "cancelled. For a handler of the engine, STEP must be the first unfinished step that the task has "
+        "declared.\n\n"
+        "dura knows the step's type once a call of the step has failed, or once a call with once=True has "
+        "begun. A value that does not fit that type exits with 2. Strings inside the value may be spelled "
+        'like answers, such as "yes" or "1h 30m".\n\n'
+        "A wrong value can still get through, if the type is not known or has rules that dura could not "
+        "record. A worker then puts the task back, `dura why` tells you what is wrong, and you can give the "
+        "result again. That second value is not checked against the recorded type, because a deploy may have "
+        "changed the type."
     ),
     takes="ID STEP (--value JSON | --value-file FILE)",
     arguments=_set_result_arguments,
     examples=(
-        """dura set-result orders.db 7f3a9c12 charge --value '"ch_81"' --reason 'charged by hand'""",
+        """dura set-result orders.db 7f3a9c12 charge --value '"ch_81"' --reason paid""",
         "dura set-result orders.db 7f3a9c12 'send mail' --value null",
     ),
 )
@@ -160,8 +188,9 @@ def _acknowledge_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="take failed tasks off the list of problems",
     about=(
-        "The tasks stay failed and can still be requeued. If one fails again, it is reported again. "
-        "Acknowledging a task covers its failed children."
+        "Takes failed tasks, and their failed children, off the list of problems. The tasks stay failed, and "
+        "you can still requeue them. If a task fails again, it is reported again. The exit code is 1 if there "
+        "is nothing to acknowledge."
     ),
     takes="(ID [ID ...] | --all | --filter LINE)",
     arguments=_acknowledge_arguments,
@@ -198,8 +227,9 @@ def _cancel_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="cancel tasks that have not ended",
     about=(
-        "A running handler is stopped at its next call to the engine. Nothing that it does after that "
-        "is stored. A task that can undo its finished steps does so first. Its children are cancelled too."
+        "Cancels tasks that have not ended. A running task is stopped at its next call to the engine.\n\n"
+        "By default, a task's undo steps run first, and its children are cancelled in the same way. If a "
+        "child has already ended, the tasks below that child continue, and the command names them."
     ),
     takes="(ID [ID ...] | --filter LINE)",
     arguments=_cancel_arguments,
@@ -236,8 +266,8 @@ def _wake_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="make delayed, backed-off or deferred tasks due now",
     about=(
-        "Ends a delay, a backoff or a deferral. To wake a task that waits for an event, emit the "
-        "event. A sleep inside a step cannot be ended."
+        "Makes tasks due now that sleep because of a delay, a backoff after a failure, or a deferral. It does "
+        "not end a ctx.sleep or a wait. To wake a task that waits for an event, emit the event."
     ),
     takes="(ID [ID ...] | --filter LINE)",
     arguments=_wake_arguments,
@@ -264,8 +294,10 @@ def _release_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="take running tasks away from workers that hang or are dead",
     about=(
-        "Other workers can take the tasks over at once. A worker that still runs may finish its present "
-        "step, but begins no other."
+        "Takes running tasks away from their workers, so that other workers can take them over at once. This "
+        "counts as a reclaim, like an expired lease, and does not use up an attempt.\n\n"
+        "If the old worker is still alive, it may finish its current step, so that step can run twice. The "
+        "old worker can store that step's result, but begins no other step."
     ),
     takes="ID [ID ...]",
     arguments=_release_arguments,

@@ -47,7 +47,9 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
     orders = f"{', '.join(TASK_SORTS)}; --sort=-ORDER reverses it (default newest)"
     arguments.add(parser, "--sort", "ORDER", orders, values.sort, default="newest")
     arguments.limit(parser, "tasks", 50)
-    arguments.add(parser, "--after", "PAGE", "continue where the previous page ended")
+    arguments.add(
+        parser, "--after", "PAGE", "continue where the previous page ended; in JSON, PAGE is its next_page"
+    )
     arguments.reveal(parser)
 
 
@@ -56,8 +58,10 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="list tasks",
     about=(
-        "Lists the tasks that match all options. With --sort due and no --state, only running and "
-        "sleeping tasks are listed."
+        "Lists the tasks that match all the options that you give. With --sort due and no --state, only "
+        "running and sleeping tasks are listed. A search that is slow stops early, and the next page "
+        "continues it.\n\n"
+        "docs/reference/formats.md describes the terms of filters."
     ),
     arguments=_tasks_arguments,
     examples=(
@@ -65,7 +69,7 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
         "dura tasks orders.db --text ord_17",
         "dura tasks orders.db --filter 'name:import_* -queue:mail error:timeout age>5m'",
         "dura tasks orders.db --filter 'ended<1h acknowledged:no'",
-        "dura tasks orders.db --state failed --limit 1000 --json | jq -r '.tasks[].task_id'",
+        "dura tasks orders.db --state failed --json | jq -r '.tasks[].task_id'",
     ),
 )
 def tasks(args: Namespace) -> Exit:
@@ -100,7 +104,7 @@ def tasks(args: Namespace) -> Exit:
 def _task_arguments(parser: ArgumentParser) -> None:
     help_text = "at least 4 characters of its id, if no other task's id contains them, or the whole id of one of its runs"
     arguments.add(parser, "id", "ID", help_text)
-    help_text = "how many failures to print, the latest ones (default 1)"
+    help_text = "how many of the latest failures to print with their tracebacks; a step's failure that also ended the run counts once (default 1)"
     arguments.add(parser, "--failures", "N", help_text, values.count_or_none, default=1)
     help_text = "how many lines of its log to print, the last ones (default 10)"
     arguments.add(parser, "--log", "N", help_text, values.count_or_none, default=10)
@@ -113,7 +117,14 @@ def _task_arguments(parser: ArgumentParser) -> None:
     name="task",
     group=Group.SHOW,
     summary="everything about one task",
-    about="Progress, steps with their failed calls, attempts, failures with their tracebacks, log, messages, streams, parameters, result and metadata of one task.",
+    about=(
+        "Shows everything about one task: its progress, steps, attempts, failures, log, messages, streams, "
+        "parameters, result and metadata. Each attempt names its worker by host and process id.\n\n"
+        "A step that has failed is listed with each call of its function. A task that has called ctx.restart "
+        "is listed with its rounds, which are its lives between two restarts. If a call of spawn got an "
+        "earlier task although its arguments differed, the command prints both the arguments that were used "
+        "and those that were not."
+    ),
     takes="ID",
     arguments=_task_arguments,
     examples=("dura task orders.db 7f3a9c12", "dura task orders.db 7f3a9c12 --failures 5 --log 100"),
@@ -212,7 +223,10 @@ def _leases_arguments(parser: ArgumentParser) -> None:
     name="leases",
     group=Group.SHOW,
     summary="running tasks, the next lease to expire first",
-    about="Lists running tasks with their workers, the next lease to expire first.",
+    about=(
+        "Lists the running tasks with their workers. A lease is the time for which a task belongs to its "
+        "worker, and the task whose lease expires next comes first."
+    ),
     arguments=_leases_arguments,
     examples=("dura leases orders.db",),
 )

@@ -29,8 +29,8 @@ def _why_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="why a task is not finished",
     about=(
-        "Says what a task waits for, what that waits for, and so on. If the chain ends at a step that takes long, "
-        "it prints where that is."
+        "Says why a task is not finished: what the task waits for, what that waits for, and so on. If this "
+        "chain ends at a step that takes long, the command prints where in the code that step is."
     ),
     takes="ID",
     arguments=_why_arguments,

@@ -24,13 +24,19 @@ def _worker_arguments(parser: ArgumentParser) -> None:
         parser,
         "--workers",
         "N",
-        "tasks that run at the same time, each on a thread (default 4)",
+        "how many ordinary tasks run at the same time, each on a thread (default 4)",
         values.count,
         default=4,
     )
     help_text = "async tasks that run at the same time, in addition (default 100)"
     arguments.add(parser, "--concurrency", "N", help_text, values.count, default=100)
-    arguments.add(parser, "--queue", "QUEUE", "only tasks of this queue; can be repeated", action="append")
+    arguments.add(
+        parser,
+        "--queue",
+        "QUEUE",
+        "take only tasks of this queue; can be repeated (default: all queues)",
+        action="append",
+    )
     help_text = "processes to spread the workers over, for tasks that compute in Python (default 1)"
     arguments.add(parser, "--processes", "N", help_text, values.count, default=1)
     help_text = "run the workers in a process that is replaced if it dies, or if a step outlives its timeout"
@@ -39,7 +45,9 @@ def _worker_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "--max-memory", "SIZE", help_text, values.size)
     help_text = "how long running tasks may take to finish after Ctrl-C or SIGTERM (default 10s)"
     arguments.add(parser, "--grace", "DURATION", help_text, values.short_duration, default=10.0)
-    help_text = "restart the workers when Python files change; for development"
+    help_text = (
+        "restart the workers when Python files change; this is for development, and needs the extra `reload`"
+    )
     parser.add_argument("--reload", action="store_true", help=help_text)
 
 
@@ -48,8 +56,16 @@ def _worker_arguments(parser: ArgumentParser) -> None:
     group=Group.RUN,
     summary="run the tasks of an application: dura worker MODULE:APP",
     about=(
-        "Imports MODULE, whose `APP = Dura(...)` has the tasks, and runs workers for them until Ctrl-C or "
-        "SIGTERM. They finish what they have begun, for up to ten seconds."
+        "Runs the tasks of an application until Ctrl-C or SIGTERM. `dura worker shop:app` imports the module "
+        "shop and calls app.run, with the same defaults.\n\n"
+        "MODULE may also be a file, such as jobs/shop.py. A file with an absolute path is imported from its "
+        "own folder or, if it is part of a package, from the folder that holds its top package.\n\n"
+        "With --processes, --supervise or --max-memory, the workers run in supervised processes, each of "
+        "which first imports MODULE. A --max-memory that even a new process exceeds is refused with exit code "
+        "2.\n\n"
+        "--reload watches the working folder and the package of MODULE. When a Python file changes there, the "
+        "workers stop as they do after SIGTERM, and start again with the new code. After an error, such as a "
+        "syntax error, the command waits for the next change."
     ),
     takes="MODULE:APP",
     has_path=False,
