@@ -37,7 +37,6 @@ def test_help_lists_every_command_and_every_exit_code(dura: Command) -> None:
         assert f"  {name:<12} {command.summary}" in done.out
     for code, meaning in MEANINGS.items():
         assert f"{int(code):>3}  {meaning}" in done.out
-    assert max(map(len, done.out.splitlines())) <= 83
     assert set(MEANINGS) == set(Exit)
 
 

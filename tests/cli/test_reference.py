@@ -1,45 +1,34 @@
-"""The reference page lists all commands, long options and exit codes of the program."""
+"""`--help` is the reference of the commands: it explains every argument, and fits a terminal of 80 columns."""
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
+from argparse import ArgumentParser
+from collections.abc import Callable
 
 import pytest
 
-from dura.cli.commands import COMMANDS
-from dura.cli.exits import MEANINGS
+from dura.cli.commands import COMMANDS, overall_help
+from dura_tui.command.arguments import make_parser
 
-PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "cli.md").read_text("utf-8")
-
-
-def section(name: str) -> str:
-    found = re.search(rf"^## dura {name}\n(.*?)(?=^## |\Z)", PAGE, re.MULTILINE | re.DOTALL)
-    assert found is not None, f"no section for {name}"
-    return found[1]
+PARSERS = {"dura-tui": make_parser, **{name: command.parser for name, command in COMMANDS.items()}}
 
 
-@pytest.mark.parametrize("name", COMMANDS)
-def test_every_command_has_a_section_with_all_its_options(name: str) -> None:
-    text = section(name)
-    parser = COMMANDS[name].parser()
-    options = set(re.findall(r"--[a-z][a-z-]*", parser.format_help())) - {"--help"}
-    own = {option for option in options if option in parser._option_string_actions}
-    assert {option for option in own if option not in text} == set()
-    documented = set(re.findall(r"--[a-z][a-z-]*", text.split("```")[1]))
-    assert documented == own
+def too_long(text: str) -> list[str]:
+    return [line for line in text.splitlines() if len(line) > 80]
 
 
-def test_every_command_is_in_the_list_with_its_summary() -> None:
-    for name, command in COMMANDS.items():
-        assert f"| [`{name}`](#dura-{name}) | {command.summary} |" in PAGE
+@pytest.mark.parametrize("make", PARSERS.values(), ids=list(PARSERS))
+def test_help_explains_every_argument_within_80_columns(
+    make: Callable[[], ArgumentParser], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("PYTHON_COLORS", "0")
+    parser = make()
+    assert parser.description
+    assert [action.dest for action in parser._actions if not action.help] == []
+    # An example must stay on one line, and is longer with the quotes of Windows.
+    assert too_long(parser.format_help().partition("\nexamples:\n")[0]) == []
 
 
-def test_every_exit_code_is_there_with_its_meaning() -> None:
-    for code, meaning in MEANINGS.items():
-        assert f"| {int(code)} | {meaning} |" in PAGE
-
-
-def test_the_program_itself_is_described() -> None:
-    for option in ("--help", "--version"):
-        assert option in PAGE
+def test_the_list_of_commands_fits_80_columns() -> None:
+    assert too_long(overall_help()) == []

@@ -52,7 +52,9 @@ def _replay_arguments(parser: ArgumentParser) -> None:
     )
     help_text = "accept that this new step will run for tasks that are already past its place; * stands for any text; can be repeated"
     arguments.add(parser, "--allow", "STEP", help_text, action="append")
-    help_text = "how long a function may take between two calls (default 10s)"
+    help_text = (
+        "how long a function may take between two calls before its task counts as undecided (default 10s)"
+    )
     arguments.add(parser, "--timeout", "DURATION", help_text, values.extension)
     help_text = "replay only this task, in any state and without a timeout; it runs on the main thread, so breakpoints work"
     arguments.add(parser, "--task", "ID", help_text)

@@ -95,11 +95,11 @@ def _set_state_arguments(parser: ArgumentParser) -> None:
     summary="set a key of the state",
     about=(
         "Sets a key of the state to a JSON value. The audit keeps the first 500 characters of the old value "
-        "and of the new value. If nothing changes, the exit code is 1."
+        "and of the new value."
     ),
     takes="NAMESPACE KEY (--value JSON | --value-file FILE)",
     arguments=_set_state_arguments,
-    examples=("""dura set-state orders.db poller cursor --value '{"page": 3}' --reason skip""",),
+    examples=("""dura set-state orders.db poller cursor --value '{"page": 3}' --reason stuck""",),
 )
 def set_state(args: Namespace) -> Exit:
     """Set a key."""
@@ -119,7 +119,7 @@ def _delete_state_arguments(parser: ArgumentParser) -> None:
     name="delete-state",
     group=Group.ACT,
     summary="delete a key of the state",
-    about="Deletes a key of the state. If nothing changes, the exit code is 1.",
+    about="Deletes a key of the state. If there is no such key, the exit code is 1.",
     takes="NAMESPACE KEY",
     arguments=_delete_state_arguments,
     examples=("dura delete-state orders.db poller cursor --reason 'read from the beginning'",),

@@ -29,7 +29,10 @@ _ROWS: Final = 5
 
 
 def _status_arguments(parser: ArgumentParser) -> None:
-    help_text = f"how many rows of each list to show (default {_ROWS}, but all task names and workers)"
+    help_text = (
+        f"how many rows of each list to show (default {_ROWS}, but all task names and workers); "
+        "in JSON, counts and problems are always complete"
+    )
     arguments.add(parser, "--limit", "N", help_text, values.count)
     help_text = "print only the problems, and exit with 0 if all is well, 1 for a warning, 2 if critical, 3 if unknown"
     parser.add_argument("--check", action="store_true", help=help_text)

@@ -227,7 +227,8 @@ def _cancel_arguments(parser: ArgumentParser) -> None:
     group=Group.ACT,
     summary="cancel tasks that have not ended",
     about=(
-        "Cancels tasks that have not ended. A running task is stopped at its next call to the engine.\n\n"
+        "Cancels tasks that have not ended. A running task is stopped at its next call to the engine. "
+        "Nothing that it does after that is stored.\n\n"
         "By default, a task's undo steps run first, and its children are cancelled in the same way. If a "
         "child has already ended, the tasks below that child continue, and the command names them."
     ),
