@@ -69,6 +69,8 @@ def _members(name: str) -> list[Any]:
     if not found.is_class:
         return []
     members = [member for key, member in found.all_members.items() if public_api.is_public(name, key)]
+    if name == "dura.AsyncContext":  # `Context` shows what the two have in common.
+        members = [member for member in members if not member.inherited]
     # An attribute that only keeps an argument of the constructor is described with that argument.
     members = [
         member
@@ -89,12 +91,14 @@ def _as_markdown(name: str) -> str:
 
 
 def _section(heading: str, found: Any) -> str:
+    if found.is_module:
+        return f"{heading}\n\n{found.docstring.value}"
     documented = [found]
     if found.is_attribute:
         signature = f"{found.name}: {found.annotation}" if found.annotation else found.name
     else:
         signature = found.signature(name=found.name) if found.parameters else found.name
-        documented += [found.members["__init__"]] if "__init__" in found.members else []
+        documented += [found.all_members["__init__"]] if "__init__" in found.all_members else []
     keyword = "async " if "async" in found.labels else ""
     texts = [each.docstring.value for each in documented if each.docstring]
     return "\n\n".join([heading, f"```python\n{keyword}{signature}\n```", *texts])

@@ -7,9 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import DOCS, PAGES, ROOT
+from docs.pages import DOCS, PAGES, PUBLIC_API, ROOT
 
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
+
+GENERATED = {DOCS / "reference" / name for name in (*PUBLIC_API["PAGES"], "cli.md", "schema.md")}
+"""Most of their headings exist only on the site, so `make site` checks the links to them."""
 
 
 def links(page: Path) -> list[str]:
@@ -39,7 +42,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         target, anchor = target_of(page, link)
         assert target.exists(), f"{page}: {link}"
         assert target.is_relative_to(ROOT), f"{page}: {link} leads out of the tree"
-        if anchor:
+        if anchor and target not in GENERATED:
             assert anchor in anchors(target), f"{page}: {link} has no such heading"
 
 

@@ -1,145 +1,80 @@
-"""The reference is complete, and matches the code: calls, errors, records, tables, options."""
+"""The sources of the generated reference are complete: the lists of names, the docstrings, the columns' descriptions."""
 
 from __future__ import annotations
 
 import ast
-import dataclasses
 import inspect
-import re
-from collections.abc import Callable
+import tomllib
+from importlib import import_module
 from pathlib import Path
-from typing import Any
+from pkgutil import resolve_name
 
 import pytest
 
 import dura
 import dura.errors
-import dura.records
-import dura.workers
-from docs.pages import DOCS
+from docs.pages import DOCS, PUBLIC_API, ROOT
 from dura import DurableEngine
-from dura.app.questions import NO_DEFAULT
-from dura.app.steps import NO_TYPE
-from dura.app.task import Task
-from dura.monitor import Monitor
-from dura.redaction import Redaction, holds_mark
 from dura.store.sqlite.compat_1_3_0 import upgrade
-from dura.testing import Sandbox
-from dura_tui.command.arguments import make_parser
 from support.stores import plain
 
-REFERENCE = DOCS / "reference"
-APP = REFERENCE / "app.md"
-ENGINE = REFERENCE / "engine.md"
-WORKERS = REFERENCE / "workers.md"
-MONITOR = REFERENCE / "monitor-api.md"
-ERRORS = REFERENCE / "errors.md"
-SCHEMA = REFERENCE / "schema.md"
+SOURCE = ROOT / "src" / "dura"
 MOVING = DOCS / "moving-from-1.3.0.md"
+NAMES: list[str] = PUBLIC_API["public_names"]()
 
-SIGNATURES: list[tuple[Path, str, Callable[..., Any]]] = [
-    *(
-        (ENGINE, name, member)
-        for name, member in inspect.getmembers(DurableEngine, inspect.isfunction)
-        if not name.startswith("_")
-    ),
-    (ENGINE, "DurableEngine", DurableEngine.__init__),
-    (ENGINE, "register_credentials", dura.register_credentials),
-    *(
-        (WORKERS, name, member)
-        for name, member in inspect.getmembers(dura.workers, inspect.isfunction)
-        if name in dura.workers.__all__
-    ),
-    *(
-        (MONITOR, name, member)
-        for name, member in inspect.getmembers(Monitor, inspect.isfunction)
-        if not name.startswith("_")
-    ),
-    (MONITOR, "Monitor", Monitor.__init__),
-    *(
-        (MONITOR, name, member)
-        for name, member in inspect.getmembers(Redaction, lambda member: inspect.isroutine(member))
-        if not name.startswith("_")
-    ),
-    (MONITOR, "Redaction", Redaction.__init__),
-    (MONITOR, "holds_mark", holds_mark),
-]
-
-APP_CLASSES: dict[type, set[str]] = {
-    dura.Dura: {"importer"},
-    Task: {"new"},
-    dura.Handle: {"awaited", "read_in"},
-    dura.Context: set(),
-    dura.Step: set(),
-    dura.Transaction: set(),
-    Sandbox: set(),
+OBJECTS = {
+    name: resolve_name(PUBLIC_API["NOT_EXPORTED"].get(name, name))
+    for name in NAMES
+    if not name.startswith("dura.contrib.")
 }
-"""The classes of the page about tasks, each with the methods that are only for dura itself."""
+"""Without the integrations, whose frameworks are slow to import. Ruff demands their docstrings, and `make site` finds them."""
 
 
-def text_of(page: Path) -> str:
-    return page.read_text("utf-8")
+def test_no_name_is_listed_twice() -> None:
+    assert sorted(NAMES) == sorted(set(NAMES))
 
 
-def signature(name: str, function: Callable[..., Any]) -> str:
-    """A signature as the reference writes it."""
-    parts: list[str] = []
-    found = inspect.signature(function)
-    for parameter in found.parameters.values():
-        if parameter.name == "self":
-            continue
-        stars = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}.get(parameter.kind.name, "")
-        if parameter.kind is parameter.KEYWORD_ONLY and not any(part.startswith("*") for part in parts):
-            parts.append("*")
-        parts.append(stars + parameter.name + _default(parameter.default))
-    returns = found.return_annotation
-    returned = "" if returns in (inspect.Signature.empty, None, "None") else f" -> {returns}"
-    return f"{name}({', '.join(parts)}){returned}"
+@pytest.mark.parametrize("module", ["dura", "dura.cli", "dura.metrics", "dura.records", "dura.workers"])
+def test_every_export_is_on_a_page(module: str) -> None:
+    listed = {(name.rpartition(".")[2], id(found)) for name, found in OBJECTS.items()}
+    exports = import_module(module)
+    assert [name for name in exports.__all__ if (name, id(getattr(exports, name))) not in listed] == []
 
 
-def _default(value: object) -> str:
-    match value:
-        case inspect.Parameter.empty:
-            return ""
-        case str():
-            return f'="{value}"'
-        case dura.records.Want():
-            return "=Want()"
-        case _ if value is NO_DEFAULT or value is NO_TYPE:
-            return "=..."
-        case type():
-            return f"={value.__name__}"
-        case _:
-            return f"={value!r}".replace("datetime.", "")
+@pytest.mark.parametrize("file", ["django/__init__.py", "pydantic_ai.py"])
+def test_every_export_of_an_integration_is_on_a_page(file: str) -> None:
+    body = ast.parse((SOURCE / "contrib" / file).read_text("utf-8")).body
+    [exports] = [node.value for node in body if ast.unparse(node).startswith("__all__ =")]
+    module = file.removesuffix(".py").removesuffix("/__init__")
+    assert {f"dura.contrib.{module}.{name}" for name in ast.literal_eval(exports)} <= set(NAMES)
 
 
-@pytest.mark.parametrize(
-    ("page", "name", "function"), SIGNATURES, ids=[f"{page.stem}-{name}" for page, name, _ in SIGNATURES]
-)
-def test_call_has_a_heading_and_its_signature(page: Path, name: str, function: Callable[..., Any]) -> None:
-    section = re.search(rf"^##+ `{name}`\n(.*?)(?=^##|\Z)", text_of(page), re.MULTILINE | re.DOTALL)
-    assert section is not None, f"{page.name} has no heading for {name}"
-    fenced = re.search(r"^```\n(.*?)^```", section[1], re.MULTILINE | re.DOTALL)
-    assert fenced is not None, f"{page.name} has no signature of {name}"
-    assert " ".join(fenced[1].split()) == signature(name, function)
+def test_every_error_is_on_a_page() -> None:
+    classes = inspect.getmembers(dura.errors, inspect.isclass)
+    assert {f"dura.{name}" for name, kind in classes if issubclass(kind, BaseException)} <= set(NAMES)
 
 
-@pytest.mark.parametrize("kind", APP_CLASSES, ids=lambda kind: kind.__name__)
-def test_page_about_tasks_has_every_call_with_its_signature(kind: type) -> None:
-    sections = re.split(r"^## ", text_of(APP), flags=re.MULTILINE)
-    [section] = [section for section in sections if section.startswith(f"`{kind.__name__}`")]
+def test_every_public_class_function_method_and_property_has_a_docstring() -> None:
+    """The fields of a record need none, since the names of many say everything."""
     described = {
-        name: " ".join(fenced.split())
-        for name, fenced in re.findall(r"^### `(\w+)`\n+```\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+        name: found
+        for name, found in OBJECTS.items()
+        if inspect.isclass(found) or inspect.isfunction(found) or inspect.ismodule(found)
     }
-    calls = {
-        name: signature(name, member)
-        for name, member in inspect.getmembers(kind, inspect.isfunction)
-        if not name.startswith("_") and name not in APP_CLASSES[kind]
+    described |= {
+        f"{name}.{key}": member
+        for name, found in described.items()
+        if inspect.isclass(found)
+        for key, member in inspect.getmembers(found)
+        if PUBLIC_API["is_public"](name, key) and (inspect.isfunction(member) or isinstance(member, property))
     }
-    assert described == calls
-    if kind in (dura.Dura, dura.Step, Sandbox):
-        assert f"```\n{signature(kind.__name__, kind.__init__)}\n```" in section
+    assert {"dura.Task.spawn", "dura.Context.step", "dura.records.TaskRow"} <= set(described)
+    # A dataclass without a docstring gets its signature as one.
+    assert [
+        name
+        for name, found in described.items()
+        if not found.__doc__ or found.__doc__.startswith(f"{name.rpartition('.')[2]}(")
+    ] == []
 
 
 def test_async_context_has_the_calls_of_the_context() -> None:
@@ -153,66 +88,15 @@ def test_async_context_has_the_calls_of_the_context() -> None:
     assert calls(dura.AsyncContext) == calls(dura.Context)
 
 
-def test_page_describes_no_call_that_does_not_exist() -> None:
-    known = {(page, name) for page, name, _ in SIGNATURES}
-    for page in (ENGINE, WORKERS, MONITOR):
-        for name in re.findall(r"^### `(\w+)`$", text_of(page), re.MULTILINE):
-            assert (page, name) in known or hasattr(dura.records, name), f"{page.name}: {name}"
-
-
-@pytest.mark.parametrize("name", dura.__all__)
-def test_every_public_name_is_in_the_reference(name: str) -> None:
-    assert any(f"`{name}" in text_of(page) for page in REFERENCE.glob("*.md"))
-
-
-def test_error_tree_is_the_code_s() -> None:
-    page = text_of(ERRORS)
-    tree = page.split("```")[1]
-    classes = {
-        name: member
-        for name, member in inspect.getmembers(dura.errors, inspect.isclass)
-        if issubclass(member, BaseException)
-    }
-    indents: list[str] = []
-    for line in tree.strip().splitlines():
-        depth = len(re.match(r"[ │├└─]*", line)[0]) // 4  # type: ignore[index]  # it matches the empty text too
-        name = re.findall(r"\w+", line)[0]
-        indents[depth:] = [name]
-        if depth:
-            assert classes[name].__bases__[0] is classes[indents[depth - 1]], name
-    assert set(classes) == set(re.findall(r"[A-Z]\w+(?=\s|$)", re.sub(r"\(.*?\)", "", tree)))
-    for name in set(classes) - {"EngineError"}:
-        assert f"`{name}`" in page, name
-
-
-@pytest.mark.parametrize(
-    "record",
-    [member for _, member in inspect.getmembers(dura.records, dataclasses.is_dataclass)],
-    ids=lambda record: record.__name__,
-)
-def test_every_field_of_a_record_is_named(record: type) -> None:
-    pages = text_of(MONITOR) + text_of(ENGINE)
-    assert f"`{record.__name__}`" in pages
-    names = [field.name for field in dataclasses.fields(record)]
-    names += [name for name, _ in inspect.getmembers(record, lambda member: isinstance(member, property))]
-    assert [name for name in names if f"`{name}`" not in pages] == []
-
-
-# --- the file --------------------------------------------------------------------------------------------------------
-
-
-def test_schema_page_has_every_table_with_its_columns(engine: DurableEngine, path: Path) -> None:
-    page = text_of(SCHEMA)
+def test_every_table_and_column_has_a_description(engine: DurableEngine, path: Path) -> None:
+    described = tomllib.loads((SOURCE / "store/sqlite/migrations/descriptions.toml").read_text("utf-8"))
     with plain(path) as connection:
-        for (table,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'"):
-            section = re.search(rf"^## `{table}`\n(.*?)(?=^## )", page, re.MULTILINE | re.DOTALL)
-            assert section is not None, table
-            described = re.findall(r"^\| `(\w+)` \| (TEXT|INTEGER)", section[1], re.MULTILINE)
-            columns = [(row[1], row[2]) for row in connection.execute(f"PRAGMA table_info({table})")]
-            assert described == columns, table
-
-
-# --- moving from 1.3.0 -----------------------------------------------------------------------------------------------
+        columns = {
+            table: [row[1] for row in connection.execute(f"PRAGMA table_info({table})")]
+            for (table,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")
+        }
+    assert {name: list(table["columns"]) for name, table in described.items()} == columns
+    assert all(table["about"] and all(table["columns"].values()) for table in described.values())
 
 
 def test_moving_page_names_every_repair() -> None:
@@ -222,17 +106,8 @@ def test_moving_page_names_every_repair() -> None:
         node.value for node in ast.walk(source)
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and "{n}" in node.value
     ]  # fmt: skip
-    table = [line for line in text_of(MOVING).splitlines() if line.startswith("| ")]
+    table = [line for line in MOVING.read_text("utf-8").splitlines() if line.startswith("| ")]
     assert len(lines) >= 8
     for line in lines:
         start = line.replace("{n}", "…").split(":")[0].split(",")[0]
         assert any(row.startswith(f"| {start}") for row in table), line
-
-
-# --- the terminal monitor --------------------------------------------------------------------------------------------
-
-
-def test_monitor_page_lists_every_option() -> None:
-    page = text_of(DOCS / "monitor.md")
-    options = set(re.findall(r"--[a-z][a-z-]*", make_parser().format_help())) - {"--help"}
-    assert [option for option in options if f"`{option}" not in page and f"{option}\n" not in page] == []

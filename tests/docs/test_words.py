@@ -12,6 +12,7 @@ from docs.pages import DOCS, PAGES, ROOT
 from dura.states import SleepCause, State
 
 MACHINE = ("/work/", "/tmp/", "/root/", "localhost")
+SUFFIXES = ("py", "sql", "toml", "yml", "tcss", "sh", "service", "md")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=[str(page.relative_to(ROOT)) for page in PAGES])
@@ -55,6 +56,21 @@ def test_files_that_are_named_exist(page: str) -> None:
     places = (ROOT / "src" / "dura", ROOT / "src", ROOT)
     missing = [path for path in named if not any((place / path).exists() for place in places)]
     assert missing in ([], ["store/sqlite/migrations/NNNN.sql"])
+
+
+@pytest.mark.parametrize("folder", ["src", "examples", "benchmarks"])
+def test_the_code_names_only_pages_that_exist(folder: str) -> None:
+    """A page may be named by its whole path or by the end of it, in a message, a docstring or a comment."""
+    pages = [f"/{page.relative_to(ROOT).as_posix()}" for page in (*PAGES, *(ROOT / folder).rglob("*.md"))]
+    files = [file for suffix in SUFFIXES for file in (ROOT / folder).rglob(f"*.{suffix}")]
+    assert files
+    assert [
+        f"{file.relative_to(ROOT)}: {name}"
+        for file in files
+        if not any(part.startswith(".") for part in file.relative_to(ROOT).parts)
+        for name in re.findall(r"\b\w[\w./-]*\.md\b", file.read_text("utf-8"))
+        if not any(page.endswith(f"/{name}") for page in pages)
+    ] == []
 
 
 def definitions(path: Path) -> set[str]:

@@ -14,6 +14,7 @@ from dura.states import OutcomeKind
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "reference" / "schema.md").read_text("utf-8")
+DESCRIPTIONS = (ROOT / "src/dura/store/sqlite/migrations/descriptions.toml").read_text("utf-8")
 NAME = r"dura\.[a-z.]*[a-z]"
 NAMES = {
     found[0]
@@ -39,7 +40,7 @@ def test_sql_files_use_only_listed_names() -> None:
 
 
 def test_the_schema_page_has_exactly_the_stored_names_and_every_kind_of_outcome() -> None:
-    assert set(re.findall(NAME, PAGE)) == NAMES - LOCKS
+    assert set(re.findall(NAME, PAGE + DESCRIPTIONS)) == NAMES - LOCKS
     assert [kind for kind in OutcomeKind if f"| `{kind}` |" not in PAGE] == []
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 import inspect
 import re
+import runpy
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
@@ -43,9 +44,29 @@ def public_names(tree: Path) -> list[str]:
     names |= {f"{module}:{name}" for module, name in re.findall(r"(dura\.contrib\.\w+)\.([A-Z]\w+)", text)}
     documented = {*re.findall(r"[.`]([a-z]\w*)", text), *re.findall(r"\b([a-z]\w*)[(=]", text), *_PROTOCOLS}
     documented -= {"awaited", "endings"}  # The documentation means other things by them.
-    return sorted(
-        names | {f"{name}.{each}" for name in names for each in _members(resolve_name(name)) & documented}
-    )
+    names |= {f"{name}.{each}" for name in names for each in _members(resolve_name(name)) & documented}
+    return sorted(names | _in_generated_reference(tree))
+
+
+def _in_generated_reference(tree: Path) -> set[str]:
+    """The names that `make site` describes, with their members. Earlier releases wrote their reference by hand."""
+    if not (tree / "docs" / "public_api.py").exists():
+        return set()
+    api = runpy.run_path(str(tree / "docs" / "public_api.py"))
+    listed = {api["NOT_EXPORTED"].get(name, name): name for name in api["public_names"]()}
+    # Programs may also import these from a second place, or were promised the whole module.
+    listed["dura.monitor.Monitor"] = "dura.Monitor"
+    for module in ("dura.records", "dura.filters", "dura.redaction"):
+        listed |= {f"{module}.{name}": f"{module}.{name}" for name in import_module(module).__all__}
+    names = set()
+    for path, shown in listed.items():
+        name, thing = ":".join(path.rsplit(".", 1)), resolve_name(path)
+        if not inspect.ismodule(thing):
+            members = [
+                each for each in _members(thing) if each in _PROTOCOLS or api["is_public"](shown, each)
+            ]
+            names |= {name, *(f"{name}.{each}" for each in members)}
+    return names
 
 
 def describe(name: str) -> list[str] | None:
