@@ -6,11 +6,11 @@ Usage, in this folder:
     python manage.py runserver
     python manage.py dura worker
 
-    curl -d who=ada -d amount=120 localhost:8000/expenses/
-    curl localhost:8000/expenses/1/
-    curl -d approved=yes localhost:8000/expenses/1/
+    curl -b user=ada -d amount=120 localhost:8000/expenses/
+    curl -b user=ada localhost:8000/expenses/1/
+    curl -b user=fay -d approved=yes localhost:8000/expenses/1/
 
-Kill the worker at any time, and start it again. The site has no login, so do not publish it.
+Kill the worker at any time, and start it again. The site has no real login, so do not publish it.
 """
 
 import os

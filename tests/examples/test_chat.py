@@ -20,7 +20,7 @@ from uuid import uuid4
 import pytest
 
 from docs.pages import BIN, ROOT
-from dura import DurableEngine
+from dura import Dura, DurableEngine
 from support.stores import Address
 from support.waiting import wait_until
 
@@ -35,6 +35,7 @@ class Servers:
 
     def __init__(self, starter: subprocess.Popen[bytes], port: int, output: Path) -> None:
         self._starter, self._port, self._output = starter, port, output
+        self.cookie = ""
 
     def printed(self, *beginnings: str) -> list[str]:
         return [line for line in self._output.read_text().split("\n")[:-1] if line.startswith(beginnings)]
@@ -55,8 +56,11 @@ class Servers:
     def open(self, url: str, body: object = None, **headers: str) -> Iterator[HTTPResponse]:
         with closing(HTTPConnection("127.0.0.1", self._port, timeout=60)) as connection:
             method, data = ("GET", None) if body is None else ("POST", json.dumps(body))
-            connection.request(method, url, data, {"Content-Type": "application/json", **headers})
+            connection.request(
+                method, url, data, {"Content-Type": "application/json", "Cookie": self.cookie, **headers}
+            )
             with connection.getresponse() as response:
+                self.cookie = response.getheader("Set-Cookie", self.cookie).partition(";")[0]
                 yield response
 
     def call(self, url: str, body: object = None, *, status: int = 200) -> Any:
@@ -186,6 +190,27 @@ def test_chat_is_killed_in_an_approval_a_tool_and_an_answer_and_repeats_nothing_
         "model: 'thanks'",
     ]
     assert store.check() == ()
+
+
+def test_only_the_browser_that_began_a_chat_finds_it(store: DurableEngine, servers: Servers) -> None:
+    def assert_hidden(task_id: str) -> None:
+        message = {"text": "hello", "key": str(uuid4())}
+        assert servers.call(f"/chats/{task_id}/events", status=404) == {"detail": "Not Found"}
+        assert servers.call(f"/chats/{task_id}/messages", message, status=404) == {"detail": "Not Found"}
+
+    servers.start()
+    chat_id = servers.call("/chats", {})
+    with Page(servers, chat_id).showing():
+        pass
+    other = Dura("unused.db")
+    other.use(store)
+    payout = other.task(name="payout", queue="payouts")(lambda: None)
+    assert_hidden(payout.options(meta=other.info(chat_id).meta).spawn().task_id)
+    assert_hidden("nothing")
+    servers.cookie = ""
+    assert_hidden(chat_id)
+    servers.call("/chats", {})  # Another browser, with a cookie and a chat of its own.
+    assert_hidden(chat_id)
 
 
 def test_dura_part_has_at_most_35_lines_of_code_and_nothing_else_calls_dura() -> None:

@@ -37,13 +37,12 @@ def test_an_expense_is_paid_after_its_approval_although_the_worker_is_killed(tmp
         stack.callback(process.kill)
         return process
 
-    def request(path: str, form: str | None = None) -> tuple[int, dict]:
+    def request(path: str, form: str | None = None, user: str = "ada") -> tuple[int, dict]:
         with closing(HTTPConnection("127.0.0.1", int(port), timeout=60)) as http:
-            http.request(
-                "POST" if form else "GET", path, form, {"Content-Type": "application/x-www-form-urlencoded"}
-            )
+            headers = {"Content-Type": "application/x-www-form-urlencoded", "Cookie": f"user={user}"}
+            http.request("POST" if form else "GET", path, form, headers)
             response = http.getresponse()
-            return response.status, json.load(response)
+            return response.status, {} if response.status == 404 else json.load(response)
 
     with ExitStack() as stack:
         assert manage("migrate").wait(60) == 0, log.read_text()
@@ -52,14 +51,17 @@ def test_an_expense_is_paid_after_its_approval_although_the_worker_is_killed(tmp
         wait_until(lambda: re.search(r"127.0.0.1:\d+/", log.read_text()))
         [port] = re.findall(r"127.0.0.1:(\d+)/", log.read_text())
 
-        assert request("/expenses/", "who=ada&amount=120") == (201, {"id": 1})
-        assert request("/expenses/", "who=bob&amount=999") == (409, {"error": "over budget"})
+        assert request("/expenses/", "amount=120") == (201, {"id": 1})
+        assert request("/expenses/", "amount=999", "bob") == (409, {"error": "over budget"})
         asking = {"status": "submitted", "task": "RUNNING", "questions": ["Pay this expense?"]}
         wait_until(lambda: request("/expenses/1/") == (200, asking))
+        assert request("/expenses/1/", user="bob")[0] == 404
+        assert request("/expenses/1/", "approved=yes", "bob")[0] == 404
+        assert request("/expenses/1/", "approved=yes", "ada")[0] == 403
 
         os.mkfifo(payment)  # Nobody reads it, so the step that pays cannot end.
-        assert request("/expenses/1/", "approved=yes")[0] == 200
-        assert request("/expenses/1/", "approved=no")[0] == 409
+        assert request("/expenses/1/", "approved=yes", "fay")[0] == 200
+        assert request("/expenses/1/", "approved=no", "fay")[0] == 409
         wait_until(lambda: rows(store, "SELECT 1 FROM checkpoints WHERE checkpoint_name = 'approve'"))
         worker.kill()
         worker.wait()

@@ -11,12 +11,18 @@ from expenses.models import Expense
 from expenses.tasks import reimburse
 
 BUDGET = 1000
-ExpenseForm = modelform_factory(Expense, fields=["who", "amount"])
+FINANCE = {"fay"}
+ExpenseForm = modelform_factory(Expense, fields=["amount"])
+
+
+def current_user(request) -> str:
+    """Stands for a login, and believes whatever the cookie says. A real site uses `request.user`."""
+    return request.COOKIES.get("user", "guest")
 
 
 @transaction.atomic
 def submit(request):
-    form = ExpenseForm(request.POST)
+    form = ExpenseForm(request.POST, instance=Expense(who=current_user(request)))
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
     expense = form.save()
@@ -29,10 +35,15 @@ def submit(request):
 
 
 def review(request, pk):
-    expense, app = get_object_or_404(Expense, pk=pk), get_app()
+    # The task's id comes from a row that the user may see, and never from the request.
+    user, app = current_user(request), get_app()
+    visible = Expense.objects.all() if user in FINANCE else Expense.objects.filter(who=user)
+    expense = get_object_or_404(visible, pk=pk)
     if request.method == "POST":
+        if user not in FINANCE:
+            return JsonResponse({"error": "only finance may answer"}, status=403)
         try:
-            app.answer(expense.task_id, request.POST.get("approved") == "yes")
+            app.answer(expense.task_id, request.POST.get("approved") == "yes", by=user)
         except (ActionRefused, AlreadyAnswered) as error:
             return JsonResponse({"error": str(error)}, status=409)
     questions = [each.question for each in app.engine.open_questions(expense.task_id)]
