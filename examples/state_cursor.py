@@ -6,7 +6,7 @@ Usage: python examples/state_cursor.py [path or address]
 import sys
 import tempfile
 
-from dura import Context, Dura
+from dura import Context, Dura, Transaction
 
 app = Dura("cursor.db")  # Replaced below by the argument, or by a temporary file.
 
@@ -21,8 +21,10 @@ def poll_feed(ctx: Context) -> int:
     # Read in a step: if the process dies after the cursor was moved, the next one must not move it again.
     cursor = ctx.step("cursor", read_cursor)
     new = ctx.step("fetch", fetch, cursor)
-    app.engine.set_state(namespace="feeds", key="releases.cursor", value=cursor + len(new))
-    ctx.step("count", count, new)
+    ctx.step(
+        "advance", app.engine.set_state, namespace="feeds", key="releases.cursor", value=cursor + len(new)
+    )
+    ctx.transaction("count", count, new)  # An ordinary step could count twice after a crash.
     return len(new)
 
 
@@ -36,7 +38,7 @@ def fetch(cursor: int) -> list[str]:
     return new
 
 
-def count(new: list[str]) -> None:
+def count(tx: Transaction, new: list[str]) -> None:
     for entry in new:
         major = entry.partition(".")[0]
         # This reads and writes in one transaction, so no increment is lost.

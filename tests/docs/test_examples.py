@@ -183,6 +183,14 @@ def test_webhook_builds_once_for_a_burst_and_again_for_a_later_webhook(path: Add
     ]
 
 
+def test_batches_are_mailed_when_they_are_full_or_no_more_items_come(path: Address) -> None:
+    assert story("batches", path) == ["mailing a, b, c", "mailing d, e"]
+
+
+def test_newest_wins_cancels_the_build_that_has_begun(path: Address) -> None:
+    assert story("newest_wins", path) == ["building 1", "building 2", "published 2", "build 1 is cancelled"]
+
+
 def test_agent_asks_before_it_refunds_and_calls_the_model_once_for_that(path: Address) -> None:
     assert story("agent", path) == [
         "the model asks for a refund",

@@ -36,6 +36,12 @@ PROGRAMS = [
     and not (block.saved_as and block.page in WITH_TESTS)
     and re.search(r"^\w+ = (?:DurableEngine|Dura)\(", block.text, re.MULTILINE)
 ]
+GUIDES = (
+    "retries", "undo", "approvals", "sleep-and-recurring", "many-tasks", "limits", "long-steps", "conversations",
+    "transactions", "hooks", "testing", "web-application",
+)  # fmt: skip
+"""The guides to writing tasks."""
+
 _POOL = re.compile(r"\brun_workers?\(|\bapp\.run\(")
 _QUIET_SECONDS = 0.6
 
@@ -141,6 +147,12 @@ def test_tests_on_a_page_pass(page: Path, tmp_path: Path) -> None:
         if block.saved_as:
             (tmp_path / block.saved_as).write_text(block.text)
     run_pytest(tmp_path)
+
+
+@pytest.mark.parametrize("guide", GUIDES)
+def test_guide_has_a_program_whose_outcome_is_checked(guide: str) -> None:
+    page = DOCS / "howto" / f"{guide}.md"
+    assert page in WITH_TESTS or any(printed_after(block) for block in PROGRAMS if block.page == page)
 
 
 def run_pytest(folder: Path) -> None:

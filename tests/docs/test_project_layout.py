@@ -1,4 +1,4 @@
-"""Both layouts of the guide to laying out a project work, with workers in several processes."""
+"""Both layouts that the guide to web applications describes work, with workers in several processes."""
 
 from __future__ import annotations
 
@@ -15,15 +15,35 @@ from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-FILES = blocks(DOCS / "howto" / "project-layout.md", "python")
-LAYOUTS = {"modules": FILES[:3], "factory": FILES[3:]}
+FACTORY = """# shop/factory.py
+from dura import Dura
+
+def send_receipt(number: str) -> str:
+    return f"sent the receipt for {number}"
+
+def create_app(store: str) -> Dura:
+    app = Dura(store)
+    app.task(send_receipt)
+    return app
+"""
+WORKER_OF_FACTORY = """# shop/worker.py
+import os
+from shop.factory import create_app
+
+app = create_app(os.environ["SHOP_STORE"])
+"""
+SHOWN = [block.text for block in blocks(DOCS / "howto" / "web-application.md", "python")]
+LAYOUTS = {
+    "modules": [text for text in SHOWN if text.startswith("# shop/")],
+    "factory": [FACTORY, WORKER_OF_FACTORY],
+}
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_worker_finds_the_tasks(layout: str, tmp_path: Path) -> None:
     (tmp_path / "shop").mkdir()
-    for block in LAYOUTS[layout]:
-        (tmp_path / block.text.splitlines()[0].removeprefix("# ")).write_text(block.text)
+    for text in LAYOUTS[layout]:
+        (tmp_path / text.splitlines()[0].removeprefix("# ")).write_text(text)
     engine = DurableEngine(tmp_path / "chosen.db")
     engine.spawn_task(name="send_receipt", params={"number": "o1"})
     command = ["dura", "worker", "shop.worker:app", "--processes", "2"]
@@ -39,7 +59,7 @@ def test_worker_finds_the_tasks(layout: str, tmp_path: Path) -> None:
 
 def test_the_processes_of_app_run_find_an_application_that_a_factory_has_made(tmp_path):
     (tmp_path / "shop").mkdir()
-    factory, worker = (block.text for block in LAYOUTS["factory"])
+    factory, worker = LAYOUTS["factory"]
     (tmp_path / "shop" / "factory.py").write_text(factory)
     (tmp_path / "work.py").write_text(f"{worker}\nif __name__ == '__main__':\n    app.run(2, processes=2)\n")
     environment = {**ENVIRONMENT, "SHOP_STORE": str(tmp_path / "chosen.db")}

@@ -1,4 +1,4 @@
-"""The web application of the documentation works with workers in its process, and with workers in another one."""
+"""The web application of the documentation serves only the caller's reports, with workers in its process or in another one."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 IN_THE_SERVER = """
 import time
 from fastapi.testclient import TestClient
-from web import web
+from web import current_user, web
 
 def state(client, task_id, wanted):
     give_up = time.monotonic() + 60
@@ -27,13 +27,102 @@ def state(client, task_id, wanted):
     return shown
 
 def test_workers_run_while_the_server_does():
+    web.dependency_overrides[current_user] = lambda: "ada"
     with TestClient(web) as client:
-        ordered = client.post("/reports/may").json()["id"]
-        state(client, ordered, "sleeping")
-        [question] = client.get("/questions").json()
-        answer = {"seen": question["event_name"], "yes": True, "user": "ada"}
-        assert client.post(f"/questions/{ordered}", params=answer).status_code == 200
+        ordered = client.post("/reports?month=may").json()["id"]
+        [question] = state(client, ordered, "sleeping")["questions"]
+        answer = {"seen": question["event_name"], "yes": True}
+        assert client.post(f"/reports/{ordered}/answer", params=answer).status_code == 200
         assert state(client, ordered, "completed")["result"] == "may: 3 orders"
+"""
+
+IDS = """
+import pytest
+from dura import Context, Dura, GiveUp
+from fastapi.testclient import TestClient
+from tasks import app, report
+from web import current_user, web
+
+client = TestClient(web)
+
+@pytest.fixture(autouse=True)
+def logged_out(dura_sandbox):
+    web.dependency_overrides.clear()
+
+def log_in(user):
+    web.dependency_overrides[current_user] = lambda: user
+
+def order():
+    return client.post("/reports?month=may").json()["id"]
+
+def answer(task_id, seen):
+    return client.post(f"/reports/{task_id}/answer", params={"seen": seen, "yes": True})
+
+@app.task
+def payout(ctx: Context) -> bool:
+    return ctx.ask("agree", "Pay?")
+
+def test_nobody_is_served_without_a_login():
+    assert client.post("/reports?month=may").status_code == 401
+    assert client.get(f"/reports/{report.spawn('may').task_id}").status_code == 401
+
+@pytest.mark.parametrize("spawn", [
+    lambda: report.options(meta={"user": "bob"}).spawn("may"),
+    lambda: report.spawn("may"),
+    lambda: payout.options(meta={"user": "ada"}).spawn(),
+], ids=["another user's", "nobody's", "another kind"])
+def test_foreign_task_looks_like_a_missing_one(dura_sandbox, spawn):
+    foreign = spawn().task_id
+    dura_sandbox.drain()
+    [question] = app.engine.open_questions(foreign)
+    log_in("ada")
+    for task_id in (foreign, "nothing", "%20"):
+        for response in (client.get(f"/reports/{task_id}"), answer(task_id, question.event_name)):
+            assert (response.status_code, response.json()) == (404, {"detail": "Not Found"})
+    assert app.engine.open_questions(foreign) == [question]
+
+def test_each_user_has_one_report_for_a_month():
+    log_in("ada")
+    first = order()
+    assert order() == first
+    log_in("bob")
+    assert order() != first
+
+def test_only_the_first_answer_to_the_open_question_counts(dura_sandbox):
+    log_in("ada")
+    ordered = order()
+    dura_sandbox.drain()
+    [question] = app.engine.open_questions(ordered)
+    seen = ("another question", question.event_name, question.event_name)
+    assert [answer(ordered, each).status_code for each in seen] == [409, 200, 409]
+
+def test_old_id_leads_to_the_task_that_requeues_have_put_in_its_place(dura_sandbox):
+    errors = [GiveUp("no printer"), GiveUp("no paper")]
+
+    other = Dura("shop.db")  # The sandbox runs this report, as long as the test has not used `app`.
+
+    @other.task(name="report")
+    def undone(ctx: Context, month: str) -> str:
+        ctx.step("book", str)
+        ctx.on_failure("release", str)
+        ctx.step("print", fail_twice)
+        return month
+
+    def fail_twice() -> None:
+        if errors:
+            raise errors.pop()
+
+    ids = [undone.options(meta={"user": "ada"}).spawn("may").task_id]
+    for _ in range(2):
+        dura_sandbox.drain()
+        other.engine.requeue_task(ids[-1])
+        ids.append(undone.handle(ids[-1]).info().replaced_by)
+    dura_sandbox.drain()
+    log_in("ada")
+    shown = client.get(f"/reports/{ids[0]}").json()
+    assert (len(set(ids)), shown["id"], shown["result"]) == (3, ids[-1], "may")
+    log_in("bob")
+    assert [client.get(f"/reports/{each}").status_code for each in ids] == [404] * 3
 """
 
 ORDER = "from tasks import report; report.spawn('may')"
@@ -48,6 +137,12 @@ def save(folder: Path) -> None:
 def test_workers_in_the_server_s_process(tmp_path: Path) -> None:
     save(tmp_path)
     (tmp_path / "test_server.py").write_text(IN_THE_SERVER)
+    run_pytest(tmp_path)
+
+
+def test_ids_from_the_url_are_checked_and_followed(tmp_path: Path) -> None:
+    save(tmp_path)
+    (tmp_path / "test_ids.py").write_text(IDS)
     run_pytest(tmp_path)
 
 
