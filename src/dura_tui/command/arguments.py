@@ -91,7 +91,10 @@ def make_parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="LIMIT",
-        help='raise an alert when "oldest-due>5m", "failures-per-minute>3" or "wal-size>64MB"; repeatable',
+        help=(
+            'raise an alert when "oldest-due>5m", "failures-per-minute>3" or "wal-size>64MB"; the first '
+            "word of the name is enough, and a limit may be written like 1h 30m, 12.3k or 64MiB; repeatable"
+        ),
     )
     parser.add_argument(
         "--config", metavar="FILE", help=f"read the settings from this file (default {config.default_path()})"

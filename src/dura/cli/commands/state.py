@@ -141,7 +141,9 @@ def _namespace_and_key(parser: ArgumentParser) -> None:
 
 
 def _seen_at(parser: ArgumentParser) -> None:
-    help_text = "the updated_at of the value that you saw; refused if the key has changed since"
+    help_text = (
+        "the updated_at that `dura state --json` showed for the key; refused if the key has changed since"
+    )
     arguments.add(parser, "--seen-at", "TIME", help_text, values.moment)
 
 

@@ -37,7 +37,9 @@ def _extend_arguments(parser: ArgumentParser) -> None:
     summary="extend the lease of a running task",
     about=(
         "Extends the leases of running tasks, so that their workers keep them for longer. A lease is never "
-        "shortened. If the worker has died, the command warns that a longer lease can only delay the task."
+        "shortened. If the worker has died, the command warns that a longer lease can only delay the task.\n\n"
+        "This helps with a long step under the engine's run_workers. app.run and `dura worker` renew their "
+        "leases by themselves."
     ),
     takes="ID [ID ...] (--by SECONDS | --until TIME)",
     arguments=_extend_arguments,
@@ -230,7 +232,10 @@ def _cancel_arguments(parser: ArgumentParser) -> None:
         "Cancels tasks that have not ended. A running task is stopped at its next call to the engine. "
         "Nothing that it does after that is stored.\n\n"
         "By default, a task's undo steps run first, and its children are cancelled in the same way. If a "
-        "child has already ended, the tasks below that child continue, and the command names them."
+        "child has already ended, the tasks below that child continue, and the command names them.\n\n"
+        "--filter cancels the tasks one by one, so pause a large queue first. It exits with 1 if nothing "
+        "matches. The filter state:pending misses delayed tasks and those that wait for a retry, and includes "
+        "half-done tasks that are ready to resume."
     ),
     takes="(ID [ID ...] | --filter LINE)",
     arguments=_cancel_arguments,
@@ -268,7 +273,8 @@ def _wake_arguments(parser: ArgumentParser) -> None:
     summary="make delayed, backed-off or deferred tasks due now",
     about=(
         "Makes tasks due now that sleep because of a delay, a backoff after a failure, or a deferral. It does "
-        "not end a ctx.sleep or a wait. To wake a task that waits for an event, emit the event."
+        "not end a ctx.sleep or a wait. To wake a task that waits for an event, emit the event. "
+        "The command also starts a debounced task at once. It cannot skip a rate limit."
     ),
     takes="(ID [ID ...] | --filter LINE)",
     arguments=_wake_arguments,

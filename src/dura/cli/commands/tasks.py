@@ -106,7 +106,9 @@ def _task_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "id", "ID", help_text)
     help_text = "how many of the latest failures to print with their tracebacks; a step's failure that also ended the run counts once (default 1)"
     arguments.add(parser, "--failures", "N", help_text, values.count_or_none, default=1)
-    help_text = "how many lines of its log to print, the last ones (default 10)"
+    help_text = (
+        "how many of the last lines to print, from the latest run that has logged anything (default 10)"
+    )
     arguments.add(parser, "--log", "N", help_text, values.count_or_none, default=10)
     help_text = "how many lines of its messages and streams to print, the last ones (default 40)"
     arguments.add(parser, "--conversation", "N", help_text, values.count_or_none, default=40)
