@@ -33,10 +33,9 @@ plugins:
             heading_level: 3
             inherited_members: true
             line_length: 100
-            merge_init_into_class: true
             separate_signature: true
-            show_bases: true
             show_if_no_docstring: true
+            show_labels: false
             show_overloads: false
             show_root_heading: true
             show_signature_annotations: true

@@ -81,21 +81,40 @@ def _members(name: str) -> list[Any]:
 
 
 def _as_directive(name: str) -> str:
-    members = json.dumps([member.name for member in _members(name)])
-    return f"::: {name}\n    options:\n      members: {members}"
+    found = _find(name)
+    options = {
+        "members": [member.name for member in _members(name)],
+        # Other classes have internal bases, and their attributes start with internal values.
+        "show_bases": found.is_class and found.module.path.startswith(("dura.errors", "dura.testing")),
+        "show_attribute_values": found.is_attribute or "dataclass" in found.labels,
+        # The constructor of a record only repeats its fields.
+        "merge_init_into_class": not name.startswith("dura.records."),
+    }
+    return f"::: {name}\n    options: {json.dumps(options)}"
 
 
 def _as_markdown(name: str) -> str:
-    members = [_section(f"#### `{name}.{member.name}`", member) for member in _members(name)]
-    return "\n\n".join([_section(f"### `{name}`", _find(name)), *members])
+    members = _members(name)
+    attributes = "\n".join(_list_item(member) for member in members if member.is_attribute)
+    methods = [_section(f"#### `{name}.{member.name}`", member) for member in members if member.is_function]
+    return "\n\n".join(filter(None, [_section(f"### `{name}`", _find(name)), attributes, *methods]))
+
+
+def _list_item(attribute: Any) -> str:
+    text = " ".join(attribute.docstring.value.split()) if attribute.docstring else ""
+    return f"- `{_with_type(attribute)}` {text}".rstrip()
+
+
+def _with_type(attribute: Any) -> str:
+    return f"{attribute.name}: {attribute.annotation}" if attribute.annotation else attribute.name
 
 
 def _section(heading: str, found: Any) -> str:
     if found.is_module:
-        return f"{heading}\n\n{found.docstring.value}"
+        return f"{heading}\n\n" + re.sub(r"(?m)(?<=\n\n)#+ (.*)\n$", r"#### \1\n", found.docstring.value)
     documented = [found]
     if found.is_attribute:
-        signature = f"{found.name}: {found.annotation}" if found.annotation else found.name
+        signature = _with_type(found)
     else:
         signature = found.signature(name=found.name) if found.parameters else found.name
         documented += [found.all_members["__init__"]] if "__init__" in found.all_members else []
