@@ -322,4 +322,5 @@ def test_the_monitor_shows_an_older_store_without_changing_it(
 
 def test_the_version_is_that_of_the_last_migration() -> None:
     numbers = sorted(script.name for script in versions.SCRIPTS.joinpath("migrations").iterdir())
+    numbers.remove("descriptions.toml")
     assert numbers == [f"{number:04}.sql" for number in range(2, schema_version.VERSION + 1)]

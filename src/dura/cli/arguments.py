@@ -40,7 +40,7 @@ def limit(parser: argparse.ArgumentParser, what: str, default: int) -> None:
 
 def reveal(parser: argparse.ArgumentParser) -> None:
     """Add `--reveal`."""
-    parser.add_argument("--reveal", action="store_true", help="show values that may be secret")
+    parser.add_argument("--reveal", action="store_true", help="show values that may be secret, also in JSON")
 
 
 def lock_timeout(parser: argparse.ArgumentParser, default: str) -> None:
@@ -53,7 +53,7 @@ def lock_timeout(parser: argparse.ArgumentParser, default: str) -> None:
 def operator(parser: argparse.ArgumentParser, wait: str = "5s") -> None:
     """Add the options of every action: `--reason`, `--actor` and `--lock-timeout`."""
     add(parser, "--reason", "TEXT", "why you act, for the audit, which is the record of actions")
-    help_text = "who acts, for the audit (default: user@host, with the client's address over SSH)"
+    help_text = "who acts, for the audit; pass it on a shared account (default: user@host, with the client's address over SSH)"
     add(parser, "--actor", "WHO", help_text, default=present_actor())
     lock_timeout(parser, wait)
 

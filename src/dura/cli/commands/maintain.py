@@ -251,7 +251,9 @@ def _upgrade_arguments(parser: ArgumentParser) -> None:
     summary="upgrade a store of an older version; compact the file",
     about=(
         "Upgrades a store of an older version in one transaction, and reports what it has changed. Stop all "
-        "programs that use the store first."
+        "programs that use the store first.\n\n"
+        "A store that was upgraded from 1.3.0, or restored from a .dump, reuses free space, but does not "
+        "shrink until you have used --compact once."
     ),
     arguments=_upgrade_arguments,
     examples=(

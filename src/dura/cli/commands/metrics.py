@@ -62,6 +62,8 @@ def _metrics_arguments(parser: ArgumentParser) -> None:
     about=(
         "Prints the store's metrics in the text format of Prometheus. If the store cannot be read, the only "
         "metric is dura_up 0.\n\n"
+        "Without --serve, the output suits the textfile collector of node_exporter. An unreadable store then "
+        "exits with 3, and Prometheus should see that output too.\n\n"
         "The command needs prometheus_client, which is in the extra `metrics`. It exits with 1 if that is not "
         "installed, or if the port cannot be used."
     ),

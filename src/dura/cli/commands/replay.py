@@ -78,7 +78,7 @@ def _filter_line(value: str) -> str:
     about=(
         "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a "
         "deploy. It calls no step and writes nothing. For failed and cancelled tasks, which --filter selects, "
-        "it also says what a requeue would do. That does not change the exit code.\n\n"
+        "it also says what a requeue would do, and which finished steps it may repeat. That does not change the exit code.\n\n"
         "The code between the steps does run, and so does the module. Neither can change a store through "
         "dura, but their other effects happen. What they print is discarded, unless you pass --task.\n\n"
         "The exit code is 0 if the deploy is safe, which includes the case that no task matches. It is 1 if "
@@ -89,7 +89,9 @@ def _filter_line(value: str) -> str:
         "dura.testing.check_deploy lists the findings.\n\n"
         "Read access is enough, and workers may keep running. A store of an older format is copied to TMPDIR "
         "and upgraded there, so that folder needs room for it. This also works for PostgreSQL. The copy "
-        "leaves no file behind."
+        "leaves no file behind.\n\n"
+        "To stop at an earlier line with --pdb, set a breakpoint with `b` and type `restart`. A "
+        "ctx.transaction cannot be entered with `into`, because it has to write to the store."
     ),
     takes="MODULE:APP",
     has_path=False,

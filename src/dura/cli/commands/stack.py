@@ -42,7 +42,9 @@ def _arguments(parser: ArgumentParser) -> None:
     about=(
         "Asks the pool of a running task where in the code the task is, and prints the stack. The pool stores "
         "the stack without the values of variables, and the task goes on meanwhile. If no answer comes, the "
-        "command says why and exits with 1."
+        "command says why and exits with 1.\n\n"
+        "The lines of code are read from the worker's disk, so after a deploy they may differ from the code "
+        "that the process is executing."
     ),
     takes="ID",
     arguments=_arguments,

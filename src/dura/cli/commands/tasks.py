@@ -40,7 +40,7 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
         parser,
         "--text",
         "TEXT",
-        "only tasks with this in their name, id, idempotency key or parameters, in any case",
+        "only tasks with this in their name, id, idempotency key or parameters, in any letter case; hidden parameters are searched too",
     )
     matching = "only tasks that match, for example 'name:import_*,export_* error:timeout age>5m'"
     arguments.add(parser, "--filter", "LINE", matching, values.conditions, default=())
