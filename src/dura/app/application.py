@@ -577,7 +577,7 @@ class Dura(Scheduling, Serving):
     def handlers(self) -> dict[str, Handler]:
         """Return the application's tasks as a dict of handlers by name, which you can pass to `run_workers`.
 
-        That function does less than `app.run`; see docs/howto/engine.md.
+        That function does less than `app.run`, as its own description explains.
         """
         return {name: _handler(task.definition) for name, task in self.tasks.items()}
 

@@ -108,6 +108,8 @@ class BaseContext:
         Args:
             step: A step's name or a `Step`. The default is the step whose function is executing. To keep the
                 key of a renamed step, pass `Step("pay", was="charge")` to both `ctx.step` and `ctx.step_key`.
+                Inside the step's function, a call without this argument needs no change. The key is made from
+                the old name for as long as the step has `was`, for new tasks too.
 
         Returns:
             The key, which has 32 hexadecimal digits.

@@ -46,6 +46,9 @@ def current_context() -> Context | AsyncContext | None:
     Use it in libraries to which you cannot pass `ctx`, or in a step's function, as in
     `current_context().step_key()`. If you call a task's function directly, there is no executing task.
 
+    A thread that you start yourself does not know its task. To pass the task on, run the thread's function
+    with `contextvars.copy_context().run`.
+
     A task without a `ctx` has no steps, so its `current_step` is None. Read `current_context().attempt` there
     to know which attempt this is.
     """

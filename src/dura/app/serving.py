@@ -115,6 +115,9 @@ class Serving(ABC):
         have left behind do not keep the process from exiting. docs/reference/workers.md describes how workers
         stop.
 
+        Neither this call nor `workers` sets a log level or format. If you configure nothing, you see only
+        warnings, errors, and a line for each schedule at the start.
+
         Args:
             workers: How many ordinary tasks run at the same time, each on a thread.
             concurrency: How many async tasks run at the same time, in addition. The default is 100.
