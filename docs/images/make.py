@@ -15,39 +15,17 @@ from dura_tui.settings.config import Settings
 from dura_tui.views.view import View
 
 SIZE = (100, 28)
-WIDE = (180, 40)
 HERE = Path(__file__).parent
 
 SCENES = {
     "overview": ["1"],
     "history": ["t", "t"],
-    "jump": ["escape", "colon", *"0"],
-    "leases": ["escape", "2"],
-    "sleeping": ["3"],
-    "tasks": ["4"],
-    "filter": ["slash", *"-state:completed age<1h name:", "tab", "tab"],
-    "detail": ["escape", "slash", *"state:failed name:sync_crm", "enter", "enter"],
-    "timeline": ["t"],
-    "requeue": ["t", "t", "escape", "R"],
-    "events": ["escape", "5"],
-    "emit": [*"jjjj", "e"],
-    "state": ["escape", "6"],
-    "edit": ["enter", "E"],
-    "failures": ["escape", "7"],
-    "many": ["space", "space", "R"],
-    "approvals": ["escape", "u", "8"],
-    "answer": ["j", "enter"],
+    "detail": ["escape", "4", "slash", *"state:failed name:sync_crm", "enter", "enter"],
+    "requeue": ["escape", "R"],
+    "answer": ["escape", "8", "j", "enter"],
     "conversation": ["escape", "colon", *"assistant", "enter", "m", *"It arrived broken.", "enter"],
-    "workers": ["escape", "9"],
-    "queues": ["0"],
-    "schedules": ["h"],
-    "audit": ["a"],
-    "cleanup": ["C", "shift+tab", "shift+tab", "shift+tab", *["backspace"] * 3, *"1m"],
 }
 """Image names, and the keys to press before each."""
-
-WIDE_SCENES = {"wide": ["escape", "8"]}
-"""Those of a wide screen, which come last."""
 
 
 def plain(svg: str) -> str:
@@ -78,9 +56,7 @@ async def main() -> None:
         app = DuraApp(demo.path, demo=True, settings=Settings(utc=True))
         async with app.run_test(size=SIZE) as pilot:
             await settle(pilot, app)
-            for name, keys in (SCENES | WIDE_SCENES).items():
-                if name in WIDE_SCENES:
-                    await pilot.resize_terminal(*WIDE)
+            for name, keys in SCENES.items():
                 if name == "history":
                     # The place of a name in the overview depends on what its tasks are doing.
                     app.main.post_message(View.OpenHistory("sync_crm"))

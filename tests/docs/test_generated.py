@@ -14,7 +14,7 @@ from types import ModuleType
 import pytest
 
 from docs.pages import DOCS, ROOT
-from dura_tui.settings.view_specs import VIEWS
+from dura_tui.settings.view_specs import VIEW_SPECS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
 MONITOR = (DOCS / "monitor.md").read_text("utf-8")
@@ -37,11 +37,10 @@ def test_table_of_keys_is_current() -> None:
     assert keys.with_table(MONITOR) == MONITOR, "run `make keys`"
 
 
-def test_monitor_page_shows_every_view_and_every_image() -> None:
+def test_monitor_page_lists_every_view_and_shows_every_image() -> None:
+    assert [view.name for view in VIEW_SPECS if f"| `{view.key}` | {view.label} |" not in MONITOR] == []
     shown = set(IMAGE.findall(MONITOR))
-    assert set(VIEWS) <= shown
-    made = script("images/make.py")
-    assert shown == {*made.SCENES, *made.WIDE_SCENES}
+    assert shown == set(script("images/make.py").SCENES)
     assert shown == {image.stem for image in (DOCS / "images").glob("*.svg")}
 
 

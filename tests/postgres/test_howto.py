@@ -23,8 +23,8 @@ from support.stores import dump
 ADDRESS = "postgresql://shop@db.internal/shop"
 
 
-def block_with(text: str, page: str = "postgres.md") -> str:
-    [found] = [block.text for block in blocks(DOCS / "howto" / page) if text in block.text]
+def block_with(text: str) -> str:
+    [found] = [block.text for block in blocks(DOCS / "howto" / "postgres.md") if text in block.text]
     return found
 
 
@@ -69,15 +69,15 @@ def _no_store(administrator: psycopg.Connection) -> None:
 
 def test_store_is_moved_backed_up_and_restored(tmp_path: Path, administrator: psycopg.Connection) -> None:
     shop = stock(tmp_path / "shop.db")
-    shell(block_with("dura copy") + block_with("pg_dump"), tmp_path)
+    shell(block_with("dura copy") + block_with("--file=shop.dump"), tmp_path)
     before = dump(ADDRESS)
     with closing(DurableEngine(ADDRESS)) as engine:
         engine.cancel_task(shop.waiting)
-    assert "is sound" in shell(block_with("pg_restore"), tmp_path)
+    assert "is sound" in shell(block_with("--clean"), tmp_path)
     assert dump(ADDRESS) == before
 
     administrator.execute("DROP SCHEMA dura CASCADE")
-    shell(block_with("pg_restore"), tmp_path)
+    shell(block_with("--clean"), tmp_path)
     with closing(DurableEngine(ADDRESS, create=False)) as engine:
         engine.complete_run(run_id=started(engine, priority=99).run_id, result=1)
         assert sum(engine.task_counts_by_state().values()) == 9
@@ -92,10 +92,10 @@ def test_going_back_from_an_upgrade_gives_the_store_of_the_old_release(
     with pytest.raises(StoreNeedsUpgrade):
         _ = Dura(ADDRESS, upgrade=False).engine
     assert "pg_dump" in shell(f"! dura upgrade {ADDRESS} --backup copy.db 2>&1", tmp_path)
-    assert "upgraded" in shell(block_with("pg_dump", "upgrade.md"), tmp_path)
+    assert "upgraded" in shell(block_with("dura upgrade"), tmp_path)
     with closing(Dura(ADDRESS, upgrade=False).engine) as engine:
         engine.spawn_task(name="newcomer", params=None)
-    shell(block_with("pg_restore", "upgrade.md"), tmp_path)
+    shell(block_with("RENAME"), tmp_path)
     assert shell(described, tmp_path) == before
     assert "newcomer" in shell(f"dura tasks '{ADDRESS}?schema=dura_upgraded'", tmp_path)
     administrator.execute("DROP SCHEMA dura_upgraded CASCADE")

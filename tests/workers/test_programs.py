@@ -224,7 +224,7 @@ def test_ctrl_c_ends_a_call_that_waits_for_a_locked_store(
 
 
 def test_the_program_of_the_how_to_does_what_it_says(start: Callable[..., Program], tmp_path: Path) -> None:
-    [program_text, *_] = blocks(DOCS / "howto" / "handlers-that-compute.md", "python")
+    [program_text] = [each for each in blocks(DOCS / "howto" / "deploy.md") if each.saved_as == "primes.py"]
     (tmp_path / "primes.py").write_text(program_text.text)
     engine = DurableEngine(tmp_path / "primes.db")
     task = engine.spawn_task(name="count_primes", params={"below": 100})
