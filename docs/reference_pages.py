@@ -27,6 +27,9 @@ DESCRIPTIONS = SOURCE / "dura" / "store" / "sqlite" / "migrations" / "descriptio
 _PLACEHOLDER = re.compile(r"<!-- make site:.*?-->\n.*?<!-- end -->\n", re.DOTALL)
 """What a page tells readers of the repository, in place of its generated part."""
 
+_MADE_BY_DURA = {"AsyncContext", "Context", "DuraTask", "Handle", "Outcomes", "Task", "Transaction", "Writer"}
+"""Programs get these objects, and never call their constructors."""
+
 
 def fill(folder: Path, *, plain: bool) -> None:
     """Fill the copies of the pages in `folder`: with `plain` Markdown, or else with directives of mkdocstrings."""
@@ -80,6 +83,11 @@ def _members(name: str) -> list[Any]:
     return sorted(members, key=lambda member: (member.is_function, member.inherited))
 
 
+def _shows_constructor(found: Any) -> bool:
+    """The constructor of a record would only repeat its fields."""
+    return found.name not in _MADE_BY_DURA and not found.canonical_path.startswith("dura.records.")
+
+
 def _as_directive(name: str) -> str:
     found = _find(name)
     options = {
@@ -87,8 +95,7 @@ def _as_directive(name: str) -> str:
         # Other classes have internal bases, and their attributes start with internal values.
         "show_bases": found.is_class and found.module.path.startswith(("dura.errors", "dura.testing")),
         "show_attribute_values": found.is_attribute or "dataclass" in found.labels,
-        # The constructor of a record only repeats its fields.
-        "merge_init_into_class": not name.startswith("dura.records."),
+        "merge_init_into_class": _shows_constructor(found),
     }
     return f"::: {name}\n    options: {json.dumps(options)}"
 
@@ -110,8 +117,8 @@ def _with_type(attribute: Any) -> str:
 
 
 def _section(heading: str, found: Any) -> str:
-    if found.is_module:
-        return f"{heading}\n\n" + re.sub(r"(?m)(?<=\n\n)#+ (.*)\n$", r"#### \1\n", found.docstring.value)
+    if found.is_module or (found.is_class and not _shows_constructor(found)):
+        return f"{heading}\n\n{found.docstring.value}"
     documented = [found]
     if found.is_attribute:
         signature = _with_type(found)
