@@ -144,7 +144,7 @@ imports: $(STAMP) ## Check imports
 soak: postgres ## Search for faults with new seeds for MINUTES=60: random calls, thread orders, kills, damage
 	@PYTHONPATH=tests $(BIN)/python -m support.soaking $(MINUTES) --processes $(SOAK_PROCESSES)
 
-counts: $(STAMP) ## Update the table in docs/reliability.md
+counts: $(STAMP) ## Update the table in docs/explanation/guarantees.md
 	@rm -f .pytest_cache/counts.json
 	$(BIN)/pytest -n 2 --counts .pytest_cache/counts.json --suite=searches
 	$(BIN)/python docs/counts.py .pytest_cache/counts.json

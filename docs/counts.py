@@ -1,4 +1,7 @@
-"""Updates the table in docs/reliability.md: `python docs/counts.py FILE` reads what `pytest --counts FILE` wrote."""
+"""Updates the table in docs/explanation/guarantees.md from the tests' counts.
+
+`python docs/counts.py FILE` reads what `pytest --counts FILE` wrote.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-PAGE: Final = Path(__file__).with_name("reliability.md")
+PAGE: Final = Path(__file__).parent / "explanation" / "guarantees.md"
 BEGIN: Final = "<!-- counts: written by docs/counts.py -->"
 END: Final = "<!-- end of counts -->"
 

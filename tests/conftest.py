@@ -161,7 +161,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.fixture
 def count(record_property: Callable[[str, object], None]) -> Count:
-    """Says how often something was tried, for docs/reliability.md."""
+    """Says how often something was tried, for docs/explanation/guarantees.md."""
     return counter(record_property)
 
 

@@ -18,7 +18,7 @@ from dura_tui.settings.view_specs import VIEW_SPECS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
 MONITOR = (DOCS / "monitor.md").read_text("utf-8")
-RELIABILITY = (DOCS / "reliability.md").read_text("utf-8")
+GUARANTEES = (DOCS / "explanation" / "guarantees.md").read_text("utf-8")
 
 
 def script(path: str) -> ModuleType:
@@ -51,25 +51,25 @@ def test_images_do_not_name_the_machine_and_load_no_fonts() -> None:
         assert "@font-face" not in text, image
 
 
-def test_reliability_page_names_tests_that_exist() -> None:
-    named = set(re.findall(r"`(tests/[\w/.]+)`", RELIABILITY))
+def test_page_of_guarantees_names_tests_that_exist() -> None:
+    named = set(re.findall(r"`(tests/[\w/.]+)`", GUARANTEES))
     assert len(named) > 10
     assert [name for name in named if not (ROOT / name).exists()] == []
 
 
 @pytest.mark.parametrize("folder", ["model", "interleavings", "crash", "soak", "fuzz", "hostile"])
-def test_reliability_page_has_figures_of_every_search(folder: str) -> None:
-    assert f"| `tests/{folder}` |" in RELIABILITY, "run `make counts`"
+def test_page_of_guarantees_has_figures_of_every_search(folder: str) -> None:
+    assert f"| `tests/{folder}` |" in GUARANTEES, "run `make counts`"
 
 
 def test_table_of_counts_is_replaced_between_its_marks() -> None:
     counts = script("counts.py")
     found = {"python": "3.11.7", "sqlite": "3.40.1", "counts": {"crash": {"kills at statements": 1234}}}
-    page = counts.rewritten(RELIABILITY, found)
+    page = counts.rewritten(GUARANTEES, found)
     assert "| `tests/crash` | kills at statements | 1,234 |" in page
     assert counts.rewritten(page, found) == page
     between = re.compile(re.escape(counts.BEGIN) + ".*" + re.escape(counts.END), re.DOTALL)
-    assert between.sub("", page) == between.sub("", RELIABILITY)
+    assert between.sub("", page) == between.sub("", GUARANTEES)
     with pytest.raises(ValueError, match="counts"):
         counts.rewritten("no marks", found)
 

@@ -1,7 +1,7 @@
 """The accepted differences between a task and a plain function.
 
-Each value is the bold sentence of one paragraph in docs/explanation/plain-python.md. The judge names a rule wherever it allows for
-it, and allows for nothing else.
+Each value is the bold sentence of one paragraph in docs/explanation/how-replay-works.md. The judge names a rule wherever it allows
+for it, and allows for nothing else.
 """
 
 from __future__ import annotations

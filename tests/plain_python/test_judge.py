@@ -25,7 +25,7 @@ def function(body: str, prefix: str = "") -> str:
 
 
 def test_the_manual_has_one_sentence_for_each_rule() -> None:
-    page = " ".join((DOCS / "explanation" / "plain-python.md").read_text("utf-8").split())
+    page = " ".join((DOCS / "explanation" / "how-replay-works.md").read_text("utf-8").split())
     assert sorted(re.findall(r"\*\*(.+?)\*\*", page)) == sorted(Rule)
 
 
