@@ -15,7 +15,7 @@ import pytest
 
 import dura
 from docs.pages import DOCS, ROOT, Block, blocks
-from docs.test_reference_pages import MOVING, SCHEMA, text_of
+from docs.test_reference_pages import MOVING
 from dura import ClaimedTask, Context, Dura, DurableEngine, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -25,6 +25,7 @@ from dura.store.sqlite.versions import COLUMNS_1_3_0
 from support.stores import plain
 
 SOURCE = Path(dura.__file__).parents[1]
+SCHEMA = DOCS / "reference" / "schema.md"
 
 
 def test_every_function_of_the_path_is_called(path: Path) -> None:
@@ -82,16 +83,20 @@ def run_tasks(path: Path) -> None:
         monitor.snapshot(Want(tasks=TaskQuery()))
 
 
-def test_schema_page_has_every_index_and_trigger(engine: DurableEngine, path: Path) -> None:
-    page = text_of(SCHEMA)
-    with plain(path) as connection:
+def test_schema_page_has_every_trigger_and_the_marks(
+    engine: DurableEngine, path: Path, tmp_path: Path
+) -> None:
+    """`make site` takes the indexes from a store, so the page cannot lack one."""
+    page = SCHEMA.read_text("utf-8")
+    shutil.copy(ROOT / "tests" / "fixtures" / "store-1.3.0.db", upgraded := tmp_path / "upgraded.db")
+    DurableEngine(upgraded).close()
+    with plain(upgraded) as connection:
         names = [
-            row[0]
-            for row in connection.execute(
-                "SELECT name FROM sqlite_master WHERE type IN ('index', 'trigger') AND sql IS NOT NULL"
-            )
+            row[0] for row in connection.execute("SELECT name FROM sqlite_master WHERE type = 'trigger'")
         ]
-        assert [name for name in names if f"`{name}`" not in page] == []
+    assert names
+    assert [name for name in names if f"`{name}`" not in page] == []
+    with plain(path) as connection:
         assert connection.execute("PRAGMA application_id").fetchone()[0] == APPLICATION_ID
     assert f"| {APPLICATION_ID} (`dura` in ASCII)" in page
     assert f"`dura.schema`/`version` | {VERSION} | {VERSION} |" in page
