@@ -1,8 +1,4 @@
-"""The exceptions of dura, all of which you import from `dura`.
-
-The message of an error says what happened and what to do about it. A program should rely on the error's class
-and attributes, and not on its message.
-"""
+"""The exceptions of dura, all of which you import from `dura`."""
 
 from __future__ import annotations
 

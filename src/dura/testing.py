@@ -83,8 +83,8 @@ class Sandbox:
 
     Tasks that are not async run on the test's thread. Async tasks run on other threads, and get a new event
     loop each time their function starts. An async client belongs to one loop, so open such clients inside
-    steps. Progress and logs are stored when a task ends or waits, and not while it is running, so a test of
-    progress needs real workers.
+    steps, or in a `serving` hook. With such a hook, the tasks share one loop. Progress and logs are stored when
+    a task ends or waits, and not while it is running, so a test of progress needs real workers.
 
     **Results.** `handle.result()` drains the sandbox, and never waits:
 

@@ -367,8 +367,7 @@ class Dura(Scheduling, Serving):
             give_up_on: The exceptions that fail the task without a further attempt. Give a class, a tuple of
                 classes, or a function that takes the exception and returns true to give up.
             retention: A duration that says how long these tasks are kept after they have ended, also by a
-                cleanup by age that you start by hand. The default is the application's `retention`. If you
-                remove the option, the tasks that have ended by then still stay at least that long.
+                cleanup by age that you start by hand. The default is the application's `retention`.
             failure_retention: A duration that says how long these tasks are kept after they have failed. The
                 default is the longer of the task's `retention` and the application's `failure_retention`. If
                 neither is set, the application's `retention` applies.

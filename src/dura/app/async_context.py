@@ -195,8 +195,7 @@ class AsyncContext(BaseContext):
     ) -> Any:
         """Wait for the next message, and return it. See `Context.receive`.
 
-        A call that is cancelled or loses a race takes no message. Calls that wait at the same time get
-        different messages.
+        Calls that wait at the same time get different messages.
         """
         codec, receiving = codec_of(kind), self._receiving(name, kind, topic, timeout)
         stored = await self._calls.wait("receive", receiving)
@@ -260,10 +259,7 @@ class AsyncContext(BaseContext):
         timeout: Duration | None = None,
         default: Any = NO_DEFAULT,
     ) -> Any:
-        """Ask people a question, and return their answer. See `Context.ask`.
-
-        If you cancel the call, the question is withdrawn.
-        """
+        """Ask people a question, and return their answer. See `Context.ask`."""
         asked = Question(name, question, kind, details, to, default)
         asking = self._asking(asked, timeout)
         return self._answer(asked, asking, await self._calls.wait("question", asking))

@@ -187,6 +187,7 @@ class BaseContext:
             stream: The stream's name, of up to 300 characters.
 
         Raises:
+            InvalidValue: The stream's name is too long.
             NotStorable: The value is too long, or cannot be stored as JSON.
             TransactionError: The call was made in a transaction, whose rollback would not take the item back.
         """

@@ -100,8 +100,7 @@ class Context(BaseContext):
 
         Raises:
             StepFailed: The step's last attempt has failed, or `fn` has raised `GiveUp` or an exception in the
-                step's `give_up_on`. A result that cannot be stored also fails the step at once, because
-                another attempt would only repeat the effect.
+                step's `give_up_on`. A result that cannot be stored also fails the step at once.
         """
         if type(step) is str and step:
             run, name, codec = self._run, self._prefix + step, returns(fn)
@@ -194,7 +193,8 @@ class Context(BaseContext):
         call works like `step`.
 
         Raises:
-            InvalidValue: `fn` is async, or the step has a `timeout` or `once=True`.
+            InvalidValue: `fn` is async, or the step has a `timeout` or `once=True`. A transaction needs no
+                `once`, because its changes happen exactly once anyway.
             StepFailed: The step has failed for good.
         """
         return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]

@@ -206,7 +206,7 @@ class Handle(Generic[R]):
         """Send the task a message, which the task reads with `ctx.receive`.
 
         A successful call means that the message is stored. The task may still end without reading it, and the
-        sender is not told.
+        sender is not told. Such a message stays in the store until cleanup removes the task.
 
         Between the steps of another task, the call is a step, so a replay sends nothing. A replay recognises
         the call by its position among the task's sends. If that order can change, pass a `key`. In a step, or
@@ -227,6 +227,7 @@ class Handle(Generic[R]):
 
         Raises:
             ActionRefused: The task has ended, is undoing its steps, or has 10,000 unread messages.
+            InvalidValue: The topic or the key is too long.
             NotStorable: The message is too long, or cannot be stored as JSON.
             TaskNotFound: The task does not exist.
         """
