@@ -1,12 +1,4 @@
-"""Reads a store without changing it: for the terminal monitor, the command's tables, and dashboards.
-
-A `Monitor` never creates, changes or upgrades a file, and holds no transaction between two calls, so that writers can always
-empty their log. It also reads stores of older versions. Each `Snapshot` is read in one transaction.
-
-    with Monitor("orders.db") as monitor:
-        snapshot = monitor.snapshot(Want(leases=20, tasks=TaskQuery(state="failed")))
-        print(snapshot.totals(), [lease.worker_id for lease in snapshot.leases])
-"""
+"""Reads a store without changing it: for the terminal monitor, the command's tables, and dashboards."""
 
 from __future__ import annotations
 
@@ -55,11 +47,13 @@ class Monitor:
         print(snapshot.totals(), [task.name for task in snapshot.tasks.tasks])
     ```
 
-    A monitor changes nothing, and keeps no transaction open between calls. It reads files of older versions, including those of
-    dura 1.3.0, without upgrading them. On PostgreSQL, a store of an older version raises `StoreNeedsUpgrade` instead.
+    A monitor changes nothing, and keeps no transaction open between calls, so that writers can always empty their log. It reads
+    files of older versions, including those of dura 1.3.0, without upgrading them. On PostgreSQL, a store of an older version
+    raises `StoreNeedsUpgrade` instead.
 
     Any thread can use a monitor, but only for one call at a time. The first call opens the store, and the end of a `with` block
-    closes it. After an error or a call of `close`, the next call opens the store again.
+    closes it. After an error or a call of `close`, the next call opens the store again. The attribute `path` holds the absolute
+    path of the file, or the address without its password.
 
     Args:
         path: The path of the store's file, or a PostgreSQL address. An engine's `db_path` lacks the password, so set `PGPASSWORD`
