@@ -27,6 +27,11 @@ class Sentry:
 
     The log messages that dura and Django write about the same failure do not make a second event.
 
+    If a step has failed the task, the event has the exception of the step's function. If an undo step has then failed too, the
+    event has the undo step's exception instead. Retries, waits and cancellations send no event.
+
+    The hooks start no traces, so tasks do not appear in Sentry's tracing or profiling.
+
     | Tag | Meaning |
     | --- | --- |
     | `dura.task.name` | The name of the task. |
