@@ -95,7 +95,8 @@ def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> 
                 patch = "`if ctx.patched(...):`, with the round or the item in the name"
             return (
                 f"{would}, although {they} {have} passed that place.",
-                f"To skip it for {these}, put it under {patch}. If it should happen for {these} too, {allow}.",
+                f"To skip it for {these}, put it under {patch}. If it should happen for {these} too, {allow}. "
+                "If it is a step that you renamed, give it `was=` instead.",
             )
         case FindingKind.PAST_ROUNDS:
             return (

@@ -121,7 +121,7 @@ def set_result(
 
 def _task_objection(task: Task) -> str | None:
     if task.ending is not None:
-        return "it has begun to undo its steps, and never goes on after that."
+        return "it has begun to undo its steps, and never goes on after that. Once it has ended, `dura requeue` says what it can still do."
     if task.state == State.RUNNING:
         return (
             "it is running. Try again when it sleeps or has failed. If its worker hangs or has died, "
