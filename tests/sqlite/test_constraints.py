@@ -91,7 +91,7 @@ ILLEGAL = {
     "fewer than no deferrals": "UPDATE runs SET deferrals = -1",
     "one attempt twice": f"INSERT INTO runs SELECT 'twice', task_id, attempt, state, claimed_by, claim_expires_at, "
     "available_at, wake_event, event_payload, started_at, completed_at, failed_at, result, failure_reason, priority, "
-    f"queue, claim_token, reclaims, sleep_cause, deferrals, unfit, unreached, progress, log, lost, NULL, NULL, NULL, NULL FROM runs {of('pending')}",
+    f"queue, claim_token, reclaims, sleep_cause, deferrals, unfit, unreached, progress, log, lost, NULL, NULL, NULL, NULL, NULL FROM runs {of('pending')}",
     "a claim that does not raise the token": f"UPDATE runs SET state = 'running', claimed_by = 'old', claim_expires_at = "
     f"'2027-01-01T00:00:00.000000+00:00', started_at = '2026-01-01T00:00:00.000000+00:00' {of('pending')}",
     # the rest
