@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import tomllib
+from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from pkgutil import resolve_name
@@ -14,9 +15,8 @@ import pytest
 import dura
 import dura.errors
 from docs.pages import DOCS, PUBLIC_API, ROOT
-from dura import DurableEngine
 from dura.store.sqlite.compat_1_3_0 import upgrade
-from support.stores import plain
+from dura.store.sqlite.versions import newest_schema
 
 SOURCE = ROOT / "src" / "dura"
 MOVING = DOCS / "moving-from-1.3.0.md"
@@ -88,9 +88,9 @@ def test_async_context_has_the_calls_of_the_context() -> None:
     assert calls(dura.AsyncContext) == calls(dura.Context)
 
 
-def test_every_table_and_column_has_a_description(engine: DurableEngine, path: Path) -> None:
+def test_every_table_and_column_has_a_description() -> None:
     described = tomllib.loads((SOURCE / "store/sqlite/migrations/descriptions.toml").read_text("utf-8"))
-    with plain(path) as connection:
+    with closing(newest_schema()) as connection:
         columns = {
             table: [row[1] for row in connection.execute(f"PRAGMA table_info({table})")]
             for (table,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")
