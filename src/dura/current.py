@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
+from enum import Enum, auto
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
@@ -97,6 +98,19 @@ class Listening(NamedTuple):
     """Any thread may call it."""
 
 
+class ClaimEnd(Enum):
+    """Why a claim has ended while its handler was executing."""
+
+    PARKED = auto()
+    """The run waits for an event, a time, a rate or a limit."""
+    SETTLED = auto()
+    """A call of the handler, or the thread that has noticed its timeout, has settled the run."""
+    DEFERRED = auto()
+    """The run was left to workers with other code."""
+    LOST = auto()
+    """The task was cancelled, or another worker has taken the run."""
+
+
 class CurrentClaim:
     """The claim of a running handler, which may share it with threads."""
 
@@ -129,8 +143,8 @@ class CurrentClaim:
         """The `Policy` of a run that is not a worker's."""
         self.run: Run | None = None
         """If the handler is a function of an application: while that executes, and until its final hooks have been called."""
-        self.ended = False
-        """Whether a call of the handler has ended the claim, by parking or settling the run."""
+        self.ended: ClaimEnd | None = None
+        """Why the claim has ended before its handler, if it has. Only `end` sets it."""
         self.signalled = False
         """Whether `WorkflowSuspended` was raised."""
         self.has_emitted = False
@@ -144,6 +158,10 @@ class CurrentClaim:
         self.listening: Listening | None = None
         self.logged_at: float | None = None
         """When the handler last logged a line, by the engine's stopwatch."""
+
+    def end(self, why: ClaimEnd) -> None:
+        """Note that the claim has ended, so that its worker does not settle the run. The first reason is kept."""
+        self.ended = self.ended or why
 
     def enter(self, executing: set[CurrentClaim], began: float) -> None:
         """Join the claims whose handlers a pool is executing, on the calling thread."""

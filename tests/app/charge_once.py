@@ -17,6 +17,7 @@ from pathlib import Path
 
 import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AlreadyAnswered, AsyncContext, Dura, Step
+from dura.app.running.doubting import Doubts
 from dura.app.running.store import RunStore
 from dura.store.lifecycle import holders
 from support.kinds import task_of
@@ -53,7 +54,8 @@ def work(number: int, *, dies: bool) -> None:
         return call
 
     for name in ("begin_call", "postpone", "look", "permit_call", "keep_all"):
-        setattr(RunStore, name, between_points(getattr(RunStore, name)))
+        owner = Doubts if name.endswith("_call") else RunStore
+        setattr(owner, name, between_points(getattr(owner, name)))
 
     def charge() -> str:
         note("call")

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, Step, StepFailed, StoreBusy, TaskFailed
-from dura.app.running.store import RunStore
+from dura.app.running.abandoned import Abandoned
 from dura.current import current
 from support.waiting import wait_until
 
@@ -170,15 +170,15 @@ def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, 
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_the_step_of_on_exit_waits_for_a_step_that_has_timed_out(real, release, done, monkeypatch, is_async):
-    look, step = RunStore.abandoned_steps, Step("use", attempts=1, timeout=0.01)
+    look, step = Abandoned.executing, Step("use", attempts=1, timeout=0.01)
 
     def release_at_the_first_look(store):
         found = look(store)
         release.set()
         return found
 
-    monkeypatch.setattr(RunStore, "abandoned_steps", release_at_the_first_look)
-    monkeypatch.setattr("dura.app.running.attempt.ABANDONED_SECONDS", 60)
+    monkeypatch.setattr(Abandoned, "executing", release_at_the_first_look)
+    monkeypatch.setattr("dura.app.running.abandoned.ABANDONED_SECONDS", 60)
 
     def use() -> None:
         release.wait()

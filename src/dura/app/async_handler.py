@@ -89,7 +89,7 @@ class AsyncHandler(Handler):
                 result = await loop.execute(partial(_call, run, function))
                 result = (
                     self._complete(run, result)
-                    if run.claim.notes.fresh and not run.store.has_outbox()
+                    if run.claim.notes.fresh and not run.store.has_items
                     else await loop.call(self._complete, run, result)
                 )
             loop.calls.detach()

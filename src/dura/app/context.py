@@ -15,9 +15,8 @@ from dura.app.children import Children, Outcomes
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_event
 from dura.app.replay.placeholders import Placeholder
-from dura.app.replay.state import ENDED, SKIPPED, Stop
+from dura.app.replay.state import SKIPPED, Stop
 from dura.app.running.attempt import Attempt
-from dura.app.running.retrying import Retry, pending_retry
 from dura.app.running.run import TaskRun
 from dura.app.steps import Step, StepCall, Undo
 from dura.app.task import Task, as_task
@@ -25,10 +24,9 @@ from dura.app.transactions import Transaction, as_step
 from dura.checks import check_unreserved_name, timeout_of
 from dura.records.outcomes import TIMED_OUT, Stored
 from dura.reserved import SLEEP_EVENT
-from dura.store.operations.events import Wait
 from dura.stored_json.bounds import as_list
 from dura.text.durations import Duration
-from dura.values import codec_of, payload_form, returns
+from dura.values import codec_of, payload_form
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -102,33 +100,7 @@ class Context(BaseContext):
             StepFailed: The step's last attempt has failed, or `fn` has raised `GiveUp` or an exception in the
                 step's `give_up_on`. A result that cannot be stored also fails the step at once.
         """
-        if type(step) is str and step:
-            run, name, codec = self._run, self._prefix + step, returns(fn)
-            if run.begin_if_plain(name):
-                call = StepCall(name, None, name, None, None, codec, fn, args, kwargs, self._prefix)
-                return self._plain_step(Attempt(run, call))  # type: ignore[no-any-return]
         return self._step(self._read_step(step, fn, args, kwargs))  # type: ignore[no-any-return]
-
-    def _plain_step(self, attempt: Attempt) -> Any:
-        """`_step`, for one that `begin_if_plain` has checked."""
-        run, step = attempt.run, attempt.step
-        run.threads.enter(attempt)
-        try:
-            if run.replay.phase is ENDED:
-                raise Stop
-            try:
-                outcome = attempt.call()
-            except BaseException as error:  # noqa: BLE001 - it is raised again, or stored
-                outcome = _failed(attempt, error)
-            if not attempt.is_stored:
-                outcome = run.store.keep(step.name, outcome, None)
-        finally:
-            run.threads.busy.pop(get_ident(), None)
-            if not attempt.has_returned:
-                attempt.note_return(None)
-        if attempt.as_is is not None and outcome is attempt.as_is[0]:
-            return attempt.as_is[1]
-        return self._result(step, outcome, attempt.error)
 
     def _step(self, step: StepCall, default: Any = NO_DEFAULT) -> Any:
         run, cause = self._run, None
@@ -137,7 +109,7 @@ class Context(BaseContext):
             if sys.exception() is not None and not step.is_exit:
                 run.note_unwinding(step.name)
             attempt = Attempt(run, step)
-            result = self._attempt(attempt)
+            result = attempt.execute_on_thread()
             if attempt.as_is is not None and result is attempt.as_is[0]:
                 return attempt.as_is[1]
             cause = attempt.error
@@ -146,36 +118,6 @@ class Context(BaseContext):
             elif run.threads.alone(run.look, [result]).outcomes[step.name] == TIMED_OUT:
                 stored = TIMED_OUT
         return self._result(step, stored, cause, default)
-
-    def _attempt(self, attempt: Attempt) -> Stored | Wait:
-        """Call a step's function. Returns the stored outcome, or what the step waits for."""
-        run, step = self._run, attempt.step
-        run.threads.enter(attempt)
-        try:
-            if run.replay.history.attempts and (retry := pending_retry(run, step)) is not None:
-                raise run.pause(*retry)
-            if not attempt.can_begin():
-                if not run.store.is_plain and (retry := attempt.held_back()) is not None:
-                    raise run.pause(*retry)
-                if (found := attempt.prepare()) is not None:
-                    return found
-            if run.replay.phase is ENDED or run.is_draining():
-                raise run.pause()
-            if step.options is not None and step.is_once and (found := attempt.begin_once()) is not None:
-                return found
-            try:
-                outcome = attempt.call() if step.timeout is None else attempt.call_within(step.timeout)
-            except BaseException as error:  # noqa: BLE001 - it is raised again, or stored
-                outcome = _failed(attempt, error)
-            if outcome is None:
-                return attempt.next_poll()
-            if not attempt.is_stored:
-                outcome = run.store.keep(step.name, outcome, step.was)
-            return outcome  # type: ignore[no-any-return]
-        finally:
-            run.threads.leave()
-            if not attempt.has_returned:
-                attempt.note_return(None)  # It was never called, but the deadline may have abandoned it.
 
     def transaction(
         self,
@@ -558,16 +500,6 @@ class Context(BaseContext):
         """
         with self._spawning():
             return as_task(task, "spawn").spawn(*args, **kwargs)
-
-
-def _failed(attempt: Attempt, error: BaseException) -> Stored:
-    """Count the exception that is being handled. Returns the step's outcome after its last attempt, and ends the run before."""
-    if not attempt.run.is_failure(error):
-        raise
-    outcome = attempt.failed(error)
-    if isinstance(outcome, Retry):
-        raise attempt.run.pause(*outcome) from error
-    return outcome
 
 
 class _Block:

@@ -25,7 +25,7 @@ from dura.app.running.undoing import Undoing, begin_again
 from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
 from dura.checks import timeout_of
-from dura.current import CurrentClaim, current
+from dura.current import ClaimEnd, CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, NotStorable, StepFailed, Unfit
 from dura.records import ClaimedTask
@@ -114,7 +114,8 @@ class Handler:
 
     def _outcome(self, run: TaskRun) -> Settlement | None:
         """What becomes of a run that has stopped."""
-        run.store.try_to_flush()
+        if run.store.has_items:
+            run.store.outbox.try_to_flush()
         return run.outcome()
 
     def _hooks(self, run: TaskRun) -> AbstractContextManager[object]:
@@ -183,14 +184,14 @@ class Handler:
                 )
             run.store.fill_in(rules)
             if limit_key is not None:
-                run.claim.ended = True
+                run.claim.end(ClaimEnd.PARKED)
                 raise run.stop()
         if notes.deadline_at and not run.collects_undos:
             run.check_deadline()
         if demand is not None and not run.collects_undos:
             admit_task(run, demand)
         if not task.takes_context and run.replay.history.published is not None:
-            run.store.withdraw(BETWEEN_STEPS)  # Its whole function begins again.
+            run.store.outbox.withdraw(BETWEEN_STEPS)  # Its whole function begins again.
         return args, kwargs
 
     def _bind(
@@ -208,8 +209,8 @@ class Handler:
             raise Stop
         run.is_left = True
         run.decide_spawns()
-        if run.store.has_outbox():
-            run.store.flush()
+        if run.store.has_items:
+            run.store.outbox.flush()
         run.note_unreached()
         try:
             return dump_result(run.claim, self.definition.returns, result)

@@ -78,7 +78,7 @@ def publish(run: TaskRun, value: Any, stream: str) -> None:
         raise NotStorable(
             f"an item of the stream {stream!r} has {len(text):,} characters as JSON, and can have {LONGEST_ITEM:,}. Publish it in parts."
         )
-    run.store.publish(
+    run.store.outbox.publish(
         NewItem(stream, BETWEEN_STEPS if attempt is None else attempt.step.first_name, ordinal, text)
     )
 
@@ -88,7 +88,7 @@ def withdraw(run: TaskRun) -> None:
     if (attempt := attempt_in(run)) is None:
         raise InvalidValue("withdraw can only be called inside a step, whose items it withdraws")
     if not attempt.is_abandoned:
-        run.store.withdraw(attempt.step.first_name)
+        run.store.outbox.withdraw(attempt.step.first_name)
 
 
 class Reader:

@@ -25,16 +25,14 @@ from dura.app.writes import write_once, writing_run
 from dura.checks import check_name, check_optional_name, check_text, check_unreserved_name
 from dura.current import once
 from dura.engine.base import actor_of
-from dura.errors import InvalidValue, StoreError, TransactionError, shown
+from dura.errors import InvalidValue, TransactionError, shown
 from dura.records import FullTaskInfo, OpenQuestion
-from dura.records.outcomes import Entry, Stored
+from dura.records.outcomes import Stored
 from dura.store.core.backend import ReadOnly
 from dura.store.core.sql_tokens import tokens
 from dura.store.core.transaction import Transaction as StoreTransaction
 from dura.store.lifecycle.spawn import spawn
-from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
-from dura.store.operations import cancelling, checkpoints, events, history
-from dura.store.operations.insisting import may_last
+from dura.store.operations import cancelling, events
 from dura.store.operations.messages import send
 from dura.store.operations.task_info import full_info
 from dura.stored_json.codec import encode
@@ -286,52 +284,10 @@ def as_step(run: TaskRun, step: StepCall) -> StepCall:
 
 
 def _in_transaction(run: TaskRun, step: StepCall, /, *args: Any, **kwargs: Any) -> Stored:
-    name, holder, database = step.name, run.store.holder, run.engine.database
-    try:
-        with database.transaction() as tx:
-            outcome: Stored | None = _as_holder(
-                run, database.read, partial(checkpoints.look, task_id=run.task_id, step=name, holder=holder)
-            )
-            transaction = Transaction(run.definition.app, tx, (run, name))
-            if outcome is None:
-                result = step.fn(transaction, *args, **kwargs)
-                outcome = Stored(
-                    encode(
-                        dump_result(run.claim, step.codec, result, name),
-                        f"the result of step {name!r} of task {run.task_id}",
-                    )
-                )
-                database.require_open(tx)
-            # On a server, the run can be taken away until this call has locked it.
-            _as_holder(run, database.write, lambda tx: require_held(tx, holder.run_id, holder.token))
-            if children := transaction._children:  # noqa: SLF001
-                # A cancellation that came before the lock could not see them.
-                database.write(
-                    lambda tx: cancelling.note_children_of_step(
-                        tx, run.task_id, children, is_undo=holder.undoing
-                    )
-                )
-            run.committing.add(name)
-            database.write(
-                partial(
-                    history.append,
-                    task_id=run.task_id,
-                    holder=holder,
-                    entries=[Entry(name, outcome, step.was)],
-                    microseconds=run.store.durations([name]),
-                )
-            )
-    except StoreError as error:
-        # The next call finds the changes together with the result, or neither.
-        if may_last(error):
-            raise  # Unless it is an outage, it costs the step an attempt.
-        raise run.lose(error) from error
-    run.store.note_stored({name: outcome})
-    return outcome
+    def call(tx: StoreTransaction) -> tuple[Stored, Sequence[str]]:
+        transaction = Transaction(run.definition.app, tx, (run, step.name))
+        result = dump_result(run.claim, step.codec, step.fn(transaction, *args, **kwargs), step.name)
+        outcome = Stored(encode(result, f"the result of step {step.name!r} of task {run.task_id}"))
+        return outcome, transaction._children  # noqa: SLF001
 
-
-def _as_holder(run: TaskRun, call: Callable[[Any], R], operation: object) -> R:
-    try:
-        return call(operation)
-    except NO_LONGER_HELD as error:
-        raise run.lose(error) from error
+    return run.store.keep_with_changes(step, call, run.committing)

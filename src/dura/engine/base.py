@@ -18,7 +18,7 @@ from dura.checks import (
     check_text,
 )
 from dura.clock import Clock
-from dura.current import CurrentClaim, current
+from dura.current import ClaimEnd, CurrentClaim, current
 from dura.errors import DamagedValue, InvalidValue, StoreError, shown
 from dura.log import logger_of
 from dura.records import BulkAction
@@ -208,4 +208,4 @@ class OpenedStore:
         """Note that the handler itself has ended the current claim, if that is committed."""
         claim = self._claim_on(run_id)
         if claim is not None and not self.database.in_transaction():
-            claim.ended = True
+            claim.end(ClaimEnd.SETTLED)

@@ -19,9 +19,9 @@ from dura.app.dry_run.trace import Trace
 from dura.app.replay.failures import decisive
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import Stop
+from dura.app.running.claimed import Owner
 from dura.app.running.policy import Policy
 from dura.app.running.run import TaskRun, watching_failures
-from dura.app.running.store import Owner
 from dura.current import CurrentClaim, current, is_dry_run
 from dura.engine import DurableEngine
 from dura.errors import Unfit

@@ -8,10 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Any
+from weakref import proxy
 
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.replay.state import SKIPPED, Stop
-from dura.app.running.store import Owner, RunStore
+from dura.app.running.abandoned import Abandoned
+from dura.app.running.claimed import Owner
+from dura.app.running.doubting import Doubts
+from dura.app.running.outbox import Outbox
+from dura.app.running.store import RunStore
 from dura.app.steps import StepCall
 from dura.clock import FOREVER
 from dura.current import CurrentClaim
@@ -39,6 +44,8 @@ class DryStore(RunStore):
         self.real_step: Container[str] = ()
         """The names of the step whose function is called all the same, because a person has asked for that in the debugger."""
         super().__init__(engine, claim, owner)
+        weak = proxy(self)
+        self.parts = {Doubts: _NoDoubts(weak), Outbox: _NoOutbox(weak), Abandoned: _NothingAbandoned(weak)}
 
     def _history(self) -> History:
         history = self._trace.position.history
@@ -48,8 +55,7 @@ class DryStore(RunStore):
     def _ignore(self, *_: Any, **__: Any) -> None:
         """Store nothing."""
 
-    continue_group = forget = keep_answer = note_owed = note_unreached = publish = _ignore
-    withdraw = withdraw_failed = _end = _ignore
+    continue_group = forget = keep_answer = note_owed = note_unreached = _end = _ignore
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
@@ -63,10 +69,6 @@ class DryStore(RunStore):
             return None
         self._trace.pretend(step)
         return self.keep(step, self._trace.result_if_renamed(step) or SKIPPED, None)
-
-    def may_be_in_doubt(self, step: StepCall) -> bool:  # noqa: ARG002
-        """No question is asked about a step."""
-        return False
 
     def keep(self, step: str, outcome: Stored, was: str | None) -> Stored:  # noqa: ARG002
         """Note an outcome in the run."""
@@ -89,14 +91,6 @@ class DryStore(RunStore):
     def retrying_steps(self) -> Sequence[str]:
         """As they were read."""
         return self._trace.position.retrying
-
-    def may_be_held_back(self, step: StepCall | None) -> bool:  # noqa: ARG002
-        """No step waits for an abandoned call."""
-        return False
-
-    def abandoned_steps(self, known: History | None = None) -> dict[str, str]:  # noqa: ARG002
-        """Nothing is waited for."""
-        return {}
 
     # --- waits --------------------------------------------------------------------------------------------------------
 
@@ -191,3 +185,25 @@ class DryStore(RunStore):
     def defer(self, why: Exception) -> float:  # noqa: ARG002
         """End the run of a task that does not fit."""
         raise Stop
+
+
+class _NoDoubts(Doubts):
+    def may_concern(self, step: StepCall) -> bool:  # noqa: ARG002
+        """No question is asked about a step."""
+        return False
+
+
+class _NoOutbox(Outbox):
+    def _ignore(self, *_: Any, **__: Any) -> None:
+        """Store nothing."""
+
+    publish = withdraw = withdraw_failed = _ignore
+
+
+class _NothingAbandoned(Abandoned):
+    def held_back_until(self, step: StepCall | None, known: History | None = None) -> None:
+        """No step waits for an abandoned call."""
+
+    def executing(self, known: History | None = None) -> dict[str, str]:  # noqa: ARG002
+        """Nothing is waited for."""
+        return {}

@@ -164,14 +164,6 @@ class Replay:
         self._calls.append(name)
         return name
 
-    def begin_if_new(self, name: str) -> bool:
-        """`begin`, in a task without history. Returns False, and notes nothing, unless the call is simply to be made."""
-        if name in self._asked or self.phase is not WORKING:
-            return False
-        self._asked.add(name)
-        self._calls.append(name)
-        return True
-
     def has_asked(self, name: str) -> bool:
         """Whether the function has called a step."""
         return name in self._asked

@@ -48,16 +48,14 @@ class AsyncAttempt(Attempt):
 
     async def execute(self) -> Stored | Retry | Wait | None:
         """Returns the step's outcome, or what it waits for before the next call; None if it was interrupted."""
-        if not self.can_begin() and (found := await self._store(self._prepare)) is not None:
+        if (self.step.is_once or not self.is_clear()) and (
+            found := await self._store(self.check)
+        ) is not None:
             return found  # type: ignore[no-any-return]
         if self._interrupted:
+            if self._is_committed:
+                await self._store(self.run.store.doubts.permit_call, self.step)
             return None
-        if self.step.is_once:
-            if (found := await self._store(self.begin_once)) is not None:
-                return found  # type: ignore[no-any-return]
-            if self._interrupted:
-                await self._store(self.run.store.permit_call, self.step)
-                return None
         try:
             outcome = await self._call_function()
         except (Stop, GeneratorExit):
@@ -71,8 +69,8 @@ class AsyncAttempt(Attempt):
             return await self._store(self.failed, error)  # type: ignore[no-any-return]
         return outcome or await self._store(self.next_poll)
 
-    def _prepare(self) -> Stored | Retry | Wait | None:
-        return (None if self.run.store.is_plain else self.held_back()) or self.prepare()
+    def _is_wanted(self) -> bool:
+        return not self._interrupted
 
     async def _call_function(self) -> Stored | None:
         seconds, began, variables = self.step.timeout, time.monotonic(), None

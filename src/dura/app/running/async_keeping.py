@@ -24,7 +24,7 @@ def keep_with_others(
     store: RunStore, call: Call, entry: Entry, otherwise: Callable[[], Stored] | None = None
 ) -> Awaitable[Any] | None:
     """Begin the write, if the outcome is a plain result. It gives the outcome, or else what `otherwise` returns, or None."""
-    if type(call) is not StoreCalls or store.has_outbox() or (result := store.plain_result(*entry)) is None:
+    if type(call) is not StoreCalls or store.has_items or (result := store.plain_result(*entry)) is None:
         return None
     outcome, version = entry.outcome, claims_version.value
     assert outcome is not None

@@ -1,30 +1,22 @@
-"""One call of a step's function, in an ordinary task or an async one.
-
-Nothing can interrupt a thread. So a call that overruns its timeout or the task's deadline is abandoned: the store records that it still
-executes, and when it has returned. Undo steps wait for that, for some time. If its process has a supervisor, the call ends with that
-process at the latest, so they wait until it is over, and so does the step's next attempt.
-"""
+"""One call of a step's function, in an ordinary task or an async one, and the checks before it."""
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable
 from inspect import isawaitable
 from threading import TIMEOUT_MAX, Timer, get_ident
 from types import AsyncGeneratorType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dura.app.emitting import dump_result
 from dura.app.hooks import Around, StepInfo
 from dura.app.replay.spawns import Spawns
-from dura.app.replay.state import Stop
-from dura.app.running.doubting import resolve_doubt
+from dura.app.replay.state import ENDED, Stop
 from dura.app.running.rate_limiting import admit_step
-from dura.app.running.retrying import Retry, forgive, step_failed
+from dura.app.running.retrying import Retry, forgive, pending_retry, step_failed
 from dura.app.running.run import TaskRun, current_attempt, real_time
 from dura.app.steps import NO_RESULT, StepCall
-from dura.clock import add_seconds
 from dura.errors import NotStorable, StepTimeout
 from dura.locks import Lock
 from dura.records.outcomes import Entry, Stored
@@ -36,16 +28,12 @@ from dura.stored_json.natives import native
 if TYPE_CHECKING:
     import asyncio
 
-ABANDONED_SECONDS: Final = 10.0
-"""How long undo steps and the step of an `on_exit` wait for an abandoned step, from when it has overrun its time."""
-
-_LOOK_SECONDS: Final = 0.05
-
 
 class Attempt:
     """One call of a step's function."""
 
     __slots__ = (
+        "_is_committed",
         "_keeps_result",
         "_locks",
         "_polled_at",
@@ -74,6 +62,8 @@ class Attempt:
     def __init__(self, run: TaskRun, step: StepCall) -> None:
         self.run, self.step = run, step
         self.has_returned = self.is_abandoned = self._keeps_result = False
+        self._is_committed = False
+        """Whether the store has recorded that the function of a step with `once` is called now."""
         self.was_called = False
         """Whether the hooks have let the function be called."""
         self.is_stored = False
@@ -112,55 +102,97 @@ class Attempt:
         attempt, attempts = self.count()
         return StepInfo(name=self.step.name, attempt=attempt, attempts=attempts)
 
-    def can_begin(self) -> bool:
-        """Whether the function can be called without `prepare`."""
+    def execute_on_thread(self) -> Stored | Wait:
+        """Make the attempt in an ordinary task. Returns the step's outcome, which is stored then, or what the step waits for.
+
+        Raises:
+            Stop: The step has to be tried again later, or the run has ended.
+        """
+        run, step = self.run, self.step
+        run.threads.enter(self)
+        try:
+            # In an async task, the scheduler waits for the next attempt instead.
+            retry = pending_retry(run, step) if run.replay.history.attempts else None
+            outcome = retry or self.check()
+            if outcome is not None:
+                if isinstance(outcome, Retry):
+                    raise run.pause(*outcome)
+                return outcome
+            try:
+                outcome = self.call() if step.timeout is None else self._call_within(step.timeout)
+            except BaseException as error:
+                if not run.is_failure(error):
+                    raise
+                if isinstance(outcome := self.failed(error), Retry):
+                    raise run.pause(*outcome) from error
+            if outcome is None:
+                return self.next_poll()
+            assert isinstance(outcome, Stored)
+            return outcome if self.is_stored else run.store.keep(step.name, outcome, step.was)
+        finally:
+            run.threads.leave()
+            if not self.has_returned:
+                self.note_return(None)  # It was never called, but the deadline may have abandoned it.
+
+    def check(self) -> Stored | Retry | Wait | None:
+        """Make all checks before a call. If the function must not be called, returns the step's outcome, or what it waits for.
+
+        It only uses the store if `is_clear` is false, or the step has `once`.
+        """
+        step = self.step
+        if not self.is_clear() and (found := self._ask_store()) is not None:
+            return found
+        if self._is_wanted() and step.options is not None and step.options.once:
+            while not self.run.store.doubts.begin_call(step):
+                if (found := self._ask_store()) is not None:
+                    return found
+            self._is_committed = True
+        return None
+
+    def is_clear(self) -> bool:
+        """Whether the run knows, without asking the store, that nothing holds the step up."""
         store, step = self.run.store, self.step
-        if step.poll is not None or step.demand is not None or step.name in store.replay.history.waits:
+        history = store.replay.history
+        if step.poll is not None or step.demand is not None or step.name in history.waits:
             return False
-        if step.is_exit and store.may_have_abandoned():
-            return False
-        if not store.is_plain and (
-            store.may_be_in_doubt(step)
-            or store.may_have_items(step.first_name)
-            or store.may_be_held_back(step)
+        if (store.parts or history.attempts) and (
+            store.doubts.may_concern(step)
+            or store.abandoned.may_hold_back(step)
+            or (store.has_items and store.outbox.may_have(step.first_name))
         ):
             return False
         return store.is_live()
 
-    def held_back(self) -> Retry | None:
-        """The pause of a step that has to wait for an abandoned call. Ask before `prepare`."""
-        until = self.run.store.held_back_until(self.step)
-        return None if until is None else Retry(until)
+    def _is_wanted(self) -> bool:
+        """Whether the run still wants the call. An ordinary function is stopped if not."""
+        run = self.run
+        if run.replay.phase is ENDED or run.is_draining():
+            raise run.pause()
+        return True
 
-    def prepare(self) -> Stored | Wait | None:
-        """Ask the store whether to call the function. If not, returns the step's outcome, or what it waits for."""
-        run, step = self.run, self.step
-        if step.is_exit and run.store.may_have_abandoned():
-            self._wait_for_abandoned()
-        found = run.store.find_step(step.name)
-        if found is None and run.store.may_be_in_doubt(step):
-            decided = resolve_doubt(run, step)
-            if (
-                isinstance(decided, Stored) and run.loop is None
-            ):  # An async run stores outcomes in their turn.
-                return run.store.keep(step.name, decided, step.was)
+    def _ask_store(self) -> Stored | Retry | Wait | None:
+        run, step, store = self.run, self.step, self.run.store
+        has_past = bool(store.parts or run.replay.history.attempts)
+        if has_past:
+            if (until := store.abandoned.held_back_until(step)) is not None:
+                return Retry(until)
+            store.abandoned.wait_before(step)
+        if (found := store.find_step(step.name)) is not None:
+            return found
+        if has_past and store.doubts.may_concern(step):
+            decided = store.doubts.resolve(step, run.wanted)
+            # An async run stores outcomes in their turn.
+            if isinstance(decided, Stored) and run.loop is None:
+                return store.keep(step.name, decided, step.was)
             if decided is not None:
                 return decided
-        if found is None and step.poll is not None:
-            self._polled_at, next_at = run.store.last_poll(step.name)
+        if step.poll is not None:
+            self._polled_at, next_at = store.last_poll(step.name)
             if run.engine.database.now() < next_at:
                 return run.wanted(step.name, POLL_EVENT, **step.poll, polled_at=self._polled_at)
-        if found is not None:
-            return found
-        run.store.withdraw(step.first_name)
+        if store.has_items:
+            store.outbox.withdraw(step.first_name)
         return None if step.demand is None else admit_step(run, step.name, step.demand)
-
-    def begin_once(self) -> Stored | Wait | None:
-        """Commit that the function of a step with `once` is called now. If it must not be, returns as `prepare`."""
-        while not self.run.store.begin_call(self.step):
-            if (found := self.prepare()) is not None:
-                return found
-        return None
 
     def failed(self, error: BaseException) -> Stored | Retry:
         """See `step_failed`. An abandoned thread that is still in a hook goes on to call the function."""
@@ -214,7 +246,7 @@ class Attempt:
             if is_over:
                 self.note_return(outcome)
 
-    def call_within(self, seconds: float) -> Any:
+    def _call_within(self, seconds: float) -> Any:
         """`call`, in an ordinary task. If that takes longer, this attempt fails, and what the function returns is ignored."""
         run, step, thread = self.run, self.step, get_ident()
 
@@ -279,7 +311,7 @@ class Attempt:
             if self.has_returned or self.is_abandoned:
                 return False
             self.is_abandoned, self._keeps_result = True, keeps_result
-            self.run.store.abandon(self.step.first_name)
+            self.run.store.abandoned.add(self.step.first_name)
         return True
 
     def note_return(self, outcome: Stored | None) -> None:
@@ -297,7 +329,7 @@ class Attempt:
         if self.is_abandoned:
             run, step = self.run, self.step
             late = Entry(step.name, outcome if self._keeps_result else None, step.was)
-            run.store.note_late_return(step.first_name, late)
+            run.store.abandoned.note_return(step.first_name, late)
             run.engine.close()
             raise Stop
         if self._spawns:
@@ -306,14 +338,6 @@ class Attempt:
     def _announce(self, seconds: float | None) -> None:
         if (supervision := self.run.store.supervision) is not None:
             supervision.note_timeout(id(self), self.run.claim.task, self.step.first_name, seconds)
-
-    def _wait_for_abandoned(self) -> None:
-        """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""
-        run, latest = self.run, time.monotonic() + ABANDONED_SECONDS
-        while (executing := run.store.abandoned_steps()) and time.monotonic() < latest:
-            if run.engine.database.now() >= add_seconds(max(executing.values()), ABANDONED_SECONDS):
-                return
-            time.sleep(_LOOK_SECONDS)
 
 
 def attempt_in(run: TaskRun) -> Attempt | None:

@@ -5,18 +5,22 @@ The question is a wait of the step itself, and its answer is no outcome. So the 
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from functools import partial
 from types import NoneType
 from typing import Any, Final
 
+from dura.app.running.claimed import ClaimedStore
 from dura.app.running.reasons import in_one_line, outcome_of_failure
-from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall
 from dura.errors import GiveUp, Unfit
 from dura.forms import describe
 from dura.ids import new_id
 from dura.log import logger_of
-from dura.records.outcomes import Stored
+from dura.records.outcomes import CANCELLED, Entry, Stored
 from dura.reserved import ANSWER
+from dura.store.core.transaction import Transaction
+from dura.store.operations import doubts
 from dura.store.operations.asked import about_call, asked_again
 from dura.store.operations.doubts import Doubt
 from dura.store.operations.events import Wait
@@ -32,41 +36,117 @@ _DONE: Final = "done"
 _INTERRUPTED: Final = "the call was interrupted, or its worker has lost the task"
 
 
-def resolve_doubt(run: TaskRun, step: StepCall) -> Stored | Wait | None:
-    """The outcome that people have chosen, which the caller has to store, or the wait for their answer; None if the step may be called."""
-    if (doubt := run.store.find_doubt(step)) is None:
-        return None
-    if (asked := doubt.asked) is None:
-        logger.warning(
-            "%s: step %r of task %s may have had its effect, so the task asks what to do: %s",
-            *(run.claim.task.name, step.name, run.task_id, doubt.error or _INTERRUPTED),
+class Doubts:
+    """The steps with `once` that one run calls, and the steps that it finds in doubt. Any thread may call it."""
+
+    def __init__(self, store: ClaimedStore) -> None:
+        self._store = store
+        self.steps: set[str] = set()
+        """The steps that this run may have put or found in doubt."""
+        self.to_end: dict[str, tuple[StepCall, str | None]] = {}
+        """The steps whose doubt ends in the transaction that stores their outcome, and who has given that outcome."""
+
+    def begin_call(self, step: StepCall) -> bool:
+        """Record that a step's function is called now. Returns False if it must not be, since the step has an outcome or is in doubt."""
+        holder, form = self._store.holder, step.result_form()
+        may_call = self._store.write(
+            partial(doubts.begin, holder=holder, step=step.name, names=step.names, result_form=form)
         )
-        return _waiting(run, step, _question(step, doubt))
-    if asked.answer is None:
-        return _waiting(run, step, asked.question, asked.event)
-    answer, by = asked.answer["answer"], asked.answer["by"] or "a program"
-    if answer == _AGAIN:
-        run.store.permit_call(step)
-        return None
-    if answer == _FAIL:
-        # Its effect is still unknown, so the doubt stays for a requeue.
-        run.store.keep_doubt(step)
-        error = GiveUp(f"{by} chose to let it fail, after this: {doubt.error or _INTERRUPTED}")
-        calls = max(run.replay.attempts(step.first_name).failures, 1)
-        return outcome_of_failure(error, calls, undoes=run.replay.ending is not None)
-    try:
-        result = step.codec.load_payload(None if answer == _DONE else answer["result"])
-        outcome = Stored(encode(step.codec.dump(result), "the result", dumped=True))
-    except Exception as error:  # noqa: BLE001 - the classes of the application check it
-        why = error.about("it") if isinstance(error, Unfit) else in_one_line(error)
-        run.store.withdraw_question(step)
-        return _waiting(run, step, asked_again(_question(step, doubt), why))
-    run.store.end_doubt_with_outcome(step, by)
-    return outcome
+        self.steps.add(step.name)
+        if may_call:
+            self.to_end[step.name] = step, None
+        return may_call
 
+    def may_concern(self, step: StepCall) -> bool:
+        """Whether `resolve` may find a doubt, without asking the store. The step need not have `once` any more."""
+        known = self._store.replay.history.attempts
+        return step.name in self.steps or any(name in known and known[name].begun_at for name in step.names)
 
-def _waiting(run: TaskRun, step: StepCall, question: str, event: str | None = None) -> Wait:
-    return run.wanted(step.name, event or f"{ANSWER}{new_id()}", None, question=question)
+    def resolve(self, step: StepCall, wanted: Callable[..., Wait]) -> Stored | Wait | None:
+        """The outcome that people have chosen, which the caller has to store, or the wait for their answer; None if the step may be called.
+
+        `wanted` is `TaskRun.wanted`.
+        """
+        store = self._store
+
+        def waiting(question: str, event: str | None = None) -> Wait:
+            return wanted(step.name, event or f"{ANSWER}{new_id()}", None, question=question)
+
+        if (doubt := self._find(step)) is None:
+            return None
+        if (asked := doubt.asked) is None:
+            logger.warning(
+                "%s: step %r of task %s may have had its effect, so the task asks what to do: %s",
+                *(store.claim.task.name, step.name, store.task_id, doubt.error or _INTERRUPTED),
+            )
+            return waiting(_question(step, doubt))
+        if asked.answer is None:
+            return waiting(asked.question, asked.event)
+        answer, by = asked.answer["answer"], asked.answer["by"] or "a program"
+        if answer == _AGAIN:
+            self.permit_call(step)
+            return None
+        if answer == _FAIL:
+            # Its effect is still unknown, so the doubt stays for a requeue.
+            self.to_end.pop(step.name, None)
+            error = GiveUp(f"{by} chose to let it fail, after this: {doubt.error or _INTERRUPTED}")
+            calls = max(store.replay.attempts(step.first_name).failures, 1)
+            return outcome_of_failure(error, calls, undoes=store.replay.ending is not None)
+        try:
+            result = step.codec.load_payload(None if answer == _DONE else answer["result"])
+            outcome = Stored(encode(step.codec.dump(result), "the result", dumped=True))
+        except Exception as error:  # noqa: BLE001 - the classes of the application check it
+            why = error.about("it") if isinstance(error, Unfit) else in_one_line(error)
+            self.withdraw_question(step)
+            return waiting(asked_again(_question(step, doubt), why))
+        self.to_end[step.name] = step, by
+        return outcome
+
+    def permit_call(self, step: StepCall) -> None:
+        """End a step's doubt, and use up the answer that permits its next call."""
+        store = self._store
+
+        def operation(tx: Transaction) -> None:
+            doubts.clear(tx, store.held(tx), step.names)
+            doubts.withdraw_question(tx, store.task_id, step.name)
+
+        store.write(operation)
+
+    def withdraw_question(self, step: StepCall) -> None:
+        """Remove the question about a step, with its answer."""
+        store = self._store
+        store.write(lambda tx: doubts.withdraw_question(tx, store.held(tx), step.name))
+
+    def ending_with(self, entries: Iterable[Entry]) -> Callable[[Transaction], None]:
+        """The operation that ends the doubts about these outcomes. It belongs in the transaction that stores them."""
+        task_id = self._store.task_id
+        ending = [
+            self.to_end[step]
+            for step, outcome, _ in entries
+            if step in self.to_end and outcome not in (None, CANCELLED)
+        ]
+
+        def operation(tx: Transaction) -> None:
+            for step, given_by in ending:
+                doubts.clear(tx, task_id, step.names)
+                if given_by is not None:
+                    doubts.note_giver(tx, task_id, step.name, given_by)
+
+        return operation
+
+    def note_stored(self, entries: Iterable[Entry]) -> None:
+        """Note that the operation of `ending_with` was committed."""
+        for entry in entries:
+            self.to_end.pop(entry.step, None)
+
+    def _find(self, step: StepCall) -> Doubt | None:
+        """The doubt about a step without an outcome. A question under its former name gets the present one."""
+        store = self._store
+        self.steps.add(step.name)
+        doubt = store.read(partial(doubts.find, task_id=store.task_id, names=step.names))
+        if doubt is not None and (asked := doubt.asked) is not None and asked.step != step.name:
+            store.write(lambda tx: doubts.rename_question(tx, store.held(tx), asked.step, step.name))
+        return doubt
 
 
 def _question(step: StepCall, doubt: Doubt) -> str:

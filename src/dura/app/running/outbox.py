@@ -9,17 +9,18 @@ from __future__ import annotations
 import atexit
 import threading
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from dura.errors import CommitUnknown, LeaseLost, StoreError
+from dura.app.running.claimed import ClaimedStore
+from dura.errors import CommitUnknown, EngineError, LeaseLost, StoreError
 from dura.locks import Lock
 from dura.store.core.backend import Backend
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.transitions import require_held
 from dura.store.operations import streams
-from dura.store.operations.checkpoints import Holder
 from dura.store.operations.streams import Appending, Batch, NewItem
 from dura.system.forks import at_fork
 
@@ -32,33 +33,36 @@ _POOL_END_SECONDS: Final = 5.0
 _EXIT_SECONDS: Final = 1.0
 """How long the end of a pool, and that of the process, wait for the thread."""
 
-MOST_WAITING: Final = 10_000
+_MOST_WAITING: Final = 10_000
 """Items of one run. Beyond that, `publish` waits for the store."""
 
 
 class Outbox:
-    """The items of one run. Any thread may call it."""
+    """The items of one run. Any thread may call it. Unless a method says otherwise, errors have the effect of `ClaimedStore.write`."""
 
-    def __init__(self, database: Backend, task_id: str, holder: Holder, *, had_items: bool) -> None:
-        self.holder = holder
+    def __init__(self, store: ClaimedStore) -> None:
+        self.holder = store.holder
         self.waiting: list[NewItem] = []
         self.after: int | None = None
         """The number before the first waiting item, if a write of it may have been committed."""
         self.is_lost = False
         """Whether items were dropped, because the claim had ended."""
-        self._database, self._task_id, self._had_items = database, task_id, had_items
+        self._store, self._database = store, store.engine.database
+        self._had_items = store.replay.history.published is not None
         self._steps: set[str] = set()
-        """Those that have published in this run."""
-        self._writer = _writer_for(database)
+        """The steps that have published in this run."""
+        self._writer = _writer_for(self._database)
 
-    def add(self, item: NewItem) -> None:
-        """Publish an item soon. This does not block."""
+    def publish(self, item: NewItem) -> None:
+        """Publish an item soon. It only waits for the store if very many do."""
         self._steps.add(item.step)
         self.waiting.append(item)
         self._writer.notify(self, self._database)
+        if len(self.waiting) >= _MOST_WAITING:
+            self._store.guarded(self.write)
 
-    def flush(self) -> None:
-        """Write the waiting items.
+    def write(self) -> None:
+        """Write the waiting items. Errors are raised as they are.
 
         Raises:
             LeaseLost: Some were dropped. A step's result must not be stored then, or nobody would publish them again.
@@ -68,21 +72,47 @@ class Outbox:
         if self.is_lost:
             raise LeaseLost(f"the claim on run {self.holder.run_id} has ended before its items were stored")
 
+    def flush(self) -> None:
+        """Write the waiting items, insisting."""
+        self._store.guarded(self._store.insisting, streams.BETWEEN_STEPS, self.write)
+
+    def try_to_flush(self) -> None:
+        """Write the waiting items once, ignoring errors. If the task goes on, its replay publishes them."""
+        with suppress(EngineError):
+            self.write()
+
     def may_have(self, step: str) -> bool:
         """Whether a step may have items, without asking the store."""
         return self._had_items or step in self._steps
 
     def withdraw(self, step: str) -> None:
         """Withdraw what a step has published."""
+        self._store.guarded(self._withdraw, step)
+
+    def withdraw_failed(self, *, everything: bool) -> None:
+        """Withdraw what a function that has failed has published between its steps, or only since the last outcome. Errors are ignored."""
+        if self.may_have(streams.BETWEEN_STEPS):
+            with suppress(EngineError):
+                if everything:
+                    self._withdraw(streams.BETWEEN_STEPS)
+                else:
+                    self.write()
+                    self._database.write(
+                        lambda tx: streams.withdraw_after_last_step(tx, self._store.held(tx))
+                    )
+
+    def _withdraw(self, step: str) -> None:
+        store = self._store
+
+        def operation(tx: Transaction) -> None:
+            streams.withdraw(tx, store.held(tx), step)
+
         if step in self._steps or (
             self._had_items
-            and self._database.read(partial(streams.has_published, task_id=self._task_id, step=step))
+            and self._database.read(partial(streams.has_published, task_id=store.task_id, step=step))
         ):
-            self._writer.withdraw(self._database, self, partial(self._withdraw, step))
+            self._writer.withdraw(self._database, self, operation)
             self._steps.discard(step)
-
-    def _withdraw(self, step: str, tx: Transaction) -> None:
-        streams.withdraw(tx, require_held(tx, self.holder.run_id, self.holder.token).task_id, step)
 
 
 class _Writer:
@@ -118,7 +148,7 @@ class _Writer:
             if needed is None or needed.waiting:
                 self._write(database, needed)
 
-    def withdraw(self, database: Backend, outbox: Outbox, operation: partial[None]) -> None:
+    def withdraw(self, database: Backend, outbox: Outbox, operation: Callable[[Transaction], None]) -> None:
         with self._writing:
             if outbox.waiting:
                 self._write(database, outbox)

@@ -7,7 +7,8 @@ from time import monotonic
 from typing import ClassVar, NoReturn
 
 from dura.app.replay.placeholders import Placeholder
-from dura.app.running.store import Owner, RunStore
+from dura.app.running.claimed import Owner
+from dura.app.running.store import RunStore
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from dura.app.running.run import TaskRun
 from dura.clock import system_clock
+from dura.current import ClaimEnd
 from dura.reserved import RATE_STEP
 from dura.store.operations import rates
 from dura.store.operations.events import Wait
@@ -31,7 +32,7 @@ def admit_task(run: TaskRun, demand: Demand) -> None:
         start = partial(rates.start_or_park, demand=demand, has_begun=has_begun)
         turn = _take(run, demand, start)
         if turn.position is None:
-            run.claim.ended = True
+            run.claim.end(ClaimEnd.PARKED)
             raise run.stop()
 
 

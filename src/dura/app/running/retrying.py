@@ -57,7 +57,8 @@ def step_failed(
     task, before = run.claim.task, run.replay.attempts(step.first_name)
     named, made = (task.name, step.name, task.task_id), before.failures + 1
     call = run.store.failed_call(step.name, step.first_name, error)
-    run.store.withdraw(step.first_name)
+    if run.store.has_items:
+        run.store.outbox.withdraw(step.first_name)
     attempts, options, once = step.attempts, step.options, step.is_once and was_called
     verdict = classify(
         error,
@@ -81,7 +82,8 @@ def step_failed(
         # It is due at once, and then asks in place of calling the function.
         return Retry(run.store.postpone(step, counted, 0, printable(line), call, in_doubt=True))
     delay = max(
-        run.store.step_retry_delay(made, None if options is None else options.retry), _seconds(run, verdict)
+        run.store.guarded(run.store.retry_delay, made, None if options is None else options.retry),
+        _seconds(run, verdict),
     )
     logger.warning(
         "%s: step %r of task %s failed, attempt %d of %d; %s: %s",
@@ -115,8 +117,8 @@ def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
     give_up_on = run.definition.give_up_on if is_working else ()
     verdict = classify(raised, in_step=False, give_up_on=give_up_on, misused=run.misused)
     run.note_failure(None, raised)
-    if not run.definition.takes_context:
-        run.store.withdraw_failed(everything=True)  # If that fails, the next run does it.
+    if not run.definition.takes_context and run.store.has_items:
+        run.store.outbox.withdraw_failed(everything=True)  # If that fails, the next run does it.
     if is_working and classify(raised, in_step=False).next is not Next.GIVE_UP:
         try:
             run.decide(run.spawns)
@@ -141,7 +143,8 @@ def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
     if run.definition.takes_context and run.error is None and is_working:
         _warn_of_unwinding(run, raised)
         # The next attempt may take another way from its last step on. It would skip as many items as this one has published.
-        run.store.withdraw_failed(everything=False)
+        if run.store.has_items:
+            run.store.outbox.withdraw_failed(everything=False)
 
 
 def _warn_of_unwinding(run: TaskRun, raised: BaseException) -> None:

@@ -27,7 +27,7 @@ from dura.app.running.store import RunStore
 from dura.app.steps import Undo
 from dura.checks import check_wait_name
 from dura.clock import seconds_between, system_clock
-from dura.current import CurrentClaim
+from dura.current import ClaimEnd, CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import (
     DeadlineExceeded,
@@ -65,9 +65,6 @@ _STORE_PAUSE: Final = 1.0
 """Seconds before a run goes on that has ended because the store could not be used."""
 
 _POLL_SECONDS: Final = 0.005
-
-_SURELY_STORABLE: Final = 200
-"""Characters of a name that every store takes."""
 
 
 class Loop(Protocol):
@@ -246,22 +243,6 @@ class TaskRun:
         except InvalidValue:
             self.misused = True
             raise
-
-    def begin_if_plain(self, name: str) -> bool:
-        """`begin`, for a step without options that none of the checks before a call can hold up. Returns False for any other.
-
-        Most steps are such, and a pool gets through a tenth more of them than by those checks one by one.
-        """
-        store, claim = self.store, self.claim
-        if not store.is_plain or self._spawns or self.threads.busy or self.exits is not None:
-            return False
-        if self.policy is not None or claim.notes.deadline_at or sys.exception() is not None:
-            return False
-        if len(name) > _SURELY_STORABLE or not (name.isascii() and name.isprintable()):
-            return False
-        if (claim.pool is not None and claim.pool.is_stopping()) or self.engine.database.in_transaction():
-            return False
-        return store.is_live() and self.replay.begin_if_new(name)
 
     def patched(self, name: str) -> bool:
         """See `Context.patched`."""
@@ -580,7 +561,7 @@ class TaskRun:
                 )
             if isinstance(error, TaskCancelledError) and self.replay.ending is None:
                 return self.pause()  # The next run undoes its steps.
-            self.claim.ended = True
+            self.claim.end(ClaimEnd.LOST)
         return self.stop()
 
     def leave_to_others(self, why: Exception) -> Stop:
@@ -623,14 +604,14 @@ class TaskRun:
             with suppress(Stop):
                 end()
             if (settlement := self.outcome()) is not None:
-                claim.ended = True
+                claim.end(ClaimEnd.SETTLED)
                 settle(claim, settlement)
         except EngineError as lost:
             # If the run is still this worker's, its lease runs out.
             logger.info("%s: task %s: %s", claim.task.name, self.task_id, lost)
         finally:
             self.stop()
-            claim.ended = True
+            claim.end(ClaimEnd.LOST)
             if claim.abandon is not None:
                 claim.abandon()
             django_connections.close()

@@ -14,29 +14,32 @@ from functools import partial, wraps
 from itertools import count
 from time import monotonic
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
+from weakref import proxy
 
 from dura.app.replay.state import Replay, Stop
-from dura.app.running.outbox import MOST_WAITING, Outbox
+from dura.app.running.abandoned import Abandoned
+from dura.app.running.claimed import LOST, ClaimedStore, Owner
+from dura.app.running.doubting import Doubts
+from dura.app.running.outbox import Outbox
 from dura.app.running.reasons import error_of_call, in_one_line, outcome_of_failure
 from dura.app.steps import StepCall, retry_delay
 from dura.clock import FOREVER, add_seconds
-from dura.current import CurrentClaim
+from dura.current import ClaimEnd, CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import EngineError, LeaseLost, NotStorable, StoreError, Unfit
 from dura.log import logger_of
 from dura.records import FullTaskInfo
-from dura.records.outcomes import CANCELLED, Attempts, Ending, Entry, History, Owed, Stored, of_write
+from dura.records.outcomes import Attempts, Ending, Entry, History, Owed, Stored, of_write
 from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, mailbox, outcomes, transitions
-from dura.store.lifecycle.deaths import Deaths, deaths_of, note_trial
-from dura.store.lifecycle.holders import pool_number
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import (
     attempts,
+    cancelling,
     checkpoints,
     children,
     doubts,
@@ -44,18 +47,16 @@ from dura.store.operations import (
     failed_calls,
     history,
     messages,
-    operators,
     payloads,
     positions,
     rates,
-    streams,
 )
 from dura.store.operations.checkpoints import Holder, Result
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
 from dura.store.operations.claim_steps import note_stored, result_of
 from dura.store.operations.definitions import Rules, fill_in
-from dura.store.operations.insisting import LastingError, Tries, is_outage
+from dura.store.operations.insisting import LastingError, is_outage, may_last
 from dura.store.operations.restart import restart
 from dura.store.operations.task_info import full_info
 from dura.stored_json.codec import encode
@@ -68,25 +69,7 @@ logger = logger_of("dura.app")
 BETWEEN_STEPS: Final = ""
 """Stands for a step's name in `step_attempts`."""
 
-ASK_AGAIN_SECONDS: Final = 1.0
-"""How long a task sleeps that waits for an abandoned step."""
-
-_PROGRAMS_SECONDS: Final = 2.0
-"""How long a supervisor may take to kill the programs of a process that has died."""
-
 _PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
-
-_LOST: Final = (*NO_LONGER_HELD, StoreError)
-
-
-class Owner(Protocol):
-    """The run that a `RunStore` belongs to."""
-
-    def lose(self, error: BaseException) -> Stop:
-        """End the run because of an error of the store."""
-
-    def pause(self, until: str | None = None) -> Stop:
-        """End the run, and let the next one begin at a time or as soon as possible."""
 
 
 class _Call(Protocol):
@@ -102,37 +85,16 @@ def _ends_run(method: Callable[Concatenate[RunStore, P], R]) -> Callable[Concate
     def call(store: RunStore, /, *args: P.args, **kwargs: P.kwargs) -> R:
         try:
             return method(store, *args, **kwargs)
-        except _LOST as error:
+        except LOST as error:
             raise store.lose(error) from error
 
     return call
 
 
-class RunStore:
-    """The store, for one run. `owner` is a weak reference, so that a run does not wait for the garbage collector."""
+class RunStore(ClaimedStore):
+    """The outcomes and waits of one run. What few runs need is in `doubts`, `outbox` and `abandoned`, which are made on demand."""
 
-    __slots__ = (
-        "_checked_break",
-        "_doubted",
-        "_doubts_to_end",
-        "_had_items",
-        "_has_abandoned",
-        "_known",
-        "_live_until",
-        "_outboxes",
-        "_owner",
-        "_restarts",
-        "_version",
-        "claim",
-        "engine",
-        "holder",
-        "is_plain",
-        "last_calls",
-        "ordinals",
-        "replay",
-        "supervision",
-        "task_id",
-    )
+    __slots__ = ("_checked_break", "_known", "_live_until", "_restarts", "_version", "last_calls", "ordinals", "parts", "supervision")  # fmt: skip
 
     def __init__(self, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]) -> None:
         task, notes = claim.task, claim.notes
@@ -140,26 +102,21 @@ class RunStore:
         assert task.claim_token is not None, "a run of a function is claimed by this dura"
         self.engine = engine
         self.claim = claim
-        self._owner = owner
+        self.owner = owner
         self.task_id = task.task_id
         self.holder = Holder(task.run_id, task.claim_token, bool(claim.notes.ending))
         self._version, self._live_until = (0, 0.0) if cache is None else (cache.version, cache.until)
         self._known = 0
         """How many outcomes earlier runs have stored."""
-        self._had_items = self._has_abandoned = False
         self.supervision = None if claim.pool is None else claim.pool.supervision
         if self.supervision is not None:
             self.supervision.begun[task.name] += 1
-        self._outboxes: list[Outbox] = []
-        """The first one counts. It is made on demand, by any thread."""
+        self.parts: dict[type, Any] = {}
+        """The objects that were made on demand, by their classes. A run that has none needs none of their checks."""
         self.ordinals = count(1)
         """Numbers the items that the function publishes between its steps."""
         self.last_calls: dict[str, tuple[failed_calls.Failure, str | None]] = {}
         """By step: a failed call that no other follows, and the form of its result. `keep_all` records them with the step's outcome."""
-        self._doubted: set[str] = set()
-        """The steps that this run may have put or found in doubt."""
-        self._doubts_to_end: dict[str, tuple[StepCall, str | None]] = {}
-        """The steps whose doubt ends with their outcome, and who has given that."""
         self._checked_break = engine.database.last_break()
         self._restarts = 0 if task.attempt == 1 else None
         self.replay = Replay(
@@ -167,35 +124,37 @@ class RunStore:
             History() if notes.fresh else self._history(),
             Ending.read(notes.ending) if notes.ending else None,
         )
-        self.is_plain = bool(notes.fresh)
-        """True as long as the task has no history, and no step has failed, is in doubt or has published items."""
+        if self.replay.history.published is not None:
+            self._part(Outbox)
 
-    def lose(self, error: BaseException) -> Stop:
-        """End the run because of an error of the store. Returns the exception that ends the function."""
-        owner = self._owner()
-        return Stop() if owner is None else owner.lose(error)
+    @property
+    def doubts(self) -> Doubts:
+        """The steps that run at most once."""
+        return self._part(Doubts)
+
+    @property
+    def outbox(self) -> Outbox:
+        """The items that the run publishes."""
+        return self._part(Outbox)
+
+    @property
+    def abandoned(self) -> Abandoned:
+        """The calls that nobody waits for any more."""
+        return self._part(Abandoned)
+
+    @property
+    def has_items(self) -> bool:
+        """Whether the task may have published items. If not, its `outbox` has nothing to do."""
+        return Outbox in self.parts
 
     def is_outage(self, error: BaseException) -> bool:
         """See `insisting.is_outage`."""
         progress = self._known + len(self.claim.notes.stored)
         return is_outage(self.engine.database, error, self.holder.run_id, progress)
 
-    @_ends_run
     def fill_in(self, rules: Rules) -> None:
         """Store what the task lacks of its definition."""
-        self.claim.notes.deadline_at = self.engine.database.write(
-            partial(fill_in, holder=self.holder, rules=rules)
-        )
-
-    @_ends_run
-    def deaths(self) -> Deaths:
-        """How often the run has lost its process."""
-        return self.engine.database.read(partial(deaths_of, run_id=self.holder.run_id))
-
-    @_ends_run
-    def note_trial(self) -> None:
-        """Record that the run begins as a suspect."""
-        self.engine.database.write(partial(note_trial, run_id=self.holder.run_id, token=self.holder.token))
+        self.claim.notes.deadline_at = self.write(partial(fill_in, holder=self.holder, rules=rules))
 
     def scheduled_for(self) -> datetime | None:
         """The due time for which a schedule has spawned the task. Errors are raised as they are."""
@@ -238,10 +197,10 @@ class RunStore:
         if (result := self.plain_result(step, outcome, was)) is not None:
             version = claims_version.value
             try:
-                if self._outboxes:
+                if Outbox in self.parts:
                     self._flush()
                 kept = self.engine.database.write_together(checkpoints.keep_all, result)
-            except _LOST:
+            except LOST:
                 pass  # `keep_all` meets it again, and deals with it.
             else:
                 if self.note_kept(result, outcome, kept, version):
@@ -258,7 +217,7 @@ class RunStore:
         """The argument of `checkpoints.keep_all` for an outcome, if that is a plain value. This does not use the store."""
         if outcome is None or not (outcome.kind is was is None) or outcome.value is None:
             return None
-        if step in self._doubts_to_end or self.holder.undoing:
+        if self.holder.undoing or (Doubts in self.parts and step in self.doubts.to_end):
             return None
         call = self.claim.steps.get(step)
         began = None if call is None or call.is_poll else call.began
@@ -279,7 +238,8 @@ class RunStore:
             if database.last_break() != self._checked_break:
                 return True
         # The commit has shown that the run may go on. But the holder of an earlier claim may still store the next step.
-        if not (self.claim.task.reclaims or self._has_abandoned or self.replay.history.attempts):
+        has_abandoned = Abandoned in self.parts and self.abandoned.in_this_run
+        if not (self.claim.task.reclaims or has_abandoned or self.replay.history.attempts):
             self._version, self._live_until = version, monotonic() + CACHE_SECONDS
         return True
 
@@ -290,7 +250,7 @@ class RunStore:
         A step whose result the store will never take has failed. If it has `once`, it gets no outcome, and the next run asks about it.
         """
         try:
-            return self._insisting(entries[0].step, partial(self._append, entries))
+            return self.insisting(entries[0].step, partial(self._append, entries))
         except LastingError as error:
             if len(entries) > 1:
                 return {step: outcome for each in entries for step, outcome in self.keep_all([each]).items()}
@@ -299,8 +259,8 @@ class RunStore:
                 raise
             logger.warning("%s: task %s: %s", self.claim.task.name, self.task_id, error)
             refusal = NotStorable(str(error))
-            if entry.step in self._doubts_to_end:
-                self._doubt_result(self._doubts_to_end[entry.step][0], refusal)
+            if entry.step in self.doubts.to_end:
+                self._doubt_result(self.doubts.to_end[entry.step][0], refusal)
                 return {}
             call = cast("_Call | None", self.claim.steps.get(entry.step))
             self.last_calls[entry.step] = (
@@ -309,6 +269,55 @@ class RunStore:
             )
             failed = outcome_of_failure(refusal, 1, undoes=self.holder.undoing)
             return self.keep_all([entry._replace(outcome=failed)])
+
+    def keep_with_changes(
+        self,
+        step: StepCall,
+        call: Callable[[Transaction], tuple[Stored, Sequence[str]]],
+        committing: set[str],
+    ) -> Stored:
+        """Call the function of a `ctx.transaction`, and store its outcome in the same transaction.
+
+        Args:
+            step: The step. Its function is not called if it has an outcome.
+            call: Returns the outcome, and the children that the function has spawned.
+            committing: Gets the step's name just before the outcome is written.
+        """
+        name, holder, database = step.name, self.holder, self.engine.database
+
+        def as_holder(use: Callable[[Any], R], operation: object) -> R:
+            try:
+                return use(operation)
+            except NO_LONGER_HELD as error:  # The function may raise the same classes about another task.
+                raise self.lose(error) from error
+
+        try:
+            with database.transaction() as tx:
+                look = partial(checkpoints.look, task_id=self.task_id, step=name, holder=holder)
+                outcome: Stored | None = as_holder(database.read, look)
+                spawned: Sequence[str] = ()
+                if outcome is None:
+                    outcome, spawned = call(tx)
+                    database.require_open(tx)
+                # On a server, the run can be taken away until this call has locked it.
+                as_holder(database.write, self.held)
+                if spawned:
+                    # A cancellation that came before the lock could not see them.
+                    database.write(
+                        lambda tx: cancelling.note_children_of_step(
+                            tx, self.task_id, spawned, is_undo=holder.undoing
+                        )
+                    )
+                committing.add(name)
+                entries, took = [Entry(name, outcome, step.was)], self.durations([name])
+                database.write(lambda tx: history.append(tx, self.task_id, holder, entries, took))
+        except StoreError as error:
+            # The next call finds the changes together with the result, or neither.
+            if may_last(error):
+                raise  # Unless it is an outage, it costs the step an attempt.
+            raise self.lose(error) from error
+        self.note_stored({name: outcome})
+        return outcome
 
     def note_stored(self, stored: Mapping[str, Stored]) -> None:
         """Note outcomes that were just committed. A failover could lose them; those of timers and cancelled calls are deleted anyway."""
@@ -319,15 +328,13 @@ class RunStore:
         lasting = (step for step, each in stored.items() if each.kind not in _PASSING)
         note_stored(self.engine.database, self.claim.notes, lasting)
 
-    @_ends_run
     def outcomes_of(self, steps: Sequence[str]) -> dict[str, Stored]:
         """The outcomes that these steps have, in their order."""
-        return self.engine.database.read(partial(history.outcomes_of, task_id=self.task_id, steps=steps))
+        return self.read(partial(history.outcomes_of, task_id=self.task_id, steps=steps))
 
-    @_ends_run
     def forget(self, step: str) -> None:
         """Delete an outcome."""
-        self.engine.database.write(lambda tx: outcomes.forget(tx, self._held(tx), step))
+        self.write(lambda tx: outcomes.forget(tx, self.held(tx), step))
         self.claim.notes.stored.pop(step, None)
 
     def write_once(
@@ -343,7 +350,7 @@ class RunStore:
 
         def once(tx: Transaction) -> Stored | EngineError:
             try:
-                self._held(tx)
+                self.held(tx)
             except NO_LONGER_HELD as error:  # The operation may raise the same classes about its own target.
                 return error
             if (outcome := outcomes.peek(tx.connection, self.task_id, step)) is None:
@@ -366,12 +373,11 @@ class RunStore:
 
     # --- attempts -----------------------------------------------------------------------------------------------------
 
-    @_ends_run
     def retrying_steps(self) -> Sequence[str]:
         """See `positions.retrying_steps`."""
         if not (self.replay.history.attempts or self.claim.task.attempt > 1):
             return ()
-        return self.engine.database.read(partial(positions.retrying_steps, task_id=self.task_id))
+        return self.read(partial(positions.retrying_steps, task_id=self.task_id))
 
     def durations(self, steps: Iterable[str]) -> dict[str, int]:
         """For how many microseconds the functions of these steps have been executing. A poll counts as a wait."""
@@ -389,7 +395,7 @@ class RunStore:
         ended = database.stopwatch()
         began, number = (ended, 1) if call is None else (min(call.began, ended), call.count()[0])
         # A server is asked for the time, and an outage must not keep the failure from being counted.
-        now = self._insisting(step, database.now)
+        now = self.insisting(step, database.now)
         ended_at = add_seconds(now, min(ended - database.stopwatch(), 0.0))
         return failed_calls.Failure(
             first_name, number, add_seconds(ended_at, began - ended), ended_at, error_of_call(error)
@@ -418,12 +424,11 @@ class RunStore:
 
         def operation(tx: Transaction) -> Attempts:
             if cleared:
-                doubts.clear(tx, self._held(tx), cleared)
+                doubts.clear(tx, self.held(tx), cleared)
             return attempts.postpone(tx, self.holder, name, counted, delay, reason, allowed, call, form)
 
         self.claim.notes.moved_at = database.stopwatch()
-        stored = self._insisting(name, partial(database.write, operation))
-        self.is_plain = False
+        stored = self.insisting(name, partial(database.write, operation))
         self.replay.record_attempts(name, stored)
         return stored.due_at or database.now()
 
@@ -453,169 +458,14 @@ class RunStore:
             return own
         return retry_delay(failures) if default is None else delay_seconds(default.to_dict(), failures)
 
-    @_ends_run
-    def step_retry_delay(self, failures: int, of_step: RetryStrategy | None) -> float:
-        """`retry_delay` for a step."""
-        return self.retry_delay(failures, of_step)
-
-    def abandon(self, step: str) -> None:
-        """Record that a call of a step goes on although nobody waits for it. An error is only logged."""
-        self._has_abandoned = True
-        seconds = None
-        if self.supervision is not None:
-            self.is_plain = False
-            self.supervision.note_abandoned((self.holder, step), self.claim.task, step)
-            seconds = self.supervision.seconds_to_end
-        self._note_execution(step, lambda tx: attempts.abandon(tx, self.holder, step, seconds))
-
-    def note_late_return(self, step: str, late: Entry) -> None:
-        """Record that an abandoned call has returned. An error is only logged."""
-        supervision = self.supervision
-        note = partial(
-            operators.note_late_return,
-            task_id=self.task_id,
-            row=step,
-            late=late,
-            is_supervised=supervision is not None,
-        )
-        if supervision is not None:
-            supervision.note_return((self.holder, step))
-        if not self._note_execution(step, note) and supervision is not None:
-            # Without the record, only the end of the process lets the task go on.
-            supervision.note_abandoned((self.holder, step), self.claim.task, step)
-
-    def may_have_abandoned(self) -> bool:
-        """Whether `abandoned_steps` may find any, without asking the store."""
-        return self._has_abandoned or any(
-            each.abandoned for each in list(self.replay.history.attempts.values())
-        )
-
-    def may_be_held_back(self, step: StepCall | None) -> bool:
-        """Whether `held_back_until` may return a time, without asking the store."""
-        if self._has_abandoned and self.supervision is not None:
-            return True
-        return bool(self._supervised(self.replay.history, step))
-
-    @_ends_run
-    def held_back_until(self, step: StepCall | None, known: History | None = None) -> str | None:
-        """When to ask again, if a step must wait for an abandoned call in a supervised process: in this history, or else now.
-
-        A step waits for its own earlier call. One that cleans up waits for any call of its task, and so does `None`.
-        """
-        if not self.may_be_held_back(step):
-            return None
-        database = self.engine.database
-        known = known or database.read(
-            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
-        )
-        if any(self._may_execute(*each) for each in self._supervised(known, step).items()):
-            return add_seconds(database.now(), ASK_AGAIN_SECONDS)
-        return None
-
-    def _supervised(self, known: History, step: StepCall | None) -> dict[str, Attempts]:
-        found = {name: each for name, each in known.attempts.copy().items() if each.abandoned_until}
-        if not found or step is None or step.is_exit or self.holder.undoing:
-            return found
-        return {name: each for name, each in found.items() if name in step.names}
-
-    def _may_execute(self, step: str, counted: Attempts) -> bool:
-        """Whether a call in a supervised process, or a program that it has started, may still execute."""
-        database, worker, until = (
-            self.engine.database,
-            counted.abandoned_by or "",
-            counted.abandoned_until or "",
-        )
-        pool = pool_number(worker)
-        lives = None if pool is None else database.living([pool]).get(pool)
-        now = database.now()
-        if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):
-            # The supervisor records the death too, unless it has died as well.
-            database.write(lambda tx: attempts.note_death(tx, self.task_id, step, worker, _PROGRAMS_SECONDS))
-        return lives or now < until
-
-    @_ends_run
-    def abandoned_steps(self, known: History | None = None) -> dict[str, str]:
-        """The abandoned steps that may still have an effect, and when they were abandoned: in this history, or else now.
-
-        Those of supervised processes are left to `held_back_until`.
-        """
-        database, found = self.engine.database, {}
-        known = known or database.read(
-            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
-        )
-        for step, counted in known.attempts.items():
-            if counted.abandoned and counted.abandoned_at is not None and not counted.abandoned_until:
-                pool = pool_number(counted.abandoned_by or "")
-                lives = None if pool is None else database.living([pool]).get(pool)
-                has_succeeded = step in known.outcomes and known.outcomes[step].kind is None
-                if lives or (lives is None and not has_succeeded):
-                    found[step] = counted.abandoned_at
-        return found
-
-    # --- steps that run at most once ----------------------------------------------------------------------------------
-
-    @_ends_run
-    def begin_call(self, step: StepCall) -> bool:
-        """Record that a step's function is called now. Returns False if it must not be, since the step has an outcome or is in doubt."""
-        form = step.result_form()
-        may_call = self.engine.database.write(
-            partial(doubts.begin, holder=self.holder, step=step.name, names=step.names, result_form=form)
-        )
-        self.is_plain = False
-        self._doubted.add(step.name)
-        if may_call:
-            self.end_doubt_with_outcome(step, None)
-        return may_call
-
-    def may_be_in_doubt(self, step: StepCall) -> bool:
-        """Whether `find_doubt` may find one, without asking the store. The step need not have `once` any more."""
-        known = self.replay.history.attempts
-        return step.name in self._doubted or (
-            bool(known) and any(name in known and known[name].begun_at for name in step.names)
-        )
-
-    @_ends_run
-    def find_doubt(self, step: StepCall) -> doubts.Doubt | None:
-        """The doubt about a step without an outcome. A question under its former name gets the present one."""
-        database = self.engine.database
-        self.is_plain = False
-        self._doubted.add(step.name)
-        doubt = database.read(partial(doubts.find, task_id=self.task_id, names=step.names))
-        if doubt is not None and (asked := doubt.asked) is not None and asked.step != step.name:
-            database.write(lambda tx: doubts.rename_question(tx, self._held(tx), asked.step, step.name))
-        return doubt
-
-    @_ends_run
-    def permit_call(self, step: StepCall) -> None:
-        """End a step's doubt, and use up the answer that permits its next call."""
-
-        def operation(tx: Transaction) -> None:
-            doubts.clear(tx, self._held(tx), step.names)
-            doubts.withdraw_question(tx, self.task_id, step.name)
-
-        self.engine.database.write(operation)
-
-    @_ends_run
-    def withdraw_question(self, step: StepCall) -> None:
-        """Remove the question about a step, with its answer."""
-        self.engine.database.write(lambda tx: doubts.withdraw_question(tx, self._held(tx), step.name))
-
-    def end_doubt_with_outcome(self, step: StepCall, given_by: str | None) -> None:
-        """Let the transaction that stores a step's result or failure end its doubt."""
-        self._doubts_to_end[step.name] = step, given_by
-
-    def keep_doubt(self, step: StepCall) -> None:
-        """Let a step's doubt outlast its outcome."""
-        self._doubts_to_end.pop(step.name, None)
-
     def _doubt_result(self, step: StepCall, refusal: NotStorable) -> None:
         """Leave a step in doubt whose result the store does not take, and end the run."""
         call = self.failed_call(step.name, step.first_name, refusal)
         self.postpone(
             step, self.replay.attempts(step.first_name), 0, in_one_line(refusal), call, in_doubt=True
         )
-        self.withdraw_question(step)  # The result may be an answer.
-        if (owner := self._owner()) is not None:
+        self.doubts.withdraw_question(step)  # The result may be an answer.
+        if (owner := self.owner()) is not None:
             owner.pause()
 
     # --- waits --------------------------------------------------------------------------------------------------------
@@ -640,7 +490,7 @@ class RunStore:
         doubted = {
             each.step: each.event
             for each in waits
-            if each.step in self._doubted and each.question is not None
+            if each.question is not None and Doubts in self.parts and each.step in self.doubts.steps
         }
 
         def operation(tx: Transaction) -> events.Look:
@@ -660,29 +510,28 @@ class RunStore:
 
         self._flush()
         found = self.engine.database.write(operation)
-        self.claim.ended |= found.parked
+        if found.parked:
+            self.claim.end(ClaimEnd.PARKED)
         # The end of a wait after which a step is called is not stored.
         polls = {each.step for each in waits if each.step in doubted or events.precedes_call(each.event)}
         self.note_stored({step: outcome for step, outcome in found.outcomes.items() if step not in polls})
         return found
 
-    @_ends_run
     def ask_again(self, asking: events.Wait) -> None:
         """Delete an answer, and ask its question again."""
 
         def operation(tx: Transaction) -> None:
             events.lock_awaited(tx, [asking])
-            outcomes.forget(tx, self._held(tx), asking.step)
+            outcomes.forget(tx, self.held(tx), asking.step)
             events.look(tx, [asking], parks=False)
 
         self.claim.notes.stored.pop(asking.step, None)
-        self.engine.database.write(operation)
+        self.write(operation)
 
-    @_ends_run
     def set_aside(self, receiving: events.Wait, why: str) -> None:
         """Refuse the message that a step has received."""
         self.claim.notes.stored.pop(receiving.step, None)
-        self.engine.database.write(partial(messages.set_aside, receiving=receiving, why=why))
+        self.write(partial(messages.set_aside, receiving=receiving, why=why))
         self.replay.record(receiving.step, None)
 
     @_ends_run
@@ -691,10 +540,9 @@ class RunStore:
         database = self.engine.database
         return database.read(partial(mailbox.on_offer, task_id=self.task_id, now=database.now()))
 
-    @_ends_run
     def last_poll(self, step: str) -> tuple[str, str]:
         """When a step has asked last, and when it does so again; empty texts if it has not."""
-        return self.engine.database.read(lambda connection: events.last_poll(connection, self.task_id, step))
+        return self.read(lambda connection: events.last_poll(connection, self.task_id, step))
 
     @_ends_run
     def waiting_turn(self, step: str, demand: rates.Demand) -> rates.Turn | None:
@@ -727,12 +575,11 @@ class RunStore:
 
     # --- other tasks --------------------------------------------------------------------------------------------------
 
-    @_ends_run
     def spawn_children(
         self, new: Mapping[str, tuple[NewTask, str | None]], *, in_step: bool, in_exit: bool = False
     ) -> dict[str, Stored]:
         """See `children.spawn_children`."""
-        stored = self.engine.database.write(
+        stored = self.write(
             lambda tx: children.spawn_children(tx, self.holder, new, in_step=in_step, in_exit=in_exit)
         )
         self.note_stored(stored)
@@ -740,7 +587,6 @@ class RunStore:
             self.replay.record(step, outcome, new[step][0].params)
         return stored
 
-    @_ends_run
     def note_other_arguments(self, unused: Mapping[str, str]) -> None:
         """Record, by the steps of spawns, the params (JSON) of calls that have got those tasks."""
 
@@ -748,26 +594,21 @@ class RunStore:
             for step, params in unused.items():
                 children.note_other_arguments(tx, self.task_id, step, params)
 
-        self.engine.database.write(operation)
+        self.write(operation)
 
-    @_ends_run
     def begin_group(self, step: str, size: int, first: Sequence[NewTask]) -> Stored:
         """Spawn the first tasks of a group as a step. The step's outcome is the group."""
-        stored = self.engine.database.write(
-            lambda tx: children.begin_group(tx, self.task_id, step, self.holder, size, first)
-        )
+        stored = self.write(lambda tx: children.begin_group(tx, self.task_id, step, self.holder, size, first))
         self.note_stored({step: stored})
         return stored
 
-    @_ends_run
     def continue_group(self, group: Group, more: Sequence[NewTask]) -> None:
         """Spawn more tasks of a group."""
-        self.engine.database.write(lambda tx: children.continue_group(tx, group, self.holder, more))
+        self.write(lambda tx: children.continue_group(tx, group, self.holder, more))
 
-    @_ends_run
     def first_params(self, group: Group) -> Sequence[str]:
         """The params (JSON) with which the tasks of a group were spawned."""
-        return self.engine.database.read(partial(children.first_params, group=group))
+        return self.read(partial(children.first_params, group=group))
 
     def members(self, group: Group, failed: set[str]) -> Sequence[str]:
         """The ids of a group's tasks. This and the next two are also called after the run, and raise errors as they are."""
@@ -781,52 +622,6 @@ class RunStore:
         """The names, states and reasons (JSON) of tasks that did not complete."""
         return self.engine.database.read(partial(children.failures, task_ids=task_ids))
 
-    # --- items --------------------------------------------------------------------------------------------------------
-
-    @_ends_run
-    def publish(self, item: streams.NewItem) -> None:
-        """Publish an item soon. It only waits for the store if very many do."""
-        outbox = self._outbox()
-        outbox.add(item)
-        if len(outbox.waiting) >= MOST_WAITING:
-            outbox.flush()
-
-    def has_outbox(self) -> bool:
-        """Whether `flush` may have something to do."""
-        return bool(self._outboxes)
-
-    @_ends_run
-    def flush(self) -> None:
-        """Write the items that the run has published, insisting."""
-        self._insisting(streams.BETWEEN_STEPS, self._flush)
-
-    def try_to_flush(self) -> None:
-        """The same once, ignoring errors. If the task goes on, its replay publishes the items."""
-        with suppress(EngineError):
-            self._flush()
-
-    def may_have_items(self, step: str) -> bool:
-        """Whether `withdraw` may have something to do."""
-        return self._outboxes[0].may_have(step) if self._outboxes else self._had_items
-
-    @_ends_run
-    def withdraw(self, step: str) -> None:
-        """Withdraw what a step has published."""
-        if self.may_have_items(step):
-            self._outbox().withdraw(step)
-
-    def withdraw_failed(self, *, everything: bool) -> None:
-        """Withdraw what a function that has failed has published between its steps, or only since the last outcome. Errors are ignored."""
-        if self.may_have_items(streams.BETWEEN_STEPS):
-            with suppress(EngineError):
-                if everything:
-                    self._outbox().withdraw(streams.BETWEEN_STEPS)
-                else:
-                    self._flush()
-                    self.engine.database.write(
-                        lambda tx: streams.withdraw_after_last_step(tx, self._held(tx))
-                    )
-
     # --- the end of the run -------------------------------------------------------------------------------------------
 
     def note_unreached(self, steps: Sequence[str]) -> None:
@@ -838,8 +633,8 @@ class RunStore:
 
     def note_owed(self, owed: Owed) -> None:
         """Store which undo steps the task owes. If that fails, it is as after a crash."""
-        with suppress(*_LOST):
-            self.engine.database.write(lambda tx: history.note_owed(tx, self._held(tx), owed))
+        with suppress(*LOST):
+            self.engine.database.write(lambda tx: history.note_owed(tx, self.held(tx), owed))
 
     def defer(self, why: Exception) -> float:
         """Leave the run to other workers. Returns for how many seconds. Errors are raised as they are."""
@@ -851,7 +646,7 @@ class RunStore:
             )
         else:
             delay = self.engine.defer_run(run_id=run_id, claim_token=token, unfit=str(why))
-        self.claim.ended = True
+        self.claim.end(ClaimEnd.DEFERRED)
         return delay
 
     def ended_task(self) -> FullTaskInfo | None:
@@ -864,7 +659,9 @@ class RunStore:
         """Begin the task anew, without its steps. `params` (JSON) and `limit_key`: None keeps them."""
         run_id, token, _ = self.holder
         # The next round would call the step again, and has no record of it.
-        if (until := self.held_back_until(None)) is not None and (owner := self._owner()) is not None:
+        if (until := self.abandoned.held_back_until(None)) is not None and (
+            owner := self.owner()
+        ) is not None:
             raise owner.pause(until)
         self._end(lambda tx: restart(tx, run_id, token, params, limit_key))
 
@@ -888,46 +685,18 @@ class RunStore:
 
         self._flush()
         self.engine.database.write(operation)
-        self.claim.ended = True
+        self.claim.end(ClaimEnd.SETTLED)
 
     def _history(self) -> History:
-        found = self.engine.database.read(
-            partial(history.read_history, task_id=self.task_id, run_id=self.holder.run_id)
-        )
+        found = self.read_history()
         self._known = len(found.outcomes) + len(found.step_spawns)
-        self._had_items = found.published is not None
         return found
-
-    def _insisting(self, step: str, write: Callable[[], R]) -> R:
-        """Store what has become of a step. It has had its effect: an outage, a lock or a full disk is no reason to repeat that.
-
-        Raises:
-            LastingError: The store takes other writes, but not this one.
-        """
-        logged = ""
-
-        def waits(error: StoreError) -> bool:
-            nonlocal logged
-            if str(error) != logged:
-                logged = str(error)
-                logger.warning(
-                    "%s: the result of step %r of task %s cannot be stored yet: %s",
-                    *(self.claim.task.name, step, self.task_id, error),
-                )
-            return True
-
-        run_id, token, _ = self.holder
-        return Tries(self.engine.database, run_id, token, f"the result of step {step!r}").repeat(write, waits)
 
     def _append(self, entries: Sequence[Entry]) -> dict[str, Stored]:
         """Store outcomes in this order. Returns what is stored, which another caller may have computed first."""
         notes, took = self.claim.notes, self.durations(entry.step for entry in entries)
         calls = [self.last_calls[entry.step] for entry in entries if entry.step in self.last_calls]
-        doubted = [
-            self._doubts_to_end[step]
-            for step, outcome, _ in entries
-            if step in self._doubts_to_end and outcome not in (None, CANCELLED)
-        ]
+        end_doubts = self.doubts.ending_with(entries) if Doubts in self.parts else None
 
         def operation(tx: Transaction) -> dict[str, Stored] | LeaseLost:
             if notes.lease_seconds is not None:
@@ -936,10 +705,8 @@ class RunStore:
             for call, result_form in calls:
                 attempts.note_last_call(tx, self.task_id, self.holder.run_id, call, result_form)
             # After a lost claim, the doubt may be about the call of another holder.
-            for step, given_by in () if isinstance(stored, LeaseLost) else doubted:
-                doubts.clear(tx, self.task_id, step.names)
-                if given_by is not None:
-                    doubts.note_giver(tx, self.task_id, step.name, given_by)
+            if end_doubts is not None and not isinstance(stored, LeaseLost):
+                end_doubts(tx)
             return stored
 
         self._flush()
@@ -947,39 +714,19 @@ class RunStore:
             raise stored
         for entry in entries:
             self.last_calls.pop(entry.step, None)
-            self._doubts_to_end.pop(entry.step, None)
+        if end_doubts is not None:
+            self.doubts.note_stored(entries)
         self.note_stored(stored)
         return stored
 
-    def _note_execution(self, step: str, operation: Callable[[Transaction], None]) -> bool:
-        write = partial(self.engine.database.write, operation)
-        try:
-            if self.supervision is None:
-                write()
-            else:
-                self._insisting(step, write)
-        except EngineError as error:
-            logger.warning(
-                "%s: cannot record whether step %r of task %s still executes: %s",
-                *(self.claim.task.name, step, self.task_id, error),
-            )
-            return False
-        return True
-
-    def _outbox(self) -> Outbox:
-        if not self._outboxes:
-            self.is_plain = False
-            self._outboxes.append(
-                Outbox(self.engine.database, self.task_id, self.holder, had_items=self._had_items)
-            )
-        return self._outboxes[0]
-
     def _flush(self) -> None:
-        if self._outboxes:
-            self._outboxes[0].flush()
+        if Outbox in self.parts:
+            self.outbox.write()
+
+    def _part(self, kind: Callable[[ClaimedStore], R]) -> R:
+        """Any thread may make a part, and the first one counts. Its reference is weak, like that to the owner."""
+        key = cast("type", kind)
+        return cast("R", self.parts.get(key) or self.parts.setdefault(key, kind(proxy(self))))
 
     def _require_steps(self, connection: Connection) -> None:
         self.engine.database.require_steps(connection, self.task_id, tuple(self.claim.notes.stored))
-
-    def _held(self, tx: Transaction) -> str:
-        return require_held(tx, self.holder.run_id, self.holder.token).task_id

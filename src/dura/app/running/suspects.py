@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import random
 from collections import deque
+from functools import partial
 from time import monotonic
 from typing import Final, NamedTuple
 
@@ -21,7 +22,7 @@ from dura.errors import GiveUp
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.store.lifecycle import failure_reasons
-from dura.store.lifecycle.deaths import SUSPICIOUS
+from dura.store.lifecycle.deaths import SUSPICIOUS, deaths_of, note_trial
 
 logger = logger_of("dura.app")
 
@@ -63,7 +64,7 @@ def admit_suspect(run: TaskRun) -> None:
     task, allowed = run.claim.task, run.definition.crashes
     if run.policy is not None or (allowed is None and task.reclaims < SUSPICIOUS):
         return
-    deaths = run.store.deaths()
+    deaths = run.store.read(partial(deaths_of, run_id=run.claim.task.run_id))
     # The run that undoes its steps replays the code between them, which may be what kills. It has one try.
     if allowed is not None and deaths.blamed >= allowed + run.collects_undos:
         raise _give_up(run, deaths.blamed)
@@ -76,7 +77,7 @@ def admit_suspect(run: TaskRun) -> None:
         since = _enter(run, trial)
     if since is None:
         if allowed is not None:
-            run.store.note_trial()
+            run.store.write(partial(note_trial, run_id=run.store.holder.run_id, token=run.store.holder.token))
         if not run.collects_undos and (told := (task.run_id, deaths.in_a_row)) not in _told:
             _told.append(told)
             logger.warning(

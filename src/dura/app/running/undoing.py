@@ -9,13 +9,10 @@ import json
 from typing import Any
 
 from dura.app.replay.failures import decisive
-from dura.app.running.attempt import ABANDONED_SECONDS
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
-from dura.app.running.store import ASK_AGAIN_SECONDS
 from dura.app.steps import ATTEMPTS, Undo
-from dura.clock import add_seconds
 from dura.errors import DeadlineExceeded, StepFailed, Unfit
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
@@ -74,13 +71,12 @@ class Undoing:
         # After a deadline, the result of such a step is kept, and the function may register its undo step then.
         if not (undos or reason.get("type") == DeadlineExceeded.__name__):
             return undos
-        if (until := run.store.held_back_until(None, run.replay.history)) is not None:
+        if (until := run.store.abandoned.held_back_until(None, run.replay.history)) is not None:
             raise run.pause(until)
-        if not (executing := run.store.abandoned_steps(run.replay.history)):
+        if not (executing := run.store.abandoned.executing(run.replay.history)):
             return undos
-        now = run.engine.database.now()
-        if undos and now < add_seconds(max(executing.values()), ABANDONED_SECONDS):
-            raise run.pause(add_seconds(now, ASK_AGAIN_SECONDS))
+        if undos and (until := run.store.abandoned.undoing_waits_until(executing)) is not None:
+            raise run.pause(until)
         message = (
             f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} still executes, so its outcome "
             "is unknown, and nothing was undone. The task undoes its steps when that one returns, or when you requeue it."

@@ -1,0 +1,165 @@
+"""Calls of steps that go on although nobody waits for them.
+
+Nothing can interrupt a thread. So a call that overruns its timeout or the task's deadline is abandoned: the store records that it still
+executes, and when it has returned. Undo steps wait for that, for some time. If its process has a supervisor, the call ends with that
+process at the latest, so they wait until it is over, and so does the step's next attempt.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from dura.app.running.claimed import ClaimedStore
+from dura.app.steps import StepCall
+from dura.clock import add_seconds
+from dura.errors import EngineError
+from dura.log import logger_of
+from dura.records.outcomes import Attempts, Entry, History
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.holders import pool_number
+from dura.store.operations import attempts, operators
+
+logger = logger_of("dura.app")
+
+ABANDONED_SECONDS: Final = 10.0
+"""How long undo steps and the step of an `on_exit` wait for an abandoned step, from when it has overrun its time."""
+
+_ASK_AGAIN_SECONDS: Final = 1.0
+"""How long a task sleeps that waits for an abandoned step."""
+
+_LOOK_SECONDS: Final = 0.05
+
+_PROGRAMS_SECONDS: Final = 2.0
+"""How long a supervisor may take to kill the programs of a process that has died."""
+
+
+class Abandoned:
+    """The abandoned calls of one task, as one of its runs sees them. Any thread may call it."""
+
+    def __init__(self, store: ClaimedStore) -> None:
+        self._store = store
+        self._supervision = None if store.claim.pool is None else store.claim.pool.supervision
+        self.in_this_run = False
+        """Whether this run has abandoned a call."""
+
+    def add(self, step: str) -> None:
+        """Record that a call of a step goes on although nobody waits for it. An error is only logged."""
+        self.in_this_run, holder, seconds = True, self._store.holder, None
+        if self._supervision is not None:
+            self._supervision.note_abandoned((holder, step), self._store.claim.task, step)
+            seconds = self._supervision.seconds_to_end
+        self._record(step, lambda tx: attempts.abandon(tx, holder, step, seconds))
+
+    def note_return(self, step: str, late: Entry) -> None:
+        """Record that an abandoned call has returned. An error is only logged."""
+        store, supervision = self._store, self._supervision
+        note = partial(
+            operators.note_late_return,
+            task_id=store.task_id,
+            row=step,
+            late=late,
+            is_supervised=supervision is not None,
+        )
+        if supervision is not None:
+            supervision.note_return((store.holder, step))
+        if not self._record(step, note) and supervision is not None:
+            # Without the record, only the end of the process lets the task go on.
+            supervision.note_abandoned((store.holder, step), store.claim.task, step)
+
+    def may_hold_back(self, step: StepCall) -> bool:
+        """Whether `held_back_until` or `wait_before` may delay a step. This does not ask the store."""
+        return self._may_be_supervised(step) or (step.is_exit and self._may_exist())
+
+    def held_back_until(self, step: StepCall | None, known: History | None = None) -> str | None:
+        """When to ask again, if a step must wait for an abandoned call in a supervised process: in this history, or else now.
+
+        A step waits for its own earlier call. One that cleans up waits for any call of its task, and so does `None`.
+        """
+        return self._store.guarded(self._until, step, known) if self._may_be_supervised(step) else None
+
+    def executing(self, known: History | None = None) -> dict[str, str]:
+        """The abandoned steps that may still have an effect, and when they were abandoned: in this history, or else now.
+
+        Those of supervised processes are left to `held_back_until`.
+        """
+        return self._store.guarded(self._unsupervised, known)
+
+    def undoing_waits_until(self, executing: Mapping[str, str]) -> str | None:
+        """When to ask again about the steps that `executing` has returned, or None if they have had their time."""
+        now = self._store.engine.database.now()
+        has_time = now < add_seconds(max(executing.values()), ABANDONED_SECONDS)
+        return add_seconds(now, _ASK_AGAIN_SECONDS) if has_time else None
+
+    def wait_before(self, step: StepCall) -> None:
+        """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""
+        if not (step.is_exit and self._may_exist()):
+            return
+        latest = time.monotonic() + ABANDONED_SECONDS
+        while (executing := self.executing()) and time.monotonic() < latest:
+            if self.undoing_waits_until(executing) is None:
+                return
+            time.sleep(_LOOK_SECONDS)
+
+    def _may_exist(self) -> bool:
+        counted = list(self._store.replay.history.attempts.values())
+        return self.in_this_run or any(each.abandoned for each in counted)
+
+    def _may_be_supervised(self, step: StepCall | None) -> bool:
+        if self.in_this_run and self._supervision is not None:
+            return True
+        return bool(self._supervised(self._store.replay.history, step))
+
+    def _supervised(self, known: History, step: StepCall | None) -> dict[str, Attempts]:
+        found = {name: each for name, each in known.attempts.copy().items() if each.abandoned_until}
+        if not found or step is None or step.is_exit or self._store.holder.undoing:
+            return found
+        return {name: each for name, each in found.items() if name in step.names}
+
+    def _until(self, step: StepCall | None, known: History | None) -> str | None:
+        calls = self._supervised(known or self._store.read_history(), step)
+        if any(self._may_execute(*each) for each in calls.items()):
+            return add_seconds(self._store.engine.database.now(), _ASK_AGAIN_SECONDS)
+        return None
+
+    def _may_execute(self, step: str, counted: Attempts) -> bool:
+        """Whether a call in a supervised process, or a program that it has started, may still execute."""
+        database, task_id = self._store.engine.database, self._store.task_id
+        worker, until = counted.abandoned_by or "", counted.abandoned_until or ""
+        lives, now = self._lives(counted), database.now()
+        if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):
+            # The supervisor records the death too, unless it has died as well.
+            database.write(lambda tx: attempts.note_death(tx, task_id, step, worker, _PROGRAMS_SECONDS))
+        return lives or now < until
+
+    def _unsupervised(self, known: History | None) -> dict[str, str]:
+        known, found = known or self._store.read_history(), {}
+        for step, counted in known.attempts.items():
+            if counted.abandoned and counted.abandoned_at is not None and not counted.abandoned_until:
+                has_succeeded = step in known.outcomes and known.outcomes[step].kind is None
+                if (lives := self._lives(counted)) or (lives is None and not has_succeeded):
+                    found[step] = counted.abandoned_at
+        return found
+
+    def _lives(self, counted: Attempts) -> bool | None:
+        """Whether the pool lives that has abandoned a call, or None if that is unknown."""
+        pool = pool_number(counted.abandoned_by or "")
+        return None if pool is None else self._store.engine.database.living([pool]).get(pool)
+
+    def _record(self, step: str, operation: Callable[[Transaction], None]) -> bool:
+        store = self._store
+        write = partial(store.engine.database.write, operation)
+        try:
+            if self._supervision is None:
+                write()
+            else:
+                store.insisting(step, write)
+        except EngineError as error:
+            logger.warning(
+                "%s: cannot record whether step %r of task %s still executes: %s",
+                *(store.claim.task.name, step, store.task_id, error),
+            )
+            return False
+        return True
