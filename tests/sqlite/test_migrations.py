@@ -81,6 +81,7 @@ ADDED = {
         ("checkpoints", "slept_until"),
         ("tasks", "earlier_calls"),
     ),
+    17: (("checkpoints", "failure_path"),),
 }
 """Columns by the version that has added them."""
 

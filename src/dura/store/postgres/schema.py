@@ -43,6 +43,7 @@ _ADDED_COLUMNS: Final = {
     ("checkpoints", "given_by"): 14,
     ("waits", "gathered"): 15,
     ("tasks", "cancellation"): 16,
+    ("checkpoints", "failure_path"): 17,
 }
 """A column of each version that has added no table."""
 

@@ -91,6 +91,7 @@ _ADDED: Final = {
     13: ("checkpoints", "given_by"),
     14: ("waits", "gathered"),
     15: ("tasks", "cancellation"),
+    16: ("checkpoints", "failure_path"),
 }
 """By version: a table and a column of it that the next version has added."""
 
