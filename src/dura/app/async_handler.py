@@ -70,8 +70,10 @@ class AsyncHandler(Handler):
                     loop = AsyncRun(run, call)
                     function = self._bind(AsyncContext(run, loop.calls), run, *arguments)
                 await _undo(run, call, raised)
-        except Stop:
-            pass
+        except Stop as stop:
+            if not run.stopped:  # It belongs to another run.
+                with suppress(Stop):
+                    await call(function_failed, run, stop, self.definition.attempts)
         except asyncio.CancelledError:
             if run.replay.has_undos():
                 await call(run.note_owed)

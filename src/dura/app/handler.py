@@ -47,7 +47,8 @@ def current_context() -> Context | AsyncContext | None:
     `current_context().step_key()`. If you call a task's function directly, there is no executing task.
 
     A thread that you start yourself does not know its task. To pass the task on, run the thread's function
-    with `contextvars.copy_context().run`.
+    with `contextvars.copy_context().run`. Asyncio tasks always inherit it. Once both the step that started
+    such code and the task's run have ended, its spawns and sends are ordinary ones, as outside of tasks.
 
     A task without a `ctx` has no steps, so its `current_step` is None. Read `current_context().attempt` there
     to know which attempt this is.
@@ -99,7 +100,10 @@ class Handler:
             else:
                 run.may_expire = True
                 return self._work(run, function)
-        except Stop:
+        except Stop as stop:
+            if not run.stopped:  # It belongs to another run, and must not pass for the end of the function.
+                with suppress(Stop):
+                    function_failed(run, stop, self.definition.attempts)
             run.threads.wait()
         finally:
             self._release(run)
@@ -107,7 +111,7 @@ class Handler:
 
     def _release(self, run: TaskRun) -> None:
         """Note that the function has ended. The claim only keeps the run for the final hooks."""
-        run.may_expire = False
+        run.may_expire, run.is_released = False, True
         if run.claim.task.reclaims:
             dismiss(run)
         run.claim.run = run if self.definition.app.hooks.ended else None

@@ -14,6 +14,7 @@ from dura.app.handle import Handle
 from dura.app.hooks import AroundSpawn
 from dura.app.metadata import check_meta, stored_meta
 from dura.app.replay.spawns import Spawn, Spawns
+from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in, meta_of
 from dura.app.running.run import TaskRun, run_in_context, scope_in_context
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds
@@ -140,7 +141,12 @@ class Task(Generic[F, P, R]):
         """
         run = run_in_context()
         if run is not None and self._is_child_of(run):
-            return self._spawn_child(run, args, kwargs)
+            try:
+                return self._spawn_child(run, args, kwargs)
+            except Stop:
+                if not run.is_outlived():
+                    raise
+                run = None  # It has ended during this call.
         if writer := self.definition.app.joined():
             return writer.spawn(self, *args, **kwargs)  # type: ignore[no-any-return]
         with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:

@@ -41,6 +41,13 @@ _MOST_SKIPPED: Final = 100
 class Stop(BaseException):
     """Ends the function of a task whose run has ended. Do not catch it."""
 
+    def __str__(self) -> str:
+        """People only see this text if the exception has reached another run, in which it is a failure."""
+        return (
+            "a thread or an asyncio task has called dura for a run that has ended. It belongs to the task that started it. "
+            "Start what several tasks share outside of tasks, or with contextvars.Context().run(...)."
+        )
+
 
 class Phase(Enum):
     """What a run may do."""

@@ -58,9 +58,11 @@ class AsyncAttempt(Attempt):
             return None
         try:
             outcome = await self._call_function()
-        except (Stop, GeneratorExit):
+        except GeneratorExit:
             raise
-        except BaseException as raised:  # noqa: BLE001 - a cancellation that nobody has asked for is a failure too
+        except BaseException as raised:  # A cancellation that nobody has asked for is a failure too.
+            if isinstance(raised, Stop) and (self.is_abandoned or not self.run.is_failure(raised)):
+                raise
             error = raised.error if isinstance(raised, Carried) else raised
             if self._interrupted:
                 if isinstance(error, Exception):

@@ -87,6 +87,8 @@ class Executing(Protocol):
     """A call of a step's function."""
 
     run: TaskRun
+    has_returned: bool
+    is_abandoned: bool
 
     @property
     def spawns(self) -> Spawns:
@@ -112,9 +114,11 @@ watching_failures: Final[ContextVar[Callable[[str, str | None, BaseException], N
 
 
 def run_in_context() -> TaskRun | None:
-    """The run that the calling code belongs to."""
-    context = context_of_run.get()
-    return None if context is None else context._run  # noqa: SLF001 - a context has no public names but its calls
+    """The run that the calling code belongs to. Code that has outlived its run belongs to none."""
+    if (context := context_of_run.get()) is None:
+        return None
+    run: TaskRun = context._run  # noqa: SLF001 - a context has no public names but its calls
+    return None if run.is_outlived() else run
 
 
 def scope_in_context() -> str:
@@ -127,7 +131,7 @@ class TaskRun:
 
     __slots__ = (
         "__weakref__", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim", "committing",
-        "context", "definition", "engine", "error", "exits", "is_left", "is_reported", "locals", "loop", "may_expire", "misused", "offers",
+        "context", "definition", "engine", "error", "exits", "is_left", "is_released", "is_reported", "locals", "loop", "may_expire", "misused", "offers",
         "policy", "refusals", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
     )  # fmt: skip
 
@@ -153,6 +157,8 @@ class TaskRun:
         """Whether the function has used its context in a way that is not allowed, which another attempt would only repeat."""
         self.is_left = False
         """Whether the function has returned or restarted its task, so that it is not replayed."""
+        self.is_released = False
+        """Whether the function and the hooks around it have ended."""
         self.may_expire = False
         """Whether its deadline ends it, whatever it is doing."""
         self.unwinding: dict[str, BaseException] = {}
@@ -195,6 +201,19 @@ class TaskRun:
         """The step of this run that the calling code belongs to."""
         attempt: Executing | None = current_attempt.get()
         return attempt if attempt is not None and attempt.run is self else None
+
+    def is_outlived(self) -> bool:
+        """Whether the calling code is a thread or an asyncio task that goes on after this run, and after the function that started it.
+
+        Such code has inherited the run's context variables, and may serve other tasks by now, so its calls are ordinary ones. Code that a
+        replay will start again stays fenced, and so does an abandoned step.
+        """
+        if not (self.is_left or self.replay.phase is ENDED):
+            return False
+        if (step := self.executing()) is not None:
+            return step.has_returned and not step.is_abandoned
+        has_failed = self._settlement is not None and not (self._settlement.interrupted or self._hung)
+        return self.is_released and (self.is_left or (has_failed and not self.definition.takes_context))
 
     def asked_in_step(self, name: str, what: str) -> InvalidRunState:
         """The error for a call inside a step."""
@@ -381,7 +400,7 @@ class TaskRun:
 
     def keyed(self, new: NewTask) -> NewTask:
         """Give a key to a task that cannot be spawned as a step. The same call with the same params gets it again in the next run."""
-        if self.is_reported:
+        if self.is_reported or self.is_outlived():
             return new
         if new.meta is None and self.claim.notes.meta:
             new = new._replace(meta=self.claim.notes.meta)  # It is spawned through the engine, without hooks.
@@ -466,9 +485,12 @@ class TaskRun:
     # --- the end of the run -------------------------------------------------------------------------------------------
 
     def is_failure(self, error: BaseException) -> bool:
-        """Whether this exception is a failure of the function, unlike `Stop`, and Ctrl-C on the main thread."""
-        if os.getpid() != self._process or isinstance(error, Stop | WorkflowSuspended):
+        """Whether this exception is a failure of the function, unlike the run's own `Stop`, and Ctrl-C on the main thread."""
+        if os.getpid() != self._process or isinstance(error, WorkflowSuspended):
             return False
+        if isinstance(error, Stop):
+            # A run ends before it raises `Stop`, unless it collects its undo steps. So any other `Stop` belongs to another run.
+            return not (self.stopped or self.collects_undos)
         return not isinstance(error, KeyboardInterrupt) or current_thread() is not main_thread()
 
     def is_draining(self) -> bool:
