@@ -69,7 +69,7 @@ class Owed(NamedTuple):
     open: Sequence[str] = ()
     """Some of the calls that the function was waiting for."""
     hung: bool = False
-    """Whether the function hung between two steps after that."""
+    """Whether the function hung between two steps after that, or came to a slip."""
 
 
 @dataclass(slots=True)

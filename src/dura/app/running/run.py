@@ -672,6 +672,11 @@ class TaskRun:
             undone = self.replay.owes_nothing()
         return self.stop(self._final(error, undone=undone))
 
+    def fail_at_slip(self, error: BaseException) -> Stop:
+        """`fail_for_good`, at a line that may have an effect. As after a hang, the replay ends at the last undo step."""
+        self._hung = self.replay.has_undos()
+        return self.fail_for_good(error)
+
     def _final(self, error: BaseException, *, undone: bool) -> Settlement:
         task, self.error = self.claim.task, error
         message = message_of(error) or type(error).__name__
