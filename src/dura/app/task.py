@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial, update_wrapper
-from typing import Any, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
 
 from dura.app.definition import Definition
 from dura.app.handle import Handle
@@ -30,6 +30,12 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _CONTEXTS: Final = ("Context", "AsyncContext")
+
+_INSTEAD_OF: Final = dict.fromkeys(
+    ("delay", "apply_async"),
+    ". To start the task, write task.spawn(...), or task.options(delay=60).spawn(...) to start it later.",
+)
+"""Advice for those who call Celery's methods."""
 
 _CALENDAR_SECONDS: Final = 10_000 * 366 * 86_400
 
@@ -78,6 +84,12 @@ class Task(Generic[F, P, R]):
     def __call__(self, *args: F.args, **kwargs: F.kwargs) -> R:
         """Call the function directly. Nothing is stored."""
         return self.definition.fn(*args, **kwargs)  # type: ignore[no-any-return]
+
+    if not TYPE_CHECKING:  # Type checkers would accept every attribute.
+
+        def __getattr__(self, name: str) -> Any:
+            advice = _INSTEAD_OF.get(name, "")
+            raise AttributeError(f"'Task' object has no attribute {name!r}{advice}", name=name, obj=self)
 
     def options(
         self,

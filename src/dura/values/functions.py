@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import date
 from functools import partial
 from inspect import Parameter
 from types import MethodType
@@ -25,8 +26,9 @@ _kept: dict[int, tuple[Codec, ref[Any]]] = {}
 def returns(function: Callable[..., Any]) -> Codec:
     """Return the codec for what a function returns or, if it is async, what awaiting it gives.
 
-    A class returns its instances. Without an annotation, results must be plain JSON. The attribute
-    `__dura_returns__` takes the place of the annotation, for dura's own functions whose results were stored as another type.
+    A class returns its instances, and so do `datetime.now` and `date.today`. Without an annotation, results must be plain
+    JSON. The attribute `__dura_returns__` takes the place of the annotation, for dura's own functions whose results were
+    stored as another type.
 
     Raises:
         InvalidValue: Its results cannot be stored. The message says what to do.
@@ -42,6 +44,10 @@ def _find(function: Any) -> Codec:
         return returns(function.__func__)
     if isinstance(function, type):
         return codec_of(function)
+    if inspect.isbuiltin(function) and function.__name__ in ("now", "utcnow", "today"):
+        owner = function.__self__
+        if isinstance(owner, type) and issubclass(owner, date):
+            return codec_of(owner)
     if not inspect.isroutine(function) and not hasattr(function, "__wrapped__"):
         call = type(function).__call__
         return returns(call) if inspect.isfunction(call) else ANY
