@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast, overload
 
 from dura.app.base_context import BaseContext, end_of_sleep, new_params
@@ -18,9 +19,11 @@ from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import SKIP, Stop
 from dura.app.running.async_calls import Calls
 from dura.app.running.run import TaskRun
+from dura.app.slips import refuse_if_new
 from dura.app.steps import Step, StepCall, Undo
 from dura.app.task import Task, as_task
 from dura.app.transactions import Transaction, as_step
+from dura.app.unawaited import needs_await
 from dura.checks import check_unreserved_name, timeout_of
 from dura.records.outcomes import Stored
 from dura.reserved import SLEEP_EVENT
@@ -54,7 +57,8 @@ class AsyncContext(BaseContext):
     """The first argument of an async task's function. It has the calls, attributes and rules of `Context`.
 
     Await all of its calls except `on_exit`, `scope`, `step_key`, `patched`, `publish`, `withdraw` and
-    `progress`. Awaiting `on_failure` is optional.
+    `progress`. Awaiting `on_failure` is optional. A task that drops or tests a call without `await` fails at
+    that line.
 
     Several calls can be in progress at once, with asyncio's `gather`, `wait`, `as_completed`, `TaskGroup`,
     `wait_for` and `timeout`. Each race between the calls ends the same way in every replay.
@@ -76,7 +80,7 @@ class AsyncContext(BaseContext):
         return AsyncContext(self._run, self._calls, f"{self._name(name, 'the name of a scope')}/")
 
     def on_failure(
-        self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+        self, name: str | Step, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> Awaitable[None]:
         """Register an undo step, whose function may be async. See `Context.on_failure`."""
         undo = self._undo(name, fn, args, kwargs)
@@ -91,7 +95,7 @@ class AsyncContext(BaseContext):
         return _Done()
 
     def on_exit(
-        self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+        self, name: str | Step, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractAsyncContextManager[None]:
         """Call a step when the task has left an `async with` block for good. See `Context.on_exit`.
 
@@ -113,6 +117,7 @@ class AsyncContext(BaseContext):
     ) -> R: ...
     @overload
     async def step(self, step: str | Step, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @needs_await
     async def step(self, step: str | Step, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call `fn(*args, **kwargs)`, store the result and return it. See `Context.step`.
 
@@ -120,7 +125,16 @@ class AsyncContext(BaseContext):
         on a thread, so it may block. If you begin a step and never await it, the step still finishes before
         the dura task ends.
         """
-        return await self._step(self._read_step(step, fn, args, kwargs))
+        call = self._read_step(step, fn, args, kwargs)
+        try:  # This is `_step`, without the cost of another coroutine.
+            return self._result(call, *await self._calls.step(call))
+        except Stop:
+            await self._calls.never()
+
+    def _not_awaited(self, method: str, frame: FrameType) -> None:
+        """See `needs_await`."""
+        slip = f"ctx.{method}(...) does nothing without `await`. Write `await ctx.{method}(...)`."
+        refuse_if_new(self._run, slip, frame)
 
     async def _step(self, step: StepCall, default: Any = NO_DEFAULT) -> Any:
         try:
@@ -133,6 +147,7 @@ class AsyncContext(BaseContext):
     ) -> Awaitable[Stored]:
         return self._calls.wait(what, self._run.wanted(name, event, timeout, **how), again=again)
 
+    @needs_await
     async def transaction(
         self,
         step: str | Step,
@@ -147,6 +162,7 @@ class AsyncContext(BaseContext):
         """
         return await self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]
 
+    @needs_await
     async def sleep(self, name: str, duration: Duration | datetime) -> None:
         """Sleep without occupying a worker. See `Context.sleep`."""
         full = self._name(name)
@@ -162,6 +178,7 @@ class AsyncContext(BaseContext):
     async def wait_for_event(
         self, event: str, kind: TypeForm[T], *, timeout: Duration, default: D
     ) -> T | D: ...
+    @needs_await
     async def wait_for_event(
         self, event: str, kind: Any = Any, *, timeout: Duration | None = None, default: Any = NO_DEFAULT
     ) -> Any:
@@ -184,6 +201,7 @@ class AsyncContext(BaseContext):
     ) -> T | D: ...
     @overload
     async def receive(self, name: str, *, topic: str = "default", timeout: Duration, default: Any) -> Any: ...
+    @needs_await
     async def receive(
         self,
         name: str,
@@ -248,6 +266,7 @@ class AsyncContext(BaseContext):
         timeout: Duration,
         default: D,
     ) -> T | D: ...
+    @needs_await
     async def ask(
         self,
         name: str,
@@ -264,12 +283,14 @@ class AsyncContext(BaseContext):
         asking = self._asking(asked, timeout)
         return self._answer(asked, asking, await self._calls.wait("question", asking))
 
+    @needs_await
     async def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
         """Ask several questions at once, and return all answers. See `Context.ask_all`."""
         waits = [self._asking(each, timeout, self._name(questions[0].name)) for each in questions]
         outcomes = await asyncio.gather(*[self._calls.wait("question", asking) for asking in waits])
         return list(map(self._answer, questions, waits, outcomes))
 
+    @needs_await
     async def poll(
         self,
         name: str,
@@ -286,6 +307,7 @@ class AsyncContext(BaseContext):
         """
         return await self._step(self._read_poll(name, fn, args, every, timeout), default)
 
+    @needs_await
     async def restart(self, *args: Any, **kwargs: Any) -> NoReturn:
         """Begin the task anew. See `Context.restart`."""
         run, calls = self._run, self._calls
@@ -301,11 +323,13 @@ class AsyncContext(BaseContext):
         finally:
             calls.restart = None
 
+    @needs_await
     async def map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Sequence[R]:
         """Spawn `task` once for each of the items, and return the results. See `Context.map`."""
         outcomes = await self.try_map(name, task, items)
         return cast("Any", outcomes) if isinstance(outcomes, Placeholder) else outcomes.all(name)
 
+    @needs_await
     async def try_map(self, name: str, task: Task[F, [T], R], items: Iterable[T]) -> Outcomes[R]:
         """Work like `map`, but return both the results and the failures. See `Context.try_map`."""
         task = as_task(task, "map")
@@ -329,6 +353,7 @@ class AsyncContext(BaseContext):
     async def gather(self, first: Handle[A], second: Handle[B], third: Handle[C], /) -> tuple[A, B, C]: ...
     @overload
     async def gather(self, *handles: Handle[R]) -> tuple[R, ...]: ...
+    @needs_await
     async def gather(self, *handles: Handle[Any]) -> tuple[Any, ...]:
         """Wait for the tasks of all these handles, and return their results. See `Context.gather`."""
         run = self._run
@@ -343,6 +368,7 @@ class AsyncContext(BaseContext):
             handle.read_in(run, step, ends[step], None) for handle, step in zip(handles, steps, strict=True)
         )
 
+    @needs_await
     async def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Do what `await task.aspawn(*args, **kwargs)` does, but within this context's scope."""
         with self._spawning():

@@ -17,11 +17,12 @@ from dura.app.metadata import meta_in
 from dura.app.offers import offered
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.replay.placeholders import read_value
-from dura.app.replay.state import SKIPPED
+from dura.app.replay.state import RUN, SKIPPED, WORKING
 from dura.app.running.attempt import attempt_in
 from dura.app.running.reasons import step_failure
 from dura.app.running.run import TaskRun, context_of_run
-from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of
+from dura.app.slips import refuse, refuse_if_new, slip_in
+from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of, undo_options
 from dura.app.undo_variables import application_variables
 from dura.checks import check_label, check_name, check_wait_name, seconds_of, time_or_seconds, timeout_of
 from dura.clock import seconds_between
@@ -213,9 +214,25 @@ class BaseContext:
     def _name(self, name: str, what: str = "a step's name") -> str:
         return self._run.engine.database.storable_step(f"{self._prefix}{check_name(name, what)}")
 
-    def _undo(self, name: str, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Undo:
+    def _undo(
+        self, step: str | Step, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Undo:
+        name = step.name if isinstance(step, Step) else step
+        full = self._name(name)
+        if slip := slip_in(name, fn, kwargs):
+            refuse_if_new(self._run, slip)
+        options = undo_options(step, full) if isinstance(step, Step) else None
         variables = application_variables() if self._run.collects_undos else None
-        return Undo(self._name(name), fn, args, kwargs, variables)
+        return Undo(full, fn, args, kwargs, variables, options)
+
+    def _check_function(self, step: str | Step, fn: Callable[..., Any], kwargs: dict[str, Any]) -> None:
+        """Refuse a step whose function cannot be called, unless it need not be."""
+        name, was = (step.name, step.was) if isinstance(step, Step) else (step, None)
+        if slip := slip_in(name, fn, kwargs):
+            replay = self._run.replay
+            stored_name = replay.stored_name(self._name(name), was and self._name(was))
+            if replay.phase is WORKING and not self._run.is_left and replay.call(stored_name) is RUN:
+                refuse(self._run, slip)
 
     def _first_name(self, name: str, was: str | None) -> str:
         try:
@@ -232,6 +249,8 @@ class BaseContext:
         first: tuple[Any, ...] = (),
     ) -> StepCall:
         """`first` stands for the arguments that the function gets in front of `args`."""
+        if kwargs or not callable(fn):
+            self._check_function(step, fn, kwargs)
         if not isinstance(step, Step):
             name = self._name(step)
             return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs, self._prefix)

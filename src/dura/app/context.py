@@ -81,11 +81,13 @@ class Context(BaseContext):
         exception. By default, a step has five attempts.
 
         The result is stored as the type that `fn` declares in its annotation. If `fn` declares none, the
-        result must be plain JSON, or you must give the type as `returns`. That is how you read the clock:
+        result must be plain JSON, or you must give the type as `returns`:
 
         ```python
-        now = ctx.step(Step("now", returns=datetime), datetime.now, UTC)
+        token = ctx.step(Step("token", returns=UUID), uuid4)
         ```
+
+        If `fn` is not callable, the task fails at once.
 
         Args:
             step: The step's name, which must be unique within the task, or a `Step` with a name and options.
@@ -141,22 +143,28 @@ class Context(BaseContext):
         """
         return self._step(as_step(self._run, self._read_step(step, fn, args, kwargs, (None,))))  # type: ignore[no-any-return]
 
-    def on_failure(self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def on_failure(
+        self, name: str | Step, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> None:
         """Register `fn(*args, **kwargs)` as an undo step, for example to give back money.
 
-        Undo steps run if the task later fails or is cancelled, the latest one first. Each has five attempts,
-        and its result is ignored.
+        Undo steps run if the task later fails or is cancelled, the latest one first. Their results are
+        ignored. By default, each has five attempts, and the next undo step waits until those are over.
 
         Args:
-            name: The undo step's name, which must be unique within the task.
+            name: The undo step's name, which must be unique within the task, or a `Step` with a name and the
+                options `attempts`, `retry`, `timeout` and `give_up_on`.
             fn: The undo step's function.
             *args: The arguments of `fn`.
             **kwargs: The keyword arguments of `fn`.
+
+        Raises:
+            InvalidValue: The `Step` has `once`, `rate`, `was` or `returns`.
         """
         self._run.register(self._undo(name, fn, args, kwargs))
 
     def on_exit(
-        self, name: str, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+        self, name: str | Step, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractContextManager[None]:
         """Call `fn(*args, **kwargs)` as a step when the task has left a `with` block for good.
 
@@ -176,7 +184,7 @@ class Context(BaseContext):
         task, which also repeats the steps before the block.
 
         Args:
-            name: The step's name, which must be unique within the task.
+            name: The step's name, which must be unique within the task, or a `Step` as for `on_failure`.
             fn: The step's function.
             *args: The arguments of `fn`.
             **kwargs: The keyword arguments of `fn`.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from inspect import isasyncgen, iscoroutine
 from types import NoneType
 from typing import Any, Final, NamedTuple
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from dura.app.key_format import check_parameters, formatted
 from dura.app.limit import Rate
 from dura.app.retry_policy import GiveUpOn, check_policy
-from dura.checks import check_integer, check_name, seconds_of
+from dura.checks import check_integer, check_name, seconds_of, timeout_of
 from dura.errors import InvalidValue, shown
 from dura.retry import RetryStrategy
 from dura.store.operations.rates import Demand
@@ -71,7 +71,7 @@ class Step:
             thread of an ordinary function keeps running until it returns or a supervisor replaces the
             process, and its result is ignored.
         returns: The type of the result. The default is the function's annotation, so give the type if the
-            function declares none, as with a lambda or `datetime.now`.
+            function declares none, as with a lambda or `uuid4`.
         was: The step's former name. Tasks that have finished the step under that name do not repeat it. For a
             step inside a scope, leave the scope out. For a step in a loop, compute `was` as you compute the
             name: `Step(f"pay {month}", was=f"charge {month}")`.
@@ -193,12 +193,35 @@ class Undo(NamedTuple):
     kwargs: dict[str, Any]
     variables: dict[ContextVar[Any], Any] | None = None
     """The application's context variables at its registration; None in a run that undoes nothing."""
+    options: Step | None = None
+    """See `undo_options`."""
+
+    def as_step(self) -> Step:
+        """The step that is called when the task is undone."""
+        return self.options or Step(self.step, discard_result=True)
 
     def as_exit(self) -> StepCall:
         """The call with which a block of `on_exit` ends."""
+        name, options = self.step, self.options
+        timeout = None if options is None else timeout_of(options.timeout)
         return StepCall(
-            self.step, None, self.step, None, None, NO_RESULT, self.fn, self.args, self.kwargs, is_exit=True
+            name, None, name, options, timeout, NO_RESULT, self.fn, self.args, self.kwargs, is_exit=True
         )
+
+
+def undo_options(step: Step, name: str) -> Step:
+    """The options of an undo step, under its name with the scope.
+
+    Raises:
+        InvalidValue: An undo step cannot have one of them.
+    """
+    given = {"once": step.once, "rate": step.rate, "was": step.was, "returns": step.returns is not NO_TYPE}
+    if refused := [option for option, value in given.items() if value]:
+        raise InvalidValue(
+            f"undo step {name!r} cannot have {' or '.join(refused)}, so leave that out. An undo step takes attempts, "
+            "retry, timeout and give_up_on."
+        )
+    return replace(step, name=name, discard_result=True)
 
 
 def called_twice(what: str, name: str, task_id: str) -> InvalidValue:

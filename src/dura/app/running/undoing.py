@@ -73,7 +73,12 @@ class Undoing:
             return undos
         if (until := run.store.abandoned.held_back_until(None, run.replay.history)) is not None:
             raise run.pause(until)
-        if not (executing := run.store.abandoned.executing(run.replay.history)):
+        executing = run.store.abandoned.executing(run.replay.history)
+        for undo in registered:
+            executing.pop(
+                undo.step, None
+            )  # After its own timeout, an undo step is tried again like any step.
+        if not executing:
             return undos
         if undos and (until := run.store.abandoned.undoing_waits_until(executing)) is not None:
             raise run.pause(until)

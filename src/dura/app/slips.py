@@ -1,0 +1,70 @@
+"""Fails a task at once for a mistake in a call of its context, and names the line.
+
+The function gets `Stop`, and no exception that it could catch. A replay spares the lines that the task has passed, so it
+would take another branch than a function that had handled the exception.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from dataclasses import fields
+from inspect import CO_VARKEYWORDS
+from types import FrameType, FunctionType, MethodType
+from typing import Any, Final, NoReturn
+
+from dura.app.own_code import OwnCode
+from dura.app.replay.state import WORKING
+from dura.app.running.run import TaskRun
+from dura.app.steps import Step
+from dura.errors import InvalidValue
+
+_OPTIONS: Final = frozenset(each.name for each in fields(Step)) - {"name"}
+
+
+def slip_in(name: str, fn: Any, kwargs: Mapping[str, Any]) -> str | None:
+    """Say why a step's function can never be called with these keyword arguments; None if it may be."""
+    if not callable(fn):
+        return (
+            f"step {name!r} needs a function, not {type(fn).__name__}. Pass the function and its arguments without "
+            "calling it: `fn, x` instead of `fn(x)`."
+        )
+    # Only the code is certain. A signature may be that of the function inside a decorator, which takes more.
+    function = fn.__func__ if type(fn) is MethodType else fn
+    if _OPTIONS.isdisjoint(kwargs) or type(function) is not FunctionType:
+        return None
+    code = function.__code__
+    takes = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    options = [f"{each}=..." for each in kwargs if each in _OPTIONS and each not in takes]
+    if not options or code.co_flags & CO_VARKEYWORDS:
+        return None
+    return (
+        f"the function of step {name!r} does not take {', '.join(options)}. To set options of the step, write "
+        f"Step({name!r}, {', '.join(options)}) in place of its name."
+    )
+
+
+def refuse_if_new(run: TaskRun, slip: str, frame: FrameType | None = None) -> None:
+    """`refuse` a call that leaves no outcome, unless an earlier run has got past it."""
+    if run.replay.phase is not WORKING or run.is_left:
+        return
+    if run.executing() is not None or run.replay.is_past_history(run.store.retrying_steps):
+        refuse(run, slip, frame)
+
+
+def refuse(run: TaskRun, slip: str, frame: FrameType | None = None) -> NoReturn:
+    """Fail the task, or the executing step. `frame` has made the call; the default is the application's innermost frame."""
+    if frame is None:
+        own = OwnCode(run.definition.fn)
+        frame = sys._getframe()  # noqa: SLF001 - `inspect` reads source files
+        while frame is not None and not own.has(frame):
+            frame = frame.f_back
+    error = InvalidValue(slip if frame is None else f"{slip} See {frame.f_code.co_filename}:{frame.f_lineno}")
+    if run.executing() is not None:
+        run.misused = True
+        raise error
+    run.note_failure(None, error)
+    stop = run.fail_at_slip(error)
+    if run.loop is not None:
+        run.loop.give_up()
+    raise stop

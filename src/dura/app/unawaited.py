@@ -1,0 +1,101 @@
+"""Finds the calls whose coroutine is dropped or tested, and so can never be awaited.
+
+Python only warns of such a coroutine, and too late to stop the next line. So the caller's bytecode is read, once per
+function. A coroutine that is passed on, closed, or put into a variable that is never read is left alone.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial, wraps
+from types import CodeType, FrameType, FunctionType
+from typing import Any, Final, NamedTuple, TypeVar, cast
+from weakref import ref
+
+M = TypeVar("M", bound=Callable[..., Any])
+
+_TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "_OR_POP", "TO_BOOL", "UNARY_NOT", "COMPARE_OP", "CONTAINS_OP")
+"""How the names of the instructions end that test a value, in Python 3.11 to 3.14. Awaiting may follow `is None`."""
+
+_wasted: dict[int, tuple[dict[int, set[Any]], ref[CodeType]]] = {}
+"""The result of `_wasted_calls`, by the id of code that still exists. Hashing the code would be slow."""
+
+
+class _Instruction(NamedTuple):
+    name: str
+    argument: Any
+    offset: int
+    start: tuple[int | None, int | None] | None
+    """The line and column at which its expression begins, if Python has recorded them."""
+
+
+def needs_await(method: M) -> M:
+    """Make an async method call `self._not_awaited(name, frame)` if the calling frame is about to waste the coroutine."""
+    name = method.__name__
+
+    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        frame: FrameType = sys._getframe(1)  # noqa: SLF001 - `inspect.currentframe` would cost one more call
+        code = frame.f_code
+        if (key := id(code)) not in _wasted:
+            _wasted[key] = _wasted_calls(code), ref(code, partial(_wasted.pop, key))
+        if (calls := _wasted[key][0]) and name in calls.get(frame.f_lasti, ()):
+            self._not_awaited(name, frame)
+        return method(self, *args, **kwargs)
+
+    return cast("M", _as_coroutine_function(wraps(method)(call)))
+
+
+def _as_coroutine_function(function: Any) -> Any:
+    """Let `inspect` and `unittest.mock` know that a function returns a coroutine."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    # In 3.11, only the flag counts for `inspect`. The interpreter ignores it, since an instruction makes the coroutine.
+    code = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
+    return wraps(function.__wrapped__)(FunctionType(code, function.__globals__, closure=function.__closure__))
+
+
+def _wasted_calls(code: CodeType) -> dict[int, set[Any]]:
+    """The calls whose result is dropped or only tested, by each offset that a frame may show during the call.
+
+    Each has the names in the expression that is called. They tell a method's own call from a call of code in C that
+    calls the method, as in `calls.extend(map(ctx.sleep, ...))`.
+    """
+    instructions = list(_instructions(code))
+    names: dict[object, set[Any]] = {}
+    only_tested: dict[str, bool] = {}
+    for index, each in enumerate(instructions):
+        if each.name in ("LOAD_ATTR", "LOAD_METHOD") and each.start is not None:
+            names.setdefault(each.start, set()).add(each.argument)
+        elif each.name.startswith("LOAD_FAST"):
+            is_tested = _is_test(instructions[index + 1 : index + 3])
+            only_tested[each.argument] = is_tested and only_tested.get(each.argument, True)
+    wasted: dict[int, set[Any]] = {}
+    for index, each in enumerate(instructions):
+        if each.name in ("CALL", "CALL_KW", "CALL_FUNCTION_EX") and each.start in names:
+            after = instructions[index + 1]
+            is_kept_for_test = after.name == "STORE_FAST" and only_tested.get(after.argument)
+            if after.name == "POP_TOP" or is_kept_for_test or _is_test(instructions[index + 1 : index + 3]):
+                wasted |= dict.fromkeys(range(each.offset, after.offset), names[each.start])
+    return wasted
+
+
+def _is_test(following: list[_Instruction]) -> bool:
+    """Whether the next two instructions test a value for its truth, or compare it with a constant."""
+    first, second = following[0].name, following[-1].name
+    return (second if first in ("COPY", "LOAD_CONST", "LOAD_SMALL_INT") else first).endswith(_TESTS)
+
+
+def _instructions(code: CodeType) -> Iterator[_Instruction]:
+    for each in dis.get_instructions(code):
+        at, name = each.positions, each.opname
+        start = None if at is None or at.col_offset is None else (at.lineno, at.col_offset)
+        if name.count("_FAST") == 2:  # Such as STORE_FAST_LOAD_FAST, which is two instructions in one.
+            for part, variable in zip((name.split("_")[0], name.split("FAST")[1]), each.argval, strict=True):
+                yield _Instruction(
+                    "STORE_FAST" if "STORE" in part else "LOAD_FAST", variable, each.offset, start
+                )
+        elif name != "EXTENDED_ARG":
+            yield _Instruction(name, each.argval, each.offset, start)
