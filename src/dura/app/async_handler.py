@@ -19,7 +19,6 @@ from dura.app.running.opening import open_serving
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun, in_function
 from dura.app.running.undoing import Undoing, begin_again
-from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
@@ -141,7 +140,7 @@ async def _undo(run: TaskRun, call: Call, raised: BaseException | None) -> None:
 
     async def call_steps() -> None:
         for undo in steps:
-            step = Step(undo.step, discard_result=True)
+            step = undo.as_step()
             try:
                 with variables_of(undo):
                     await AsyncContext(run, loop.calls).step(step, undo.fn, *undo.args, **undo.kwargs)

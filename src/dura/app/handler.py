@@ -22,7 +22,6 @@ from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun, context_of_run, in_function
 from dura.app.running.suspects import admit_suspect, dismiss
 from dura.app.running.undoing import Undoing, begin_again
-from dura.app.steps import Step
 from dura.app.undo_variables import variables_of
 from dura.checks import timeout_of
 from dura.current import ClaimEnd, CurrentClaim, current
@@ -304,7 +303,7 @@ def _undo(run: TaskRun, context: Context, function: Callable[[], Any]) -> None:
     for undo in undoing.steps():
         try:
             with variables_of(undo):
-                context.step(Step(undo.step, discard_result=True), undo.fn, *undo.args, **undo.kwargs)
+                context.step(undo.as_step(), undo.fn, *undo.args, **undo.kwargs)
         except StepFailed as failure:
             undoing.failures.append(failure)
     undoing.end()
