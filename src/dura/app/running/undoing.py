@@ -75,9 +75,8 @@ class Undoing:
             raise run.pause(until)
         executing = run.store.abandoned.executing(run.replay.history)
         for undo in registered:
-            executing.pop(
-                undo.step, None
-            )  # After its own timeout, an undo step is tried again like any step.
+            if undo.options is not None and undo.options.timeout is not None:
+                executing.pop(undo.step, None)  # After its own timeout, it is tried again like any step.
         if not executing:
             return undos
         if undos and (until := run.store.abandoned.undoing_waits_until(executing)) is not None:
