@@ -81,7 +81,7 @@ ADDED = {
         ("checkpoints", "slept_until"),
         ("tasks", "earlier_calls"),
     ),
-    17: (("checkpoints", "failure_path"),),
+    17: (("checkpoints", "failure_path"), ("checkpoints", "patched_by")),
 }
 """Columns by the version that has added them."""
 
@@ -148,6 +148,9 @@ def take_back(path: Path, version: int) -> None:
             for column in ("refused_by", "offered_until", "wake_at", "wakes"):
                 store.execute(f"ALTER TABLE dura_messages DROP COLUMN {column}")
             store.execute("ALTER TABLE dura_failed_calls DROP COLUMN rewound")
+        if version < 17:
+            store.execute("ALTER TABLE dura_pools DROP COLUMN fingerprints")
+            store.execute("ALTER TABLE dura_pools DROP COLUMN draining_at")
         if version < 5:
             store.execute("DROP INDEX runs_lost")
         if version < 6:

@@ -2,3 +2,8 @@
 
 -- For a spawn or a send that was made while the exception that ended its attempt was being handled.
 ALTER TABLE checkpoints ADD COLUMN failure_path TEXT;
+
+-- In a rolling deploy, older pools leave a task to those whose code has stored its patch as true.
+ALTER TABLE checkpoints ADD COLUMN patched_by TEXT;
+ALTER TABLE dura_pools ADD COLUMN fingerprints TEXT;
+ALTER TABLE dura_pools ADD COLUMN draining_at TEXT;
