@@ -5,10 +5,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from types import CodeType, FunctionType, ModuleType, UnionType
+from functools import partial
+from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from zlib import crc32
 
+from dura.app.own_code import is_library
 from dura.errors import InvalidValue
 from dura.values import codec_of
 
@@ -31,6 +33,75 @@ def members_of(kind: Any) -> set[str]:
 def checksum_of(function: Callable[..., Any]) -> int:
     """A checksum of the names, texts and unions that a function uses, itself or through other functions of its package."""
     return crc32(ascii(sorted(set(_used(inspect.unwrap(function), set())))).encode())
+
+
+def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
+    """A checksum of the application's code that a function reaches through its globals and closures. Values of variables do not count.
+
+    Unlike `checksum_of`, whose formula released stores rely on, it follows classes and other packages, and notices moved calls.
+    `known` is a cache for calls that follow each other at once.
+    """
+    package = str(getattr(function, "__module__", "")).partition(".")[0]
+    checksums, seen, left = set(), {id(function)}, [function]
+    while left:
+        value = left.pop()
+        # The application may be an installed package itself.
+        if (
+            type(value) is FunctionType
+            and is_library(value.__code__.co_filename)
+            and _package(value) != package
+        ):
+            reached = _enclosed(value)  # A library's decorator leads back to the application.
+        else:
+            if id(value) not in known:
+                known[id(value)] = (value, _checksum(value), _reached_from(value))
+            _, checksum, reached = known[id(value)]
+            checksums.add(checksum)
+        left += [each for each in reached if id(each) not in seen]
+        seen.update(map(id, reached))
+    return f"{crc32(ascii(sorted(checksums - {0})).encode()):08x}"
+
+
+def _checksum(value: Any) -> int:
+    """That of a function's instructions, without its file and its lines; 0 for any other value."""
+    if type(value) is not FunctionType:
+        return 0
+    parts = [
+        (code.co_code, code.co_names, [each for each in code.co_consts if type(each) is str])
+        for code in _with_nested(value.__code__)
+    ]
+    return crc32(ascii(parts).encode())
+
+
+def _reached_from(value: Any) -> list[Any]:
+    """The values through which a call of this one may get to more code. No code of the application runs for that."""
+    kind = type(value)
+    if kind is FunctionType:
+        names = {name for code in _with_nested(value.__code__) for name in code.co_names}
+        found = [*map(value.__globals__.get, names), *_enclosed(value)]
+        modules = set()
+        for each in found:  # The list grows, for `package.module.function`.
+            if type(each) is ModuleType and each not in modules:
+                modules.add(each)
+                found += map(vars(each).get, names)
+        return [each for each in found if each is not None and type(each) is not ModuleType]
+    if kind in (MethodType, classmethod, staticmethod):
+        return [value.__func__, getattr(value, "__self__", None)]
+    if kind is partial:
+        return [value.func]
+    if issubclass(kind, type):
+        methods = (FunctionType, classmethod, staticmethod)
+        return [*value.__bases__, *(each for each in list(vars(value).values()) if type(each) in methods)]
+    return [kind, inspect.getattr_static(value, "__wrapped__", None)]
+
+
+def _enclosed(function: FunctionType) -> list[Any]:
+    """What a function wraps, and the values of its closure."""
+    values = [vars(function).get("__wrapped__")]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # It is empty.
+            values.append(cell.cell_contents)
+    return values
 
 
 def _used(function: Any, seen: set[Any]) -> Iterator[str]:

@@ -42,7 +42,7 @@ class Registration:
 
     def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
         self._database = database = options.engine.database
-        self._schedules = options.schedules
+        self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
         handlers, queues = options.handlers, options.queues
         definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
         self._facts = PoolFacts(
@@ -58,6 +58,7 @@ class Registration:
             tasks=json.dumps({name: name in options.async_names for name in options.runnable_names}),
             schedules=json.dumps(sorted(options.schedules)),
             definitions=json.dumps({name: each for name, each in definitions.items() if each is not None}),
+            fingerprints=json.dumps(_fingerprints(options)),
         )
         self._seen_at: str | None = None
         """When the row was last known to be right; None if it has to be written."""
@@ -73,6 +74,8 @@ class Registration:
     def renew(self, blocked: str | None = None) -> None:
         """Write what is due; call it about once a second. `blocked`: what blocks the pool's event loop, as JSON."""
         facts = self._facts._replace(blocked=blocked, schedules=json.dumps(sorted(self._schedules)))
+        if facts.draining_at is None and self._is_draining():
+            facts = facts._replace(draining_at=self._database.now())
         if facts != self._facts:
             self._facts, self._seen_at = facts, None
         with suppress(EngineError):
@@ -138,6 +141,18 @@ def first_line(function: object) -> str:
     """The first line of a function's docstring."""
     text = inspect.getdoc(function) if inspect.isroutine(function) else None
     return (text or "").partition("\n")[0][:_LONGEST_ABOUT]
+
+
+def _fingerprints(options: WorkerOptions) -> dict[str, str]:
+    """Those of the code of the tasks that can have patches, also by their former names."""
+    known: dict[int, Any] = {}
+    handlers: dict[str, Any] = {name: options.handlers[name] for name in options.runnable_names}
+    return {
+        name: found
+        for name, handler in handlers.items()
+        if inspect.isfunction(getattr(type(handler), "describe_task", None))
+        and (found := handler.fingerprint(known))
+    }
 
 
 def _definition(name: str, handler: Any, queues: Sequence[str] | None) -> dict[str, Any] | None:

@@ -1,7 +1,7 @@
 """The table `dura_pools`: what each pool says about itself, and when the rows of ended pools go.
 
-Nothing but the monitor and a warning of the cleaner depend on these rows. A pool that lives writes its row again if it is missing, so a copy leaves them out, and
-a check does not read them.
+Only the monitor, a warning of the cleaner and rolling deploys with patches depend on these rows. A pool that lives writes its row again if
+it is missing, so a copy leaves them out, and a check does not read them.
 """
 
 from __future__ import annotations
@@ -52,6 +52,8 @@ class PoolFacts(NamedTuple):
     definitions: str
     started_at: str = ""
     blocked: str | None = None
+    fingerprints: str | None = None
+    draining_at: str | None = None
 
 
 class Trace(NamedTuple):
@@ -88,8 +90,8 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
     """Note that a pool lives, or has stopped. Inserts its row if that is missing."""
     stopped_at = tx.now if stopped else None
     if not tx.changes(
-        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ? WHERE pool_id = ?",
-        (tx.now, stopped_at, pool.blocked, pool.schedules, pool.pool_id),
+        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, draining_at = ? WHERE pool_id = ?",
+        (tx.now, stopped_at, pool.blocked, pool.schedules, pool.draining_at, pool.pool_id),
     ):
         tx.execute(_REGISTER, (*pool, tx.now, stopped_at))
 
@@ -127,6 +129,38 @@ def owners(connection: Connection) -> dict[str, Owner]:
         except raised_by_dura(*UNREADABLE, AttributeError, KeyError, TypeError, OverflowError):
             continue  # It is damaged.
     return found
+
+
+def newer_pools(
+    connection: Connection, *, task_name: str, queue: str, file: str | None, own: str, others: Collection[str]
+) -> list[Trace]:
+    """The pools with one of the `others` fingerprints that take such a task, and started after the first pool with `own`.
+
+    The first pool counts, since old code is no newer for having been restarted. Some of those returned may have died unnoticed.
+    """
+    rows = fetch(
+        connection,
+        "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at, draining_at), file, queues, fingerprints "
+        "FROM dura_pools WHERE fingerprints IS NOT NULL ORDER BY started_at DESC, rowid DESC",
+    )
+    found: list[Trace] = []
+    newer = None
+    for pool_id, lock_number, seen_at, ended_at, its_file, queues, fingerprints in rows:
+        try:
+            if ended_at is not None and own not in fingerprints:
+                continue  # Most rows need not be parsed.
+            code = json.loads(fingerprints).get(task_name)
+            if code == own:
+                newer = len(found)
+            takes_it = (
+                ended_at is None and its_file == file and (queues is None or queue in json.loads(queues))
+            )
+            if takes_it and code in others:
+                found.append(Trace(pool_id, lock_number, seen_at, None, ()))
+        except raised_by_dura(*UNREADABLE, AttributeError, TypeError):
+            continue  # It is damaged.
+    # A pool that has not registered yet cannot tell, and waits.
+    return found[:newer]
 
 
 def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tuple[list[str], list[str]]:

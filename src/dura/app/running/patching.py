@@ -1,0 +1,121 @@
+"""Keeps a task that has taken the new branch of a patch from older code, which would run the old branch as well.
+
+A true answer is stored with the fingerprint of the task's code, and each pool registers its fingerprints. A pool that claims a task with
+another fingerprint puts it back, as long as a pool with that one lives, takes such tasks, and started later. Any process with that code
+counts, not only the one that stored the answer. The code of the latest patch never puts a task back, so no two pools wait for each other.
+
+Claims know nothing of this, so that other tasks pay nothing. The task sleeps for a moment instead, and then the pools compete for it again.
+"""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+from itertools import takewhile
+from typing import Final
+
+from dura.address import is_server
+from dura.app.definition import Definition
+from dura.app.running.store import RunStore
+from dura.clock import add_seconds, seconds_between
+from dura.current import ClaimEnd
+from dura.log import logger_of
+from dura.records.outcomes import Stored, of_write
+from dura.store.core.settlement import Settlement
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import outcomes
+from dura.store.lifecycle.holders import is_pool_number
+from dura.store.lifecycle.transitions import fail_settled, require_held
+from dura.store.operations import pools
+
+logger = logger_of("dura.app")
+
+_SHORTEST_PAUSE: Final = 0.1
+_LONGEST_PAUSE: Final = 5.0
+_PART_OF_WAIT: Final = 0.25
+"""A task sleeps for this part of the time that it has waited, so an idle newer pool gets it soon, and a busy one costs few writes."""
+
+_MOST_REMEMBERED: Final = 100_000
+
+_left_since: Final[dict[str, tuple[int, str]]] = {}
+"""By the runs that this process has put back: how many outcomes the task had, and since when it has waited with those."""
+
+
+def keep_answer(store: RunStore, task: Definition, step: str, answer: bool) -> None:
+    """Store the answer of `ctx.patched`."""
+    step = store.engine.database.storable_step(step)
+    code = task.fingerprint() if answer and _is_in_pool(store) else None
+
+    def operation(tx: Transaction) -> Stored:
+        outcomes.write(tx, store.task_id, step, outcome := of_write(answer), store.holder.run_id)
+        tx.execute(
+            "UPDATE checkpoints SET patched_by = ? WHERE task_id = ? AND checkpoint_name = ?",
+            (code, store.task_id, step),
+        )
+        return outcome
+
+    store.guarded(store.write_once, step, operation if code else lambda _: answer, None)
+
+
+def leave_to_newer(store: RunStore, task: Definition) -> bool:
+    """End the claim if the task belongs to newer code. Returns whether it has done so. The task keeps its attempt."""
+    if not _is_in_pool(store):
+        return False
+    own, claim, history = task.fingerprint(), store.claim, store.replay.history
+    if not (others := set(takewhile(own.__ne__, history.patched_by))):
+        return False
+    now = store.guarded(store.engine.database.now)
+    # Any pool may fail a task at its deadline. The run that undoes its steps comes here again.
+    is_late = not claim.notes.ending and "" < claim.notes.deadline_at <= now
+    if is_late or not store.guarded(_is_taken, store, own, others, now):
+        return False
+    run_id, token, _ = store.holder
+    pause = _pause(store, now)
+    settlement = Settlement.of(claim.task, interrupted=True, delay=pause)
+    # Not through the end of the run, which would record that the function has registered no undo steps.
+    store.write(lambda tx: fail_settled(tx, require_held(tx, run_id, token), settlement))
+    claim.end(ClaimEnd.DEFERRED)
+    return True
+
+
+def _is_in_pool(store: RunStore) -> bool:
+    return store.claim.pool is not None and store.claim.policy is None
+
+
+def _is_taken(store: RunStore, own: str, others: set[str], now: str) -> bool:
+    """Whether a newer pool with one of the other fingerprints lives, and takes the task."""
+    database, task = store.engine.database, store.claim.task
+    file = None if is_server(database.path) else pools.file_name(database.path)
+    newer = database.read(
+        partial(pools.newer_pools, task_name=task.name, queue=task.queue, file=file, own=own, others=others)
+    )
+    locks = database.living(
+        {each.lock_number for each in newer if each.lock_number and is_pool_number(each.lock_number)}
+    )
+    # A server takes long to confirm that a lock is free, so the next task should not ask again.
+    if dead := [each.pool_id for each in newer if not locks.get(each.lock_number or "", True)]:
+        database.write(partial(pools.prune, missed=dead, removed=()))
+    silent_since = add_seconds(now, -pools.SILENT_SECONDS)
+    # A server is in doubt about locks only for a moment. On a file, the lock of another system is never known.
+    return any(
+        each.seen_at >= silent_since
+        if each.lock_number is None
+        else locks.get(each.lock_number, file is None)
+        for each in newer
+    )
+
+
+def _pause(store: RunStore, now: str) -> float:
+    """Seconds for which the task sleeps. The first time, the log says why."""
+    task, progress = store.claim.task, len(store.replay.history.outcomes)
+    if (before := _left_since.get(task.run_id)) is None:
+        logger.info(
+            "%s: task %s is left to newer workers, because it has taken the new branch of a patch",
+            *(task.name, task.task_id),
+        )
+        if len(_left_since) >= _MOST_REMEMBERED:
+            _left_since.clear()
+    if before is None or before[0] != progress:
+        before = _left_since[task.run_id] = progress, now
+    pause = min(max(_PART_OF_WAIT * seconds_between(before[1], now), _SHORTEST_PAUSE), _LONGEST_PAUSE)
+    return pause * random.uniform(0.8, 1.0)
