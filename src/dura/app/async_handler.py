@@ -55,6 +55,7 @@ class AsyncHandler(Handler):
         try:
             republishes = not self.definition.takes_context and run.replay.history.published is not None
             writes = self._lacks_rules(claim) or self.definition.rate is not None or republishes
+            writes = writes or bool(run.replay.history.patched_by)
             arguments = (
                 await call(self._prepare, run) if writes or claim.task.reclaims else self._prepare(run)
             )

@@ -11,6 +11,7 @@ from os.path import realpath
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dura.address import is_server
+from dura.app.fingerprints import fingerprint_of
 from dura.app.function_kinds import kind_of, result_of
 from dura.app.hooks import HookLists
 from dura.app.key_format import check_parameters, formatted, shape_of
@@ -97,6 +98,7 @@ class Definition:
         _check_function(fn, name)
         self.app = app
         self.fn = fn
+        self._fingerprint: str | None = None
         self.name = check_name(name or fn.__name__, "a task's name")
         self.attempts = check_integer(attempts, "attempts", least=1)
         """How often the code between its steps may fail."""
@@ -137,6 +139,11 @@ class Definition:
         """The key of one of its options for these arguments."""
         what = type(option).__name__.lower()
         return formatted(option.key, what, self.name, self.parameters.signature, args, kwargs)
+
+    def fingerprint(self, known: dict[int, Any] | None = None) -> str:
+        """See `fingerprint_of`. The first answer is kept, so that a pool's runs store the one that the pool has registered."""
+        self._fingerprint = self._fingerprint or fingerprint_of(self.fn, {} if known is None else known)
+        return self._fingerprint
 
     @cached_property
     def parameters(self) -> Parameters:

@@ -17,6 +17,7 @@ from dura.app.hooks import Around
 from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import exhaust
+from dura.app.running.patching import leave_to_newer
 from dura.app.running.rate_limiting import admit_task
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun, context_of_run, in_function
@@ -78,6 +79,10 @@ class Handler:
     def describe_task(self, name: str) -> dict[str, Any] | None:
         """What a pool registers for one of the task's names; None for its former one."""
         return describe_task(self.definition) if name == self.definition.name else None
+
+    def fingerprint(self, known: dict[int, Any]) -> str | None:
+        """What a pool registers of the task's code; None if it can have no patches."""
+        return self.definition.fingerprint(known) if self.definition.takes_context else None
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A process of the pool imports the task's modules instead of unpickling a function."""
@@ -162,6 +167,8 @@ class Handler:
             Stop: The function must not be called.
         """
         task, notes = self.definition, run.claim.notes
+        if run.replay.history.patched_by and leave_to_newer(run.store, task):
+            raise run.stop()
         if run.claim.task.reclaims:
             admit_suspect(run)  # Reading the arguments may be what kills the process.
         try:

@@ -84,6 +84,8 @@ class History:
     """The outcomes of calls such as `emit` between the steps. They have no place in the order of the others."""
     last_writes: list[str] = field(default_factory=list)
     """Those that were stored after all other outcomes."""
+    patched_by: tuple[str, ...] = ()
+    """The fingerprints of the code that has stored true patches, the latest first."""
     of_this_attempt: set[str] = field(default_factory=set)
     """The outcomes that were stored since the task's last failed attempt."""
     former_names: dict[str, str] = field(default_factory=dict)

@@ -20,6 +20,7 @@ from dura.app.replay.matching import plain
 from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
+from dura.app.running.patching import keep_answer
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
 from dura.app.running.staying import keeps_others_waiting, stay_or_park
@@ -282,7 +283,7 @@ class TaskRun:
             # The undo steps that a task owes show that it has come further too.
             answer = answer and not (self.collects_undos and replay.unregistered())
             if not self.stopped:
-                self.store.keep_answer(self.engine.database.storable_step(step), answer)
+                keep_answer(self.store, self.definition, step, answer)
         return answer
 
     def register(self, undo: Undo) -> None:

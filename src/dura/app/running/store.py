@@ -366,11 +366,6 @@ class RunStore(ClaimedStore):
             self.note_stored({step: stored})
         return stored
 
-    @_ends_run
-    def keep_answer(self, step: str, answer: bool) -> None:
-        """Store the answer of `ctx.patched`."""
-        self.write_once(step, lambda _: answer, None)
-
     # --- attempts -----------------------------------------------------------------------------------------------------
 
     def retrying_steps(self) -> Sequence[str]:

@@ -38,14 +38,14 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         history.published = published_between_steps(connection, task_id)
     outcomes = connection.execute(
         with_fragments("""
-        SELECT checkpoint_name, state, kind, was, owner_run_id,
+        SELECT checkpoint_name, state, kind, was, owner_run_id, patched_by,
                COALESCE(params, (SELECT COALESCE(t.first_params, t.params) FROM tasks t WHERE t.task_id = child_id))
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid
         """),
         (task_id,),
     )
     apart = {OutcomeKind.STEP_SPAWN: history.step_spawns, OutcomeKind.WRITE: history.writes}
-    for step, value, kind, was, owner, params in outcomes.fetchall():
+    for step, value, kind, was, owner, code, params in outcomes.fetchall():
         apart.get(kind, history.outcomes)[step] = Stored(value, "", kind)
         if kind == OutcomeKind.WRITE:
             history.last_writes.append(step)
@@ -55,6 +55,8 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
             history.of_this_attempt.add(step)
         if was is not None:
             history.former_names[step], history.later_names[was] = was, step
+        if code is not None and code not in history.patched_by[:1]:
+            history.patched_by = (code, *history.patched_by)
         if params is not None:
             history.child_params[step] = params
     attempts = connection.execute(
