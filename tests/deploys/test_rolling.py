@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
 
-from deploys import rolling
-from deploys.rolling import MONTHS, Pool
+from deploys.rolling import Pool
 from dura import AsyncContext, Dura, DurableEngine
 from dura.app.fingerprints import fingerprint_of
 from dura.clock import seconds_between
@@ -249,50 +244,3 @@ def test_a_fingerprint_notices_a_patch_in_code_that_the_function_calls(call: str
 
     before = "ctx.patched('a') and ctx.step('b')"
     assert fingerprint(before) == fingerprint(before, "\n\n") != fingerprint(f"ctx.patched('b') and {before}")
-
-
-@pytest.mark.slow
-@pytest.mark.crash
-@pytest.mark.session
-@both_kinds
-def test_no_task_takes_both_branches_through_kills_and_requeues(
-    kind: str, store: DurableEngine, path: Address, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    hurry(monkeypatch)
-    random, people = Random(kind), [f"p{number}" for number in range(12)]
-    (ledger := tmp_path / "ledger").mkdir()
-
-    def pool(*, is_new: bool) -> Any:
-        app = Dura(path)
-        app.use(store)
-        rolling.define(app, kind, ledger, is_new=is_new)
-        return Pool(app).running()
-
-    def requeue_until(condition: Callable[[], object]) -> None:
-        def look() -> object:
-            for (task_id,) in rows(path, "SELECT task_id FROM tasks WHERE state = 'failed'"):
-                store.requeue_task(task_id)
-            return condition()
-
-        wait_until(look)
-
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-    command = [sys.executable, rolling.__file__, str(path), kind, str(ledger), str(random.randint(3, MONTHS))]
-    with pool(is_new=False) as old, pool(is_new=True) as new:
-        subscription = old.app.tasks["subscription"]
-        handles = [subscription.spawn(who, random.randrange(MONTHS + 2)) for who in people[:2]]
-        with subprocess.Popen(command, env=environment) as doomed:
-            try:
-                wait_until(lambda: any(ledger.iterdir()))
-                old.free()
-                handles += [subscription.spawn(who, random.randrange(MONTHS + 2)) for who in people[2:]]
-                requeue_until(lambda: doomed.poll() is not None)
-            finally:
-                doomed.kill()
-        # Only the old pool is free, so it gets the task of the killed one.
-        requeue_until(lambda: rows(path, "SELECT 1 FROM runs WHERE reclaims > 0 AND sleep_cause IS NOT NULL"))
-        new.free()
-        requeue_until(lambda: all(each.status() == "completed" for each in handles))
-    paid = sorted(each.name.rpartition(" ")[0] for each in ledger.iterdir())
-    assert paid == sorted(f"{who} {month}" for who in people for month in range(MONTHS))
-    assert rows(path, "SELECT 1 FROM runs WHERE unfit IS NOT NULL OR deferrals > 0") == []

@@ -10,7 +10,6 @@ from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from zlib import crc32
 
-from dura.app.own_code import is_library
 from dura.errors import InvalidValue
 from dura.values import codec_of
 
@@ -41,6 +40,8 @@ def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
     Unlike `checksum_of`, whose formula released stores rely on, it follows classes and other packages, and notices moved calls.
     `known` is a cache for calls that follow each other at once.
     """
+    from dura.app.own_code import is_library  # Takes long to load.
+
     package = str(getattr(function, "__module__", "")).partition(".")[0]
     checksums, seen, left = set(), {id(function)}, [function]
     while left:

@@ -20,13 +20,10 @@ from dura.app.running.store import RunStore
 from dura.clock import add_seconds, seconds_between
 from dura.current import ClaimEnd
 from dura.log import logger_of
-from dura.records.outcomes import Stored, of_write
 from dura.store.core.settlement import Settlement
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import outcomes
 from dura.store.lifecycle.holders import is_pool_number
 from dura.store.lifecycle.transitions import fail_settled, require_held
-from dura.store.operations import pools
+from dura.store.operations import patches, pools
 
 logger = logger_of("dura.app")
 
@@ -44,17 +41,17 @@ _left_since: Final[dict[str, tuple[int, str]]] = {}
 def keep_answer(store: RunStore, task: Definition, step: str, answer: bool) -> None:
     """Store the answer of `ctx.patched`."""
     step = store.engine.database.storable_step(step)
-    code = task.fingerprint() if answer and _is_in_pool(store) else None
-
-    def operation(tx: Transaction) -> Stored:
-        outcomes.write(tx, store.task_id, step, outcome := of_write(answer), store.holder.run_id)
-        tx.execute(
-            "UPDATE checkpoints SET patched_by = ? WHERE task_id = ? AND checkpoint_name = ?",
-            (code, store.task_id, step),
+    if answer and _is_in_pool(store):
+        keep = partial(
+            patches.keep_true,
+            task_id=store.task_id,
+            step=step,
+            run_id=store.holder.run_id,
+            code=task.fingerprint(),
         )
-        return outcome
-
-    store.guarded(store.write_once, step, operation if code else lambda _: answer, None)
+        store.guarded(store.write_once, step, keep, None)
+    else:
+        store.guarded(store.write_once, step, lambda _: answer, None)
 
 
 def leave_to_newer(store: RunStore, task: Definition) -> bool:

@@ -1,0 +1,17 @@
+"""Stores which code has taken the new branch of a patch. `app/running/patching.py` decides what follows from that."""
+
+from __future__ import annotations
+
+from dura.records.outcomes import Stored, of_write
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import outcomes
+
+
+def keep_true(tx: Transaction, *, task_id: str, step: str, run_id: str, code: str) -> Stored:
+    """Store that a patch is true, with the fingerprint of the code that has asked. The caller has checked its claim."""
+    outcomes.write(tx, task_id, step, outcome := of_write(returned=True), run_id)
+    tx.execute(
+        "UPDATE checkpoints SET patched_by = ? WHERE task_id = ? AND checkpoint_name = ?",
+        (code, task_id, step),
+    )
+    return outcome
