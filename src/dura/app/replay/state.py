@@ -11,7 +11,7 @@ skipped, and a placeholder stands for its result. If the function needs the real
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, KeysView
+from collections.abc import Callable, Iterable, Iterator, KeysView, Sequence, ValuesView
 from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
@@ -72,6 +72,13 @@ RUN, SKIP = Decision
 
 SKIPPED: Final = Stored(None, kind="skipped")
 """The outcome of a skipped call. It is never stored."""
+
+
+def patch_name(step: str) -> str | None:
+    """The name of the patch whose answer a write holds; None for another write."""
+    from ast import literal_eval
+
+    return literal_eval(step[len(_PATCH) : -1]) if step.startswith(_PATCH) else None
 
 
 class Skipping:
@@ -181,10 +188,15 @@ class Replay:
             return True
         return name not in self._undos if name in self._asked else name in self._key_names.values()
 
-    def unreached_of(self, names: set[str]) -> set[str]:
-        """Those of some names that the function has not come to; see `has_reached`. In a task that is undone, registering a step reaches it."""
-        left = names.difference(self._delivered).difference(self._key_names.values())
-        return left.difference(self._asked) | left.intersection(self._undos if self.ending is None else ())
+    @property
+    def calls(self) -> Sequence[str]:
+        """The function's calls and its writes, in order."""
+        return self._calls
+
+    @property
+    def first_names(self) -> ValuesView[str]:
+        """The names from which the keys of its steps were made, in order."""
+        return self._key_names.values()
 
     def stored_name(self, name: str, was: str | None = None) -> str:
         """The name under which earlier runs know a step. They may have had older code, or newer."""

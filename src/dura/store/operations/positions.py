@@ -57,6 +57,7 @@ class Position:
     failure_reason: str | None
     """Of the latest attempt, or of the one before it."""
     had_context: bool
+    started_at: str | None
     history: History
     waits: dict[str, OpenWait]
     """Those that the last run has reached."""
@@ -105,14 +106,14 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
                (SELECT f.failure_reason FROM runs f WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
                 ORDER BY f.attempt DESC LIMIT 1), t.undoes,
                t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1),
-               r.activity, r.claim_token
+               r.activity, r.claim_token, t.first_started_at
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
         (task_id,),
     ).fetchone()
     if row is None:
         return None
-    *facts, activity, token = row
+    *facts, activity, token, started_at = row
     run_id, name, params, state, attempt, queue, meta, ending, reason, undoes, has_failed, has_unread = facts
     history = read_history(connection, task_id, run_id)
     has_children = any(
@@ -130,6 +131,7 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
         ending=ending or "",
         failure_reason=reason,
         had_context=bool(undoes),
+        started_at=started_at,
         history=history,
         waits=_waits(connection, task_id) if history.waits else {},
         retrying=retrying_steps(connection, task_id) if history.attempts or has_failed else (),
