@@ -2,9 +2,11 @@
 
 import asyncio
 import logging
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal
 
 import pytest
@@ -165,6 +167,83 @@ def test_allowing_one_new_step_does_not_hide_a_rename_beside_it(sandbox, app, ne
         ("unsafe", "renamed", "pay", "charge"),
         ("allowed", "inserted", "charges", None),
     ]
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("old", "calls", "hints"),
+    [
+        ("reserve charge event:packed", "reserve pay event:packed", {"pay": "charge"}),
+        ("reserve charge event:packed", "reserve pay event:packed label", {"pay": "charge"}),
+        ("charge mail event:packed", "pay mail weigh event:packed", {"pay": "charge"}),
+        ("hold mail charge event:packed", "book mail pay event:packed", {"book": "hold", "pay": "charge"}),
+        ("reserve charge event:packed", "reserve change pay event:packed", {}),
+        ("reserve charge event:packed", "reserve pay change event:packed", {}),
+        ("reserve charge event:packed", "change reserve pay event:packed", {}),
+        ("reserve charge event:packed", "pay event:packed", {}),
+        ("reserve charge event:packed", "hold weigh pay event:packed", {}),
+        ("fail:charge", "weigh fail:pay", {}),
+    ],
+)
+def test_a_former_name_is_suggested_only_if_one_step_can_have_it(
+    sandbox, app, new, done, kind, old, calls, hints
+):
+    program(app, kind, old, done).spawn()
+    sandbox.drain()
+    program(new, kind, calls, done)
+    renamed = [each for each in report_of(new).findings if each.kind == "renamed"]
+    assert renamed
+    assert {each.step: each.recorded for each in renamed if f'"{each.recorded}"' in each.advice} == hints
+    assert all("does not show which step" in each.advice for each in renamed if each.step not in hints)
+
+
+def test_a_step_that_is_inserted_further_up_is_not_taken_for_the_renamed_one(sandbox, app, new, done):
+    program(app, "ordinary", "reserve charge event:packed", done).spawn()
+    sandbox.drain()
+    program(new, "ordinary", "change reserve pay event:packed", done)
+    assert found(new) == [("unsafe", "inserted", "change", None), ("unsafe", "renamed", "pay", "charge")]
+
+
+def work_of(function):
+    """Counts the calls that a function makes. A call that goes through a whole set counts once for each member."""
+    work = 0
+
+    def count(_frame, event, called):
+        nonlocal work
+        is_bulk = event == "c_call" and called.__name__ in ("difference", "union", "copy")
+        work += 1 + (len(getattr(called, "__self__", ())) if is_bulk else 0)
+
+    before = sys.getprofile()
+    sys.setprofile(count)
+    try:
+        function()
+    finally:
+        sys.setprofile(before)
+    return work
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    "steps", [("check", "store"), pytest.param(("check", "save"), marks=pytest.mark.slow)]
+)
+def test_the_work_for_a_changed_loop_grows_linearly_with_its_rounds(sandbox, app, steps):
+    names = ("store",)
+
+    @app.task
+    def load(ctx: Context, rounds: int) -> None:
+        for number in range(rounds):
+            for name in (*names, "mail"):
+                ctx.step(f"{name} {number}", int)
+            ctx.on_failure(f"erase {number}", int)
+        ctx.sleep("rest", "9d")
+
+    ids = [load.spawn(rounds).task_id for rounds in (100, 150, 200)]
+    sandbox.drain()
+    names = steps
+    replay = partial(survey.replay_tasks, app, app.engine.database.address)
+    assert replay().unsafe == 3
+    few, more, many = (work_of(partial(replay, task=each)) for each in ids)
+    assert many - more < 1.05 * (more - few)
 
 
 def test_another_task_shows_that_the_next_step_is_not_a_removed_one_under_a_new_name(sandbox, app, new):
@@ -586,7 +665,8 @@ def test_advice_on_patches_is_right_for_a_loop_and_for_a_patch_that_is_removed_t
     sandbox.advance(days=30)
     assert found(app) == []
     version = 2
-    assert "`ctx.patched('fee 0')` was false" in report_of(app).findings[0].advice
+    [inserted] = [each for each in report_of(app).findings if each.kind != "removed_patch"]
+    assert "`ctx.patched('fee 0')` was false" in inserted.advice
 
 
 def test_a_result_that_does_not_fit_is_not_quoted_if_its_step_has_the_name_of_a_secret(sandbox, app):

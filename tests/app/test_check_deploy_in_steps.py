@@ -58,8 +58,10 @@ def program(app, kind, calls, effect):
                     pass
             elif what == "if":
                 bool(await ctx.step(name, effect, name))
+            elif what == "write":
+                app.engine.set_state(namespace="shop", key="seen", value=1)
             elif what == "sum":  # No guess gets past this.
-                10 ** await ctx.step(name, effect, name)
+                10 ** await ctx.step(Step(name, was=was or None), effect, name)
             else:
                 await ctx.step(Step(name, was=was or None, once=what == "once"), effect, name)
 
@@ -84,11 +86,15 @@ CHANGES = {
     "reserve pay<charge ship": [],
     "reserve weigh charge ship": [],
     "reserve if:weigh charge ship": [],
-    "reserve sum:weigh charge ship": [],
+    "reserve sum:weigh charge ship": [("undecided", "renamed", "weigh", "charge")],
     "reserve charge send": [],
     "reserve": [],
     "reserve pay ship": RENAMED,
     "reserve if:pay ship": RENAMED,
+    "reserve sum:pay ship": RENAMED,
+    "reserve sum:charge ship": [],
+    "reserve sum:pay<charge ship": [],
+    "reserve write: pay ship": [("undecided", "writes", None, None)],
     "hold charge ship": [("undecided", "renamed", "hold", "reserve")],
 }
 
@@ -102,6 +108,10 @@ def test_renaming_the_step_that_a_task_has_begun_is_not_safe(executing, engine, 
             engine.release_task(handle.task_id)
         assert {calls: found(path, kind, calls) for calls in CHANGES} == CHANGES
         assert found(path, kind, "reserve pay ship", allow="pay") == [("allowed", "renamed", "pay", "charge")]
+        assert found(path, kind, "reserve sum:weigh pay", allow="weigh") == [
+            ("undecided", "needs_result", "weigh", None)
+        ]
+        assert RENAMED[0] in found(path, kind, "weigh reserve if:pay ship", allow="weigh")
 
 
 @pytest.mark.parametrize("what", ["once", "poll", "exit", "if"])

@@ -17,6 +17,8 @@ class FindingKind(StrEnum):
     """The same line would do that several times, as in a loop."""
     REMOVED = "removed"
     """A finished call is never reached, and nothing takes its place."""
+    REMOVED_PATCH = "removed_patch"
+    """The code does not ask for a patch that keeps the task on older code."""
     ASKED_AGAIN = "asked_again"
     """People would be asked a question again."""
     WAITS_AGAIN = "waits_again"

@@ -8,14 +8,16 @@ tasks may show that the two are different steps.
 from __future__ import annotations
 
 import re
-from collections import Counter
+from bisect import bisect_left
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from difflib import SequenceMatcher
 from dis import opmap
-from itertools import accumulate, islice
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from dura.app.dry_run.trace import Call, Incident, Line, Trace
+from dura.app.replay.state import patch_name
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.errors import EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed
 from dura.records.dry_run import FindingKind, Judgement
@@ -64,6 +66,8 @@ class Observation(NamedTuple):
     detail: str = ""
     was: str | None = None
     """The `was=` that would give a step the recorded outcome; None if there is none."""
+    is_ambiguous: bool = False
+    """Whether another step could just as well be the renamed one, so that no `was` is given."""
     patch: str | None = None
     """A patch that has kept the task on older code, and that the code does not ask for any more."""
 
@@ -82,11 +86,21 @@ class Allowed:
 
 def judge(trace: Trace, allowed: Allowed, follows: Callable[[str, str], bool]) -> list[Observation]:
     """What would happen to a task. `follows(a, b)` says whether another task shows that the call `b` comes after `a`."""
-    assert trace.run is not None
-    seen = list(_Judging(trace, allowed, follows).observations())
-    for patch in trace.run.replay.dropped_patches()[:1]:
-        seen = [each._replace(patch=patch) for each in seen]
-    return seen
+    return list(_Judging(trace, allowed, follows).observations())
+
+
+def judge_interrupted(
+    trace: Trace, steps: set[str], allowed: Allowed, follows: Callable[[str, str], bool]
+) -> list[Observation]:
+    """What would happen to steps in progress that the function has not reached, if no replay can follow it to its end."""
+    return list(_Judging(trace, allowed, follows).of_interrupted(steps))
+
+
+def removed_patch(name: str, *, is_stored: bool) -> Observation:
+    """The code does not ask for a patch that is false for a task. `is_stored`: whether the task has that answer."""
+    return Observation(
+        FindingKind.REMOVED_PATCH, Judgement.UNSAFE, recorded=name, detail="stored" * is_stored
+    )
 
 
 def observation_of(incident: Incident) -> Observation:
@@ -107,9 +121,15 @@ class _Judging:
         self._trace, self._allowed, self._follows = trace, allowed, follows
         self._replay, self._position = trace.run.replay, trace.position
         self._left = len(trace.unreached())
-        self._unreached = [step for step in trace.unreached() if step not in trace.position.history.writes]
-        self._new = list(trace.new)
+        self._unreached = trace.unreached().difference(trace.position.history.writes)
+        self._has_reached_open = not trace.open.issubset(self._unreached)
+        self._has_reached_waits = self._unreached.isdisjoint(trace.position.waits)
+        self._new = dict.fromkeys(trace.new)
         """The calls that no observation explains yet."""
+        self._candidates: dict[frozenset[str], dict[int | None, deque[Call]]] = {}
+        """Those of some kinds by their gaps, and under None all of them. See `_gap`."""
+        self._is_ambiguous = False
+        """Whether a step was paired with one of several calls. Each later pair depends on that choice."""
         self._places: dict[str, int] = {}
         self._furthest: list[int] = []
         """After each delivery, the place of the latest outcome that the function had got."""
@@ -117,8 +137,45 @@ class _Judging:
             self._places = {step: place for place, step in enumerate(self._position.history.outcomes)}
             places = (self._places.get(step, -1) for step in self._replay.delivered)
             self._furthest = list(accumulate(places, max, initial=-1))
+        self._missing = Counter(
+            (gap, what)
+            for step in self._unreached | trace.unreached_executing
+            for gap in (None, self._gap(step))
+            for what in self._kinds(step)
+        )
+        """How many unreached calls a new one of some kind could replace, in each gap, and under None in all."""
 
     def observations(self) -> Iterator[Observation]:
+        trace = self._trace
+        dropped = [patch_name(step) or step for step in self._replay.dropped_patches()]
+        needed = next((name for name in dropped if name not in self._allowed), None)
+        # A function that has ended before the task's place may still have its patches.
+        has_come = trace.end is None or not (trace.end.kind is FindingKind.UNFIT or self._is_behind())
+        for seen in self._of_calls():
+            yield seen._replace(patch=needed)
+        for name in dropped if has_come else ():
+            yield removed_patch(name, is_stored=True)
+
+    def of_interrupted(self, steps: set[str]) -> Iterator[Observation]:
+        end, executing = self._trace.end, self._position.executing
+        assert end is not None
+        # What comes after one step in progress says nothing about the steps that ran beside it.
+        last_wave = min(
+            (each.wave for each in self._new if each.first_name in executing), default=self._trace.passed
+        )
+        self._keep_new(lambda call: call.wave <= last_wave)
+        for recorded in sorted(steps):
+            call = self._successor(recorded)
+            if call is not None and self._follows(recorded, call.name):
+                continue
+            if call is not None and call.name not in self._allowed:
+                yield self._replaced(recorded, call)._replace(detail="interrupted")
+                return
+            if call is not None or end.kind is FindingKind.WRITES or (self._trace.new and steps == executing):
+                yield self._of_incident(end)
+                return
+
+    def _of_calls(self) -> Iterator[Observation]:
         trace, end = self._trace, self._trace.end
         yield from map(self._of_incident, trace.incidents)
         if end is not None and end.kind in (FindingKind.UNFIT, FindingKind.UNFIT_MESSAGE):
@@ -166,11 +223,11 @@ class _Judging:
     def _is_behind(self) -> bool:
         """Whether the function has not come to where the task stands. Earlier steps that it has left out do not count."""
         if self._trace.open:
-            ahead = list(self._trace.open) if self._trace.open.issubset(self._unreached) else []
+            ahead = [] if self._has_reached_open else list(self._trace.open)
         else:
             ahead = [step for step in self._unreached if self._places[step] > self._furthest[-1]]
         # A call that follows them in other tasks is not new, and shows that the function has passed their place.
-        first = self._new[0].name if self._new else None
+        first = self._trace.new[0].name if self._trace.new else None
         return not all(first is not None and self._follows(step, first) for step in ahead)
 
     def _of_incident(self, incident: Incident) -> Observation:
@@ -207,7 +264,7 @@ class _Judging:
         if call is not None and (self._is_before_recorded(call) or not self._follows(recorded, call.name)):
             yield self._replaced(recorded, call)
         elif wait is not None and kind in (WaitKind.EVENT, WaitKind.MESSAGE) and wait.timeout_at is None:
-            if self._trace.open.issubset(self._unreached):  # Another wait would wake it.
+            if not self._has_reached_open:  # Another wait would wake it.
                 yield Observation(FindingKind.STRANDED, Judgement.UNSAFE, recorded=recorded)
         elif self._kinds(recorded):
             yield Observation(
@@ -215,7 +272,8 @@ class _Judging:
             )
 
     def _replaced(self, recorded: str, call: Call) -> Observation:
-        self._new.remove(call)
+        del self._new[call]
+        self._is_ambiguous |= call.what in _EFFECTS and not self._is_only_pair(recorded, call)
         is_open = recorded not in self._places
         kind = FindingKind.RENAMED
         if call.what == "question":
@@ -235,7 +293,18 @@ class _Judging:
         ):
             was = first.removeprefix(call.step.scope)
         detail = "begun" if is_open else "finished"
-        return Observation(kind, judgement, call.name, recorded, line, call.what, detail, was)
+        seen = Observation(kind, judgement, call.name, recorded, line, call.what, detail, was)
+        return seen._replace(was=None, is_ambiguous=True) if was and self._is_ambiguous else seen
+
+    def _is_only_pair(self, recorded: str, call: Call) -> bool:
+        """Whether no other new call could be the recorded one, and the call could be no other recorded one."""
+        gap = self._gap(recorded)
+        if self._trace.end is not None and gap == self._furthest[-1] and not self._has_reached_open:
+            return False  # The renamed step may be behind the place where the function has ended.
+        others = (each.name for each in self._in_place(recorded) if each.name not in self._allowed)
+        return self._missing[gap if gap == self._furthest[call.delivered] else None, call.what] == 1 and all(
+            self._follows(recorded, name) for name in others
+        )
 
     def _of_inserted(self) -> Iterator[Observation]:
         inserted = list(filter(self._is_before_recorded, self._new))
@@ -251,11 +320,7 @@ class _Judging:
 
     def _of_executing(self) -> Iterator[Observation]:
         """Under a new name, an interrupted step would be repeated with another idempotency key."""
-        self._new = [
-            call
-            for call in self._new
-            if call.first_name not in self._position.executing and not self._is_before_recorded(call)
-        ]
+        self._keep_new(lambda _: True)
         for recorded in sorted(self._trace.unreached_executing):
             call = self._successor(recorded)
             if call is not None and not self._follows(recorded, call.name):
@@ -266,7 +331,7 @@ class _Judging:
         replay, lost = self._replay, self._trace.lost_undos()
         for step in lost:
             yield Observation(FindingKind.LOST_UNDO, Judgement.UNSAFE, recorded=step)
-        owed = () if replay.history.owed is None else replay.history.owed.steps
+        owed = set(() if replay.history.owed is None else replay.history.owed.steps)
         finished = [
             step for step in self._in_order() if step in self._places and self._kinds(step) >= _EFFECTS
         ]
@@ -285,23 +350,54 @@ class _Judging:
             else:
                 yield self._of_incident(end)
 
+    def _keep_new(self, is_wanted: Callable[[Call], bool]) -> None:
+        """Keep only calls that may be a step in progress under another name."""
+        executing = self._position.executing
+        self._new = {
+            call: None
+            for call in filter(is_wanted, self._new)
+            if call.first_name not in executing and not self._is_before_recorded(call)
+        }
+
     def _successor(self, recorded: str) -> Call | None:
         """The new call that may be an unreached one under another name."""
-        kinds, place = self._kinds(recorded), self._places.get(recorded, len(self._places))
-        similar = (call for call in self._new if call.what in kinds and not call.is_later)
-        in_place = list(
-            islice((call for call in similar if self._furthest[call.delivered] < place), _MOST_COMPARED)
-        )
+        in_place, gap = self._in_place(recorded), self._gap(recorded)
         calls = [call for call in in_place if self._is_before_recorded(call)]
         calls = calls or [call for call in in_place if call.wave == in_place[0].wave]
         return max(
             calls,
             key=lambda call: (
                 call.name not in self._allowed,
+                self._furthest[call.delivered] == gap,
                 SequenceMatcher(None, recorded, call.name).ratio(),
             ),
             default=None,
         )
+
+    def _in_place(self, recorded: str) -> list[Call]:
+        """The first unexplained calls of a fitting kind before the place of an unreached one, and the first in its very gap."""
+        kinds, gap = self._kinds(recorded), self._gap(recorded)
+        if (by_gap := self._candidates.get(kinds)) is None:
+            by_gap = self._candidates[kinds] = defaultdict(deque)
+            for call in sorted(self._new, key=lambda call: call.delivered):
+                if call.what in kinds and not call.is_later:
+                    by_gap[None].append(call)
+                    by_gap[self._furthest[call.delivered]].append(call)
+        calls = dict.fromkeys((*self._first_unexplained(by_gap[None]), *self._first_unexplained(by_gap[gap])))
+        return [call for call in calls if self._furthest[call.delivered] <= gap]
+
+    def _first_unexplained(self, calls: deque[Call]) -> list[Call]:
+        """Drops the explained calls on its way, so that no search passes them again."""
+        first: list[Call] = []
+        while calls and len(first) < _MOST_COMPARED:
+            if (call := calls.popleft()) in self._new:
+                first.append(call)
+        calls.extendleft(reversed(first))
+        return first
+
+    def _gap(self, recorded: str) -> int:
+        """The place of the last outcome before an unreached call that the function has got; -1 if there is none."""
+        return self._furthest[bisect_left(self._furthest, self._places.get(recorded, len(self._places))) - 1]
 
     def _kinds(self, recorded: str) -> frozenset[str]:
         """The kinds of calls that could take the place of a recorded one."""
@@ -317,5 +413,5 @@ class _Judging:
 
     def _is_before_recorded(self, call: Call) -> bool:
         if call.on_thread:
-            return call.before_wait and not any(step in self._position.waits for step in self._unreached)
+            return call.before_wait and self._has_reached_waits
         return self._left < call.unreached and not call.may_be_old

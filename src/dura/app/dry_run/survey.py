@@ -23,7 +23,15 @@ from typing import Final
 from dura.app.application import Dura
 from dura.app.definition import Definition
 from dura.app.dry_run.isolation import read_only_engine, reading_only, task_ids
-from dura.app.dry_run.judging import Allowed, Observation, judge, observation_of
+from dura.app.dry_run.judging import (
+    Allowed,
+    Observation,
+    judge,
+    judge_interrupted,
+    observation_of,
+    removed_patch,
+)
+from dura.app.dry_run.removed_patches import RemovedPatches
 from dura.app.dry_run.runner import DryPolicy, Runner
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.dry_run.wording import allowed_by, sentences
@@ -128,6 +136,7 @@ class Survey:
         """By their worst judgements."""
         self._plans: list[Plan] = []
         self._refusals: list[str] = []
+        self._removed_patches = RemovedPatches(engine.database)
         self._follows = lru_cache(maxsize=1024)(self._read_follows)
 
     def position_of(self, task_id: str) -> Position:
@@ -161,7 +170,7 @@ class Survey:
         *,
         guesses: bool = True,
     ) -> list[Observation]:
-        """Replay a task, and return what would happen to it. `guesses`: whether it may be replayed with guessed results, to get further."""
+        """Replay a task, and return what would happen to it. `guesses`: whether further replays are allowed, such as with guessed results."""
         if (task := self.app.tasks.get(position.name)) is None:
             return [Observation(FindingKind.UNKNOWN_NAME, Judgement.UNSAFE)]
         definition = task.definition
@@ -175,7 +184,7 @@ class Survey:
         if position.state in TERMINAL and position.ending and json.loads(position.ending).get("undone"):
             return []  # A requeue spawns a new task.
 
-        def replay(guess: bool | None) -> Trace:
+        def replay(position: Position = position, *, guess: bool | None = None) -> Trace:
             trace = Trace(definition, position, self._allowed)
             trace.guess = guess
             try:
@@ -186,7 +195,7 @@ class Survey:
                 trace.note_end(FindingKind.RAISES, error=error)
             return trace
 
-        seen = self.judge(trace := replay(None))
+        seen = self.judge(trace := replay())
         is_safe = all(each.judgement is Judgement.SAFE for each in seen)
         if (
             guesses
@@ -202,11 +211,16 @@ class Survey:
             if fit or misfits:
                 seen = [each for each in seen if each.what != "end"]
                 seen += [] if fit else [observation_of(misfits[0])]
-        if guesses and is_safe and trace.end is not None and trace.unreached_executing:
-            # A step in progress counts as renamed if neither way reaches it, and one of them comes to the function's end.
-            others = [replay(guess=True), replay(guess=False)]
-            missed = others[0].unreached_executing & others[1].unreached_executing
-            seen += [each for other in others for each in self.judge(other) if each.recorded in missed][:1]
+        if guesses and trace.end is not None and trace.unreached_executing and not position.ending:
+            found = self._of_interrupted(trace, seen, [replay(guess=True), replay(guess=False)])
+            # An early end that hides a step in progress is not reported as harmless too.
+            kinds = {each.kind for each in found}
+            seen = [each for each in seen if each.what != "end" or each.kind not in kinds] + found
+        if guesses and trace.run is not None and (trace.end is None or trace.run.replay.calls):
+            seen += [
+                removed_patch(name, is_stored=False)
+                for name in self._removed_patches.missed_by(trace, replay)
+            ]
         return seen
 
     def judge(self, trace: Trace) -> list[Observation]:
@@ -263,6 +277,16 @@ class Survey:
             undecided=self._tasks[Judgement.UNDECIDED],
             findings=tuple(findings),
         )
+
+    def _of_interrupted(
+        self, trace: Trace, seen: list[Observation], guessed: list[Trace]
+    ) -> list[Observation]:
+        """A step in progress may be renamed if the function has ended early, and does not reach it with guessed results either."""
+        missed = trace.unreached_executing.intersection(*(each.unreached_executing for each in guessed))
+        missed.difference_update(each.recorded for each in seen)
+        if whole := [each for each in guessed if each.end is None]:
+            return [each for other in whole for each in self.judge(other) if each.recorded in missed][:1]
+        return judge_interrupted(trace, missed, self._allowed, partial(self._follows, trace.position.name))
 
     def _read_follows(self, task_name: str, one: str, other: str) -> bool:
         return self.engine.database.read(partial(follows, task_name=task_name, one=one, other=other))

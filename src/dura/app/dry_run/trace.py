@@ -19,13 +19,14 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
 from dura.app.definition import Definition
+from dura.app.dry_run.unreached import Unreached
 from dura.app.own_code import OwnCode
-from dura.app.replay.state import Stop
+from dura.app.replay.state import Stop, patch_name
 from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall, Undo
 from dura.errors import Unfit
 from dura.records.dry_run import FindingKind
-from dura.records.outcomes import Stored
+from dura.records.outcomes import Stored, write_in
 from dura.states import OutcomeKind, State
 from dura.store.operations.positions import Position
 from dura.stored_json.codec import decode
@@ -36,7 +37,7 @@ _MOST_IN_A_ROW: Final = 100
 Line = tuple[str, int]
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True, eq=False)
 class Call:
     """A call that the function has made, and that had no outcome then."""
 
@@ -113,7 +114,14 @@ class Trace:
             self.unread.setdefault(topic, deque()).append(value)
         history = position.history
         finished = (step for step, each in history.outcomes.items() if each.kind != OutcomeKind.TIMER)
-        self._unreached = {*set(finished).difference(history.unreached), *history.last_writes, *self.open}
+        self._unreached = Unreached(
+            {*set(finished).difference(history.unreached), *history.last_writes, *self.open}
+        )
+        self.patches: set[str] = set()
+        """The patches that the function has asked for."""
+        answers = ((patch_name(step), each) for step, each in history.writes.items())
+        self._false_patches = {name for name, each in answers if name is not None and not write_in(each)[0]}
+        """Those that were false for this task, and that the function has yet to ask for."""
         # A run that was interrupted after a write has made that write on its way forward.
         was_interrupted = position.state in (State.PENDING, State.RUNNING) and bool(
             history.of_this_attempt.intersection(history.last_writes[-1:])
@@ -121,8 +129,10 @@ class Trace:
         self._may_have_unwound = position.attempt > 1 and not was_interrupted
         """Whether the latest recorded calls may be those of an `except` or `finally` block of a failed run."""
         self._calls: dict[str, Call] = {}
-        self._owed_at: tuple[int, list[str]] = -1, []
-        """At the place where the task stands: how many calls were unreached, and the undo steps that were not registered."""
+        self._undos: list[str] = []
+        """The undo steps that the function has registered."""
+        self._owed_at = -1, 0
+        """At the place where the task stands: how many calls were unreached, and how many undo steps were registered."""
         self._lent: set[str] = set()
         self._last_spawn: Call | None = None
         self._is_later = self._has_passed_failure = False
@@ -138,9 +148,12 @@ class Trace:
             self.restart = self._describe(name, "restart", name)
         elif what == "task":  # Its step is named when it is decided.
             self._last_spawn = self._describe(name, what, name)
-        elif (
-            what != "patch" and name not in self.position.history.outcomes and not isinstance(arguments, Undo)
-        ):
+        elif what == "patch":
+            self.patches.add(name)
+            self._false_patches.discard(name)
+        elif isinstance(arguments, Undo):
+            self._undos.append(name)
+        elif name not in self.position.history.outcomes:
             if isinstance(arguments, StepCall):
                 self._calls[name] = self._describe(name, what, arguments.first_name)
                 self._calls[name].step = arguments
@@ -160,11 +173,11 @@ class Trace:
         if is_spawn and call is None and self._last_spawn is not None:
             call = replace(self._last_spawn, name=name, first_name=name)
         call = call or self._describe(name, "step", name)
-        before, call.unreached = len(self._unreached), len(self.unreached())
+        before, call.unreached = len(self._unreached.names), len(self.unreached())
         self._in_a_row = 0 if call.unreached < before else self._in_a_row + (call.wave != self._last_wave)
         self._last_wave = call.wave
         if not self._is_later and call.unreached != self._owed_at[0]:
-            self._owed_at = call.unreached, self._unregistered()
+            self._owed_at = call.unreached, len(self._undos)
         if call.first_name in self.position.tried and call.first_name not in self.position.history.attempts:
             self._has_passed_failure = True  # It has failed for good, and the task was requeued.
         elif name in self.open or call.first_name in self.open or call.first_name in self.position.tried:
@@ -172,7 +185,7 @@ class Trace:
             others = any(self.open.isdisjoint((each.name, each.first_name)) for each in self._calls.values())
             self._is_later |= call.step is None or run.loop is None or not (others or self.new)
         elif call.what != "result":
-            call.before_wait = not self._unreached.isdisjoint(self.position.waits)
+            call.before_wait = not self._unreached.names.isdisjoint(self.position.waits)
             self.new.append(call)
         if self._in_a_row > _MOST_IN_A_ROW:
             raise self.stop(Incident(FindingKind.NEEDS_RESULT, call.lines, name))
@@ -191,7 +204,7 @@ class Trace:
             or name in self.known_as_new
         ):
             return None
-        outcomes, unreached = self.position.history.outcomes, self._unreached - self._lent
+        outcomes, unreached = self.position.history.outcomes, self._unreached.names - self._lent
         ahead = takewhile(lambda step: step not in replay.delivered, reversed(outcomes))
         results = [step for step in ahead if step in unreached and outcomes[step].kind is None]
         with suppress(Unfit):
@@ -228,19 +241,27 @@ class Trace:
 
     def unreached(self) -> set[str]:
         """The recorded calls that the function has not come to."""
-        if self.run is not None and self._unreached:
-            self._unreached = self.run.replay.unreached_of(self._unreached)
-        return self._unreached
+        if self.run is not None and self._unreached.names:
+            self._unreached.update(self.run.replay)
+        return self._unreached.names
 
     def lost_undos(self) -> list[str]:
         """The undo steps that the task owes, and that the function has not registered when it comes to where the task stands."""
         has_come = self._is_later or self._owed_at[0] == len(self.unreached())
-        return self._owed_at[1] if has_come and not self.position.ending else self._unregistered()
+        history, lost = self.position.history, set(self._run().replay.unregistered())
+        if has_come and not self.position.ending:
+            lost.update(self._undos[self._owed_at[1] :])
+        owed = () if history.owed is None else history.owed.steps
+        return [step for step in owed if step in lost and step not in history.outcomes]
 
     def is_curious(self) -> bool:
         """Whether the rest of the function could show something about this task."""
         return bool(
-            self.unreached() or self.unreached_executing or any(self.unread.values()) or self.is_followed()
+            self.unreached()
+            or self.unreached_executing
+            or self._false_patches
+            or any(self.unread.values())
+            or self.is_followed()
         )
 
     # --- lines of code ------------------------------------------------------------------------------------------------
@@ -277,11 +298,6 @@ class Trace:
             may_be_old=self._has_passed_failure or is_resumed,
             on_thread=on_thread,
         )
-
-    def _unregistered(self) -> list[str]:
-        return [
-            step for step in self._run().replay.unregistered() if step not in self.position.history.outcomes
-        ]
 
     def _run(self) -> TaskRun:
         assert self.run is not None, "only a run makes calls"

@@ -25,7 +25,7 @@ def sentences(seen: Observation, task_name: str, count: int, source: str) -> tup
     """The message and the advice for `count` tasks. `source` is the line of the call."""
     message, advice = _sentences(seen, task_name, count == 1, source)
     if seen.patch is not None and seen.kind in _NEW_CALLS:
-        advice = f"`ctx.{seen.patch}` was false for the example. If you removed that condition, keep it until such tasks have ended."
+        advice = f"`ctx.patched({seen.patch!r})` was false for the example. If you removed that condition, keep it until such tasks have ended."
     tasks = f"{count:,} {'task' if count == 1 else 'tasks'} of `{task_name}`"
     needs_advice = (
         seen.judgement in (Judgement.UNSAFE, Judgement.UNDECIDED) or seen.kind is FindingKind.REMOVED
@@ -72,17 +72,23 @@ def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> 
                 "Give the new function another name, and keep the old one until its tasks have ended.",
             )
         case FindingKind.RENAMED | FindingKind.ASKED_AGAIN | FindingKind.WAITS_AGAIN:
-            reach = f"may never reach {their}" if detail == "perhaps" else f"never reach {their} {detail}"
-            is_unclear = seen.judgement is Judgement.UNDECIDED and detail != "perhaps"
+            unsure = {"perhaps": their, "interrupted": f"{their} unfinished"}
+            reach = (
+                f"may never reach {unsure[detail]}" if detail in unsure else f"never reach {their} {detail}"
+            )
+            is_unclear = seen.judgement is Judgement.UNDECIDED and detail not in unsure
             doubt = " The store does not show whether that is a rename or a removal." if is_unclear else ""
             replaced = (
                 " If it replaces that step, even under `ctx.patched`, let the old code finish the step first."
-                if detail == "unfinished"
+                if detail in ("unfinished", "interrupted")
                 else ""
+            )
+            otherwise = (
+                f"no step is `{recorded}` under a new name" if seen.is_ambiguous else "it is something else"
             )
             return (
                 f"{would}, and {reach} `{recorded}`.{doubt}",
-                f"{_if_renamed(seen, source)}{replaced} If it is something else, {allow}.",
+                f"{_if_renamed(seen, source)}{replaced} If {otherwise}, {allow}.",
             )
         case FindingKind.INSERTED if seen.what == "restart":
             return (
@@ -113,6 +119,13 @@ def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> 
             return (
                 f"would go on without {their} `{recorded}`.",
                 "That is safe if you removed it. If you renamed it and moved it further down, it would happen again.",
+            )
+        case FindingKind.REMOVED_PATCH:
+            patch = f"`ctx.patched({recorded!r})`"
+            why = f"{patch} was false for {them}" if detail else f"{they} began before {patch} was deployed"
+            return (
+                f"would lose the patch that keeps {them} on the old code: {why}, and the code does not ask for it.",
+                f"Keep the condition until {these} {have} ended. If the remaining code is right for {them}, {allow}.",
             )
         case FindingKind.LOST_UNDO if recorded is None:
             return f"could not be undone: {detail}", f"Keep the old steps until {these} {have} ended."
@@ -193,6 +206,8 @@ def _quoted(name: str | None) -> str:
 
 
 def _if_renamed(seen: Observation, source: str) -> str:
+    if seen.is_ambiguous:
+        return f"If you renamed `{seen.recorded}`, give its new step `was=`. The store does not show which step that is."
     if seen.was is not None and _spells(source, (seen.step or "").rpartition("/")[2]):
         return f"If you renamed it, add `was={_quoted(seen.was)}`."
     if seen.was is not None:

@@ -50,7 +50,7 @@ def _replay_arguments(parser: ArgumentParser) -> None:
         "only the tasks that match, as in `dura tasks`; a state: term can also choose tasks that have ended",
         _filter_line,
     )
-    help_text = "accept that this new step will run for tasks that are already past its place; * stands for any text; can be repeated"
+    help_text = "accept that this new step will run for tasks that are already past its place, or that this patch is removed; * stands for any text; can be repeated"
     arguments.add(parser, "--allow", "STEP", help_text, action="append")
     help_text = (
         "how long a function may take between two calls before its task counts as undecided (default 10s)"

@@ -1,0 +1,44 @@
+"""Finds the writes, such as the answers of patches, that tasks have stored before any other call."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dura.states import TERMINAL, OutcomeKind
+from dura.store.core.connection import Connection
+
+_MOST_TASKS: Final = 2_000
+"""The latest unfinished tasks of a name, and the latest tasks in each other state, in which `first_writes` looks."""
+
+
+class FirstWrite(NamedTuple):
+    """A write with which a task has begun."""
+
+    at: str
+    task_id: str
+    step: str
+
+
+def first_writes(connection: Connection, task_name: str) -> list[FirstWrite]:
+    """The writes that recent tasks of a name have stored before any outcome and any failed call, the latest first."""
+    found: list[FirstWrite] = []
+    # The outer LIMIT keeps the planner from looking for the first outcome again for each write.
+    for tasks in (
+        "terminal_at IS NULL AND task_name = :name AND first_started_at IS NOT NULL ORDER BY enqueue_at",
+        *(f"terminal_at IS NOT NULL AND state = '{state}' ORDER BY terminal_at" for state in TERMINAL),
+    ):
+        rows = connection.execute(
+            f"""
+            SELECT c.updated_at, c.task_id, c.checkpoint_name FROM (
+                SELECT task_id, (SELECT min(o.rowid) FROM checkpoints o WHERE o.task_id = r.task_id AND COALESCE(o.kind, '') != :write) AS first_outcome,
+                       (SELECT min(f.ended_at) FROM dura_failed_calls f WHERE f.task_id = r.task_id) AS failed_at
+                FROM (SELECT task_id, task_name FROM tasks WHERE {tasks} DESC LIMIT {_MOST_TASKS}) r
+                WHERE task_name = :name AND EXISTS (SELECT 1 FROM checkpoints w WHERE w.task_id = r.task_id AND w.kind = :write)
+                LIMIT {_MOST_TASKS}
+            ) t JOIN checkpoints c ON c.task_id = t.task_id AND c.kind = :write
+            WHERE c.rowid <= COALESCE(t.first_outcome, c.rowid) AND c.updated_at <= COALESCE(t.failed_at, c.updated_at)
+            """,  # noqa: S608 - constants
+            {"name": task_name, "write": OutcomeKind.WRITE.value},
+        )
+        found += map(FirstWrite._make, rows.fetchall())
+    return sorted(found, reverse=True)
