@@ -445,6 +445,8 @@ def check_deploy(
       `restart`.
     - `past_rounds`: One line, as in a loop, would make several new calls before something that the task has
       recorded. Allow the new steps.
+    - `removed_patch`: The code no longer calls a `ctx.patched` that is false for the task. The task has stored
+      that answer, or it began before another task stored the patch as its first call. Allow the patch.
     - `asked_again`: A question would be asked again, because it has changed or has another name. Allow the
       question.
     - `waits_again`: A sleep or another wait would begin again, because it has another name. Allow the new
@@ -477,7 +479,8 @@ def check_deploy(
         store: The file or address of the store. The default is the application's store, which in a `Sandbox`
             is the sandbox's store.
         filter: A filter that chooses the tasks to replay. By default, all unfinished tasks are replayed.
-        allow: The whole names of the steps or tasks whose findings you accept. `*` stands for any text.
+        allow: The whole names of the steps, patches or tasks whose findings you accept. `*` stands for any
+            text.
         timeout: How long a function may take between two calls of the context before its task counts as
             undecided, as a duration. The default is 10 seconds.
 
