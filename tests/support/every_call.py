@@ -22,6 +22,7 @@ from dura.store.operations import (
     doubts,
     events,
     failed_calls,
+    failure_path,
     history,
     messages,
     offers,
@@ -310,6 +311,8 @@ def _steps(engine: DurableEngine) -> None:
         attempts.abandon(tx, holder, "a")
         operators.note_late_return(tx, task_id, "a", Entry("a", Stored("1")))
         history.append(tx, task_id, holder, [Entry("a", Stored("2"))])
+        failure_path.mark(tx, task_id, {"w": "true"})
+        failure_path.delete_marked(tx, task_id, ["w"])
         history.note_owed(tx, task_id, Owed())
         history.note_unreached_waits(tx, task_id, {"w": True})
         history.read_history(tx.connection, task_id, task.run_id)

@@ -94,6 +94,8 @@ class History:
     """The reverse."""
     child_params: dict[str, str] = field(default_factory=dict)
     """The params (JSON) that spawns have given their tasks."""
+    failure_path: dict[str, str] = field(default_factory=dict)
+    """The column `checkpoints.failure_path` (JSON) of the outcomes that have it."""
     attempts: dict[str, Attempts] = field(default_factory=dict)
     waits: dict[str, bool] = field(default_factory=dict)
     """The steps that wait, and whether the last run was parked without getting to them."""

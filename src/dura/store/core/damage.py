@@ -33,7 +33,7 @@ _JSON: Final = frozenset({
     "checkpoints.params", "waits.rate", "dura_messages.value", "dura_items.value", "dura_schedules.value",
     "dura_failed_calls.error", "dura_series.ran", "dura_series.took", "checkpoints.unused_params",
     "step_attempts.result_form", "dura_messages.refused_by", "waits.payload_form", "runs.unfit_payload",
-    "tasks.kept_times", "tasks.earlier_calls",
+    "tasks.kept_times", "tasks.earlier_calls", "checkpoints.failure_path",
 })  # fmt: skip
 
 _KEYS: Final = frozenset({

@@ -38,17 +38,20 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         history.published = published_between_steps(connection, task_id)
     outcomes = connection.execute(
         with_fragments("""
-        SELECT checkpoint_name, state, kind, was, owner_run_id, patched_by,
+        SELECT checkpoint_name, state, kind, was, owner_run_id, patched_by, failure_path,
                COALESCE(params, (SELECT COALESCE(t.first_params, t.params) FROM tasks t WHERE t.task_id = child_id))
         FROM checkpoints WHERE task_id = ? ORDER BY @sorted_rowid
         """),
         (task_id,),
     )
     apart = {OutcomeKind.STEP_SPAWN: history.step_spawns, OutcomeKind.WRITE: history.writes}
-    for step, value, kind, was, owner, code, params in outcomes.fetchall():
+    for step, value, kind, was, owner, code, failure_path, params in outcomes.fetchall():
         apart.get(kind, history.outcomes)[step] = Stored(value, "", kind)
+        if failure_path is not None:
+            history.failure_path[step] = failure_path
         if kind == OutcomeKind.WRITE:
-            history.last_writes.append(step)
+            if failure_path is None:
+                history.last_writes.append(step)
         elif history.last_writes and kind != OutcomeKind.STEP_SPAWN:
             history.last_writes.clear()
         if owner == run_id:

@@ -1,6 +1,6 @@
 -- Version 17: facts that keep a replay from doing harm in silence.
 
--- For a spawn or a send that was made while the exception that ended its attempt was being handled.
+-- JSON, for a call that later attempts must not take for their own: a spawn or a send on the failure path, or a write to make again.
 ALTER TABLE checkpoints ADD COLUMN failure_path TEXT;
 
 -- In a rolling deploy, older pools leave a task to those whose code has stored its patch as true.
