@@ -1,10 +1,12 @@
 """Which calls of `spawn` get an earlier task, and which are new."""
 
 import json
+from datetime import UTC, datetime
 
 import pytest
 
 from dura import Unfit
+from dura.app.replay.fresh_values import Pattern
 from dura.app.replay.spawns import Spawns
 from dura.app.replay.state import Replay
 from dura.engine.tasks import new_task
@@ -13,7 +15,7 @@ from dura.records.outcomes import History, of_spawn
 NOW = 1_800_000_000.0
 
 
-def decided(earlier, calls, *, where, debounced=False):
+def decided(earlier, calls, *, where, debounced=False, failure_path=(), handling=False):
     """For each call, the number of the earlier task that it gets, or "new"; and how many have got one with other arguments."""
     scope, history = "in send: " if where == "step" else "", History()
     for number, params in enumerate(earlier):
@@ -22,12 +24,16 @@ def decided(earlier, calls, *, where, debounced=False):
             str(number), in_step=bool(scope)
         )
         history.child_params[step] = json.dumps(params)
+        if number in failure_path:
+            history.failure_path[step] = Pattern.of(json.dumps(params), NOW - 600).stored()
     if where == "after a wait":
         history.waits["result of mail"], history.of_this_attempt = False, {step}
     spawns = Spawns(Replay("t", history), scope, None if where == "between steps" else lambda: NOW)
     tasks = [new_task(["a", "b"], name="mail", params=params) for params in calls]
+    success_at = None if handling else lambda: NOW
     requests = [
-        spawns.request("", new._replace(debounce_key="k" if debounced else None), None, None) for new in tasks
+        spawns.request("", new._replace(debounce_key="k" if debounced else None), None, None, success_at)
+        for new in tasks
     ]
     plan = spawns.decide(everything=True)
     assert len(plan.new) == sum(not each.task_id for each in requests)
@@ -81,3 +87,85 @@ def test_in_a_new_attempt_a_debounced_call_always_counts(where):
 def test_a_call_that_cannot_be_told_from_the_earlier_ones_is_refused():
     with pytest.raises(Unfit, match="give each task a key"):
         decided([ADA | {"text": "hi"}, BOB | {"text": "hi"}], [CY | {"text": "hi"}], where="step")
+
+
+def stamp(ago, form="%Y-%m-%dT%H:%M:%S.%f"):
+    return datetime.fromtimestamp(NOW - ago, UTC).strftime(form)
+
+
+@pytest.mark.parametrize("where", ["step", "plain task"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        stamp,
+        lambda ago: str(datetime.fromtimestamp(NOW - ago)),  # noqa: DTZ006 - local time
+        lambda ago: stamp(ago - 7200, "%Y-%m-%dT%H:%M:%S+02:00"),
+        lambda ago: stamp(ago, "%Y%m%d-%H%M%S"),
+        lambda ago: stamp(ago, "%Y-%m-%d_%H-%M"),
+        lambda ago: str(NOW - ago),
+        lambda ago: str(int((NOW - ago) * 1000)),
+    ],
+    ids=["UTC", "local", "offset", "compact", "minutes", "seconds since 1970", "milliseconds"],
+)
+def test_a_timestamp_in_a_text_is_a_time_if_the_new_one_is_within_a_minute(where, text):
+    before, fresh, past = ({"file": f"sales-{text(ago)}.csv"} for ago in (86_400, 20, 180))
+    assert decided([before], [fresh], where=where) == ([0], 1)
+    assert decided([before], [past], where=where) == (["new"], 0)
+
+
+@pytest.mark.parametrize("where", ["step", "plain task"])
+def test_the_rest_of_a_text_with_a_fresh_timestamp_tells_the_calls_apart(where):
+    def calls(ago, *names):
+        return [{"reference": f"{name} at {stamp(ago)}"} for name in names]
+
+    days = stamp(86_400), stamp(172_800)
+    assert decided(calls(600, "ada", "bob"), calls(0, "bob", "cy", "ada"), where=where) == ([1, "new", 0], 2)
+    assert decided(calls(600, "ada", "bob"), calls(0, "ada", "ada"), where=where) == ([0, "new"], 1)
+    assert decided(calls(600, days[0]), calls(0, days[1], days[0]), where=where) == (["new", 0], 1)
+    assert decided(calls(9, "ada"), calls(1, "ada") + calls(9, "ada"), where=where) == (["new", 0], 0)
+
+
+DELAYED, SHIPPED = ({"order": "o1", "text": text} for text in ("delayed", "shipped"))
+everywhere = pytest.mark.parametrize("where", ["between steps", "step", "plain task"])
+
+
+@everywhere
+def test_a_task_from_the_failure_path_is_only_for_a_call_that_handles_an_exception(where):
+    assert decided([DELAYED], [SHIPPED], where=where, failure_path=[0]) == (["new"], 0)
+    assert decided([DELAYED], [SHIPPED], where=where, failure_path=[0], handling=True) == ([0], 1)
+    assert decided([DELAYED], [DELAYED], where=where, failure_path=[0]) == ([0], 0)
+
+
+@everywhere
+@pytest.mark.parametrize(
+    ("before", "now", "is_same"),
+    [
+        (0.25, 0.5, True),
+        (int(NOW) - 600, int(NOW), True),
+        (f"done at {stamp(600)}", f"done at {stamp(0)}", True),
+        ("/pay/0b0e8a52-6f0c-4d0e-9a51-3c1f1f6c2a10", "/pay/7d444840-9dc0-11d1-b245-5ffdce74fad2", True),
+        ("9f86d081884c7d65", "60303ae22b998861", True),
+        (f"done at {stamp(600)}", f"done at {stamp(300)}", False),
+        ("4917000000000001", "4917000000000002", False),
+        ("5.00", "99.00", False),
+        (1, 2, False),
+        (False, True, False),
+    ],
+)
+def test_it_is_also_for_a_call_that_differs_only_in_fresh_values(where, before, now, is_same):
+    earlier, calls = [{"order": "o1", "value": before}], [{"value": now, "order": "o1"}]
+    assert decided(earlier, calls, where=where, failure_path=[0]) == (([0], 1) if is_same else (["new"], 0))
+
+
+@everywhere
+def test_a_task_from_the_failure_path_makes_no_other_call_unclear(where):
+    begun = [{"order": "o1", "text": "begun", "nonce": nonce} for nonce in "ab"]
+    earlier = [begun[0], DELAYED]
+    assert decided(earlier, [begun[1]], where=where, failure_path=[1]) == ([0], 1)
+    assert decided(earlier, [begun[1], SHIPPED], where=where, failure_path=[1]) == ([0, "new"], 1)
+
+
+@pytest.mark.parametrize("handling", [True, False])
+def test_other_work_stays_new_on_the_failure_path(handling):
+    first, second = ({"id": digit * 32} for digit in "ab")
+    assert decided([first], [second], where="step", failure_path=[0], handling=handling) == (["new"], 0)

@@ -43,8 +43,8 @@ def traits(params: str, now: float) -> set[str]:
         now: Seconds since 1970.
     """
     document = with_deep_stack(without_notes, decode(params))
-    found = {with_deep_stack(_sorted_json, each) for each in _leaves(document, (dict,))}
-    timeless = {repr((path, "time" if _is_time(value, now) else value)) for path, value in _leaves(document)}
+    found = {with_deep_stack(_sorted_json, each) for each in leaves(document, (dict,))}
+    timeless = {repr((path, "time" if is_time(value, now) else value)) for path, value in leaves(document)}
     return found | {repr(sorted(timeless))}
 
 
@@ -82,6 +82,28 @@ def by_fields(earlier: Sequence[str], calls: Sequence[str]) -> Pairs | None:
     return pairs if len(set(pairs.values())) == len(found) else None
 
 
+def is_time(value: object, now: float) -> bool:
+    """Whether a whole value is a time. `now`: seconds since 1970."""
+    if isinstance(value, str):
+        return _MOMENT.fullmatch(value) is not None
+    units = (1, 10**3, 10**6, 10**9) if isinstance(value, int | float) else ()
+    return any((now - _NEAR_SECONDS) * unit < value < (now + _NEAR_SECONDS) * unit for unit in units)  # type: ignore[operator]
+
+
+def leaves(
+    document: Any, containers: tuple[type, ...] = (dict, list)
+) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    """The values in a document that are no containers, each with its path."""
+    left: list[tuple[tuple[Any, ...], Any]] = [((), document)]
+    while left:
+        path, value = left.pop()
+        if isinstance(value, containers):
+            parts = value.items() if isinstance(value, dict) else enumerate(value)  # type: ignore[arg-type]
+            left.extend(((*path, key), part) for key, part in parts)
+        else:
+            yield path, value
+
+
 def _sorted_json(value: Any) -> str:
     return json.dumps(value, sort_keys=True)
 
@@ -102,26 +124,6 @@ def _distinct_fields(documents: Sequence[str]) -> dict[tuple[Any, ...], dict[Any
     """The positions of the documents by field and value, for the fields that differ in all of them."""
     fields: dict[tuple[Any, ...], dict[Any, int]] = {}
     for position, document in enumerate(documents):
-        for path, value in _leaves(with_deep_stack(without_notes, decode(document))):
+        for path, value in leaves(with_deep_stack(without_notes, decode(document))):
             fields.setdefault(path, {})[value] = position
     return {path: values for path, values in fields.items() if len(values) == len(documents)}
-
-
-def _is_time(value: object, now: float) -> bool:
-    if isinstance(value, str):
-        return _MOMENT.fullmatch(value) is not None
-    units = (1, 10**3, 10**6, 10**9) if isinstance(value, int | float) else ()
-    return any((now - _NEAR_SECONDS) * unit < value < (now + _NEAR_SECONDS) * unit for unit in units)  # type: ignore[operator]
-
-
-def _leaves(
-    document: Any, containers: tuple[type, ...] = (dict, list)
-) -> Iterator[tuple[tuple[Any, ...], Any]]:
-    left: list[tuple[tuple[Any, ...], Any]] = [((), document)]
-    while left:
-        path, value = left.pop()
-        if isinstance(value, containers):
-            parts = value.items() if isinstance(value, dict) else enumerate(value)  # type: ignore[arg-type]
-            left.extend(((*path, key), part) for key, part in parts)
-        else:
-            yield path, value

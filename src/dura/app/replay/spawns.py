@@ -6,15 +6,19 @@ undecided while earlier tasks are unclaimed: until the function has claimed them
 
 A step, or a task without a context, may have other work in its next attempt. There, a call that shares nothing with the unclaimed tasks is
 new at once, and so is each call of a debounced task.
+
+A task that was spawned on the failure path (see `running/failure_path.py`) is only there for a call that also handles an exception, or
+whose params differ only in fresh values.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from dura.app.replay.fresh_values import Pattern
 from dura.app.replay.matching import by_fields, canonical, plain, traits
 from dura.app.replay.state import Replay
 from dura.errors import InvalidValue, Unfit
@@ -33,6 +37,12 @@ class Spawn:
     step: str = ""
     task_id: str = ""
     """Both are empty while the call is undecided."""
+    has_other_arguments: bool = False
+    """Whether it has got an earlier task although its arguments differ."""
+    admitted: Collection[int] | None = None
+    """The positions of the tasks from the failure path that it may get; None for all."""
+    retimed: Sequence[int] = ()
+    """If it shares nothing with the earlier tasks: those that differ from it only in times. It may get no others."""
 
 
 class Plan(NamedTuple):
@@ -43,6 +53,10 @@ class Plan(NamedTuple):
     """Calls that have got an earlier task although their arguments differ."""
 
 
+_Patterns = dict[str, dict[int, Pattern]]
+"""The patterns of earlier tasks, by their fixed parts and then by their positions."""
+
+
 @dataclass(slots=True)
 class _Series:
     name: str
@@ -51,8 +65,14 @@ class _Series:
     by_params: dict[str, deque[int]] = field(default_factory=dict)
     """Their positions, unless a call with these params has claimed them."""
     unclaimed: set[int] = field(default_factory=set)
-    shared: Counter[str] | None = None
-    """The traits of the unclaimed ones, once a call has needed them."""
+    on_failure_path: set[int] = field(default_factory=set)
+    """The unclaimed ones that were spawned on the failure path."""
+    failure_patterns: _Patterns = field(default_factory=dict)
+    """Of the tasks from the failure path."""
+    time_patterns: _Patterns | None = None
+    """Of all tasks, with only times as fresh values, once a call has needed them."""
+    shared: Counter[tuple[str, bool]] | None = None
+    """The traits of the unclaimed ones, and whether these are from the failure path, once a call has needed them."""
     calls: list[Spawn] = field(default_factory=list)
     undecided: list[int] = field(default_factory=list)
     others: list[Spawn] = field(default_factory=list)
@@ -62,6 +82,26 @@ class _Series:
 
     def step(self, position: int) -> str:
         return f"{self.name} #{position + 1}" if position else self.name
+
+    def may_get(self, spawn: Spawn, position: int) -> bool:
+        if spawn.retimed and position not in spawn.retimed:
+            return False
+        return position not in self.on_failure_path or spawn.admitted is None or position in spawn.admitted
+
+    def has_task_for(self, spawn: Spawn) -> bool:
+        """Whether an unclaimed task is left that a call may get."""
+        if spawn.retimed:
+            return any(each in self.unclaimed and self.may_get(spawn, each) for each in spawn.retimed)
+        return len(self.unclaimed) > len(self.on_failure_path) or self.admits(spawn)
+
+    def admits(self, spawn: Spawn) -> bool:
+        """Whether such a task is left from the failure path."""
+        if spawn.admitted is None:
+            return bool(self.on_failure_path)
+        return not self.on_failure_path.isdisjoint(spawn.admitted)
+
+    def traits(self, position: int, now: float) -> list[tuple[str, bool]]:
+        return [(each, position in self.on_failure_path) for each in traits(self.earlier[position], now)]
 
     def ambiguous(self) -> Unfit:
         return Unfit(
@@ -97,11 +137,17 @@ class Spawns:
         self._counts: dict[str, int] = {}
 
     def request(
-        self, prefix: str, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
+        self,
+        prefix: str,
+        new: NewTask,
+        was: str | None,
+        prepare: Callable[[NewTask], NewTask] | None,
+        success_at: Callable[[], float] | None = None,
     ) -> Spawn:
         """Note a call, and give it the task that it has spawned before, if that is certain. `was`: the task's former name.
 
-        Otherwise `prepare` returns the task to spawn. If that raises, the call is not noted.
+        Otherwise `prepare` returns the task to spawn. If that raises, the call is not noted. `success_at` returns the seconds since 1970,
+        and is given unless the caller is handling an exception.
 
         Raises:
             Unfit: It turns out that an earlier call has got this one's task.
@@ -114,7 +160,10 @@ class Spawns:
             if series.unclaimed and new.debounce_key is not None and self._now is not None:
                 self._leave_earlier_attempts(series)
             self._claim_equal(series, spawn)
-            is_other = not spawn.task_id and self._is_other_work(series, new)
+            if not spawn.task_id and series.unclaimed:
+                if series.on_failure_path and success_at is not None:
+                    spawn.admitted = _fitting(Pattern.of(new.params, success_at()), series.failure_patterns)
+                is_other = self._is_other_work(series, spawn) or not series.has_task_for(spawn)
         else:
             spawn, unkeyed, series = Spawn(new), series, self._series_of(prefix + key)
             if series.calls:
@@ -138,6 +187,11 @@ class Spawns:
         """Whether calls are certainly new, and wait for `decide`. It needs no lock."""
         return any(series.others or not series.unclaimed for series in list(self.undecided.values()))
 
+    def next_step(self, name: str) -> str:
+        """The step that the next new task of a series gets."""
+        series = self._series_of(name)
+        return series.step(series.size)
+
     def decide(self, *, everything: bool, spawns: bool = True) -> Plan:
         """Find the calls that are new. With `everything`, first match those whose arguments have changed.
 
@@ -152,7 +206,11 @@ class Spawns:
                 undecided, series.undecided = series.undecided, []
                 if undecided and series.unclaimed:
                     undecided = self._match_changed(series, undecided, plan)
-                if undecided and series.unclaimed and spawns:
+                if (
+                    spawns
+                    and series.unclaimed
+                    and any(series.has_task_for(series.calls[each]) for each in undecided)
+                ):
                     raise series.ambiguous()
                 new += [series.calls[number] for number in undecided]
             for spawn in new if spawns else ():
@@ -184,18 +242,29 @@ class Spawns:
         """Let no call of a debounced task get the task of an earlier call, except in a replay after a wait."""
         own = () if self._is_new_attempt() else self._replay.history.of_this_attempt
         series.unclaimed = {position for position in series.unclaimed if series.step(position) in own}
+        series.on_failure_path &= series.unclaimed
         for params, positions in series.by_params.items():
             series.by_params[params] = deque(each for each in positions if each in series.unclaimed)
 
-    def _is_other_work(self, series: _Series, new: NewTask) -> bool:
-        if not series.unclaimed or self._now is None or not self._is_new_attempt():
+    def _is_other_work(self, series: _Series, spawn: Spawn) -> bool:
+        if self._now is None or not self._is_new_attempt():
             return False
-        now = self._now()
+        now, params = self._now(), spawn.new.params
         if series.shared is None:
             series.shared = Counter(
-                trait for position in series.unclaimed for trait in traits(series.earlier[position], now)
+                trait for position in series.unclaimed for trait in series.traits(position, now)
             )
-        return not any(series.shared[trait] > 0 for trait in traits(new.params, now))
+        paths = (False, True) if series.admits(spawn) else (False,)
+        if any(series.shared[trait, path] > 0 for trait in traits(params, now) for path in paths):
+            return False
+        if (pattern := Pattern.of(params, now, only_times=True)).fresh:
+            if series.time_patterns is None:
+                series.time_patterns = {}
+                for position in sorted(series.unclaimed):
+                    earlier = Pattern.of(series.earlier[position], now, only_times=True)
+                    series.time_patterns.setdefault(earlier.fixed, {})[position] = earlier
+            spawn.retimed = _fitting(pattern, series.time_patterns)
+        return not spawn.retimed
 
     def _series_of(self, name: str, was: str | None = None) -> _Series:
         if name not in self._series:
@@ -205,6 +274,10 @@ class Spawns:
                 series.earlier.append(params := history.child_params.get(step, "null"))
                 series.by_params.setdefault(canonical(params), deque()).append(series.size)
                 series.unclaimed.add(series.size)
+                if step in history.failure_path:
+                    pattern = Pattern.read(history.failure_path[step])
+                    series.failure_patterns.setdefault(pattern.fixed, {})[series.size] = pattern
+                    series.on_failure_path.add(series.size)
                 series.size += 1
         return self._series[name]
 
@@ -222,7 +295,9 @@ class Spawns:
             raise series.ambiguous()
         series.unclaimed.remove(position)
         if series.shared is not None and self._now is not None:
-            series.shared.subtract(traits(series.earlier[position], self._now()))
+            series.shared.subtract(series.traits(position, self._now()))
+        if series.on_failure_path:
+            series.on_failure_path.discard(position)
         step = self._ask(series.step(position))
         if not self.scope:
             self._replay.note_spawned_before(step)
@@ -241,6 +316,10 @@ class Spawns:
     def _match_changed(self, series: _Series, undecided: list[int], plan: Plan) -> list[int]:
         """Give calls the tasks that they are recognised by. Returns the others."""
         positions = list(range(len(series.earlier)))
+        admitted = [series.calls[number].admitted for number in undecided]
+        if None not in admitted:
+            barred = series.on_failure_path.difference(*filter(None, admitted))
+            positions = [each for each in positions if each not in barred]
         if self._now is not None and not self._is_new_attempt():
             # The tasks that only earlier attempts have wanted are not among those that this replay asks for.
             own = self._replay.history.of_this_attempt
@@ -252,7 +331,22 @@ class Spawns:
             earlier = [series.earlier[each] for each in positions]
             pairs = by_fields(earlier, [call.new.params for call in series.calls]) or {}
         for number in undecided:
-            if number in pairs:
-                self._claim(series, positions[pairs[number]], series.calls[number])
-                plan.reused[series.calls[number].step] = series.calls[number]
-        return [number for number in undecided if number not in pairs]
+            spawn = series.calls[number]
+            if number in pairs and series.may_get(spawn, positions[pairs[number]]):
+                self._reuse(series, positions[pairs[number]], spawn, plan)
+        for spawn in (series.calls[number] for number in undecided):
+            left = (
+                each for each in spawn.retimed if each in series.unclaimed and series.may_get(spawn, each)
+            )
+            if not spawn.task_id and (position := next(left, None)) is not None:
+                self._reuse(series, position, spawn, plan)
+        return [number for number in undecided if not series.calls[number].task_id]
+
+    def _reuse(self, series: _Series, position: int, spawn: Spawn, plan: Plan) -> None:
+        self._claim(series, position, spawn)
+        plan.reused[spawn.step], spawn.has_other_arguments = spawn, True
+
+
+def _fitting(pattern: Pattern, earlier: _Patterns) -> list[int]:
+    """The positions of the earlier tasks that differ from a call only in fresh values."""
+    return [position for position, each in earlier.get(pattern.fixed, {}).items() if pattern.fits(each)]

@@ -1,0 +1,95 @@
+"""Whether two calls differ only in values that are fresh in each attempt: times, and for some rules also floats and tokens."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Any, Final, NamedTuple
+
+from dura.app.replay.matching import is_time, leaves
+from dura.stored_json.bounds import with_deep_stack
+from dura.stored_json.codec import decode
+from dura.stored_json.notes import without_notes
+
+_FRESH_SECONDS: Final = 60
+"""A timestamp in a text is a time if it is this near to the present. Other timestamps are names, such as those of dated files."""
+
+_TIMESTAMP: Final = r"""(?ax) (?<!\d) (?:
+    (?P<year>2\d{3}) [-_/.]? (?P<month>[01]\d) [-_/.]? (?P<day>[0-3]\d) [T\ _-]? (?P<hour>[0-2]\d) [-_:.]? (?P<minute>[0-5]\d)
+    (?: [-_:.]? (?P<second>[0-5]\d) (?: [.,]\d+ | \d{6} | \d{3} )? )? (?P<zone> Z | [+-][01]\d:?(?:00|30|45) )?
+    | (?P<epoch>[12]\d{9}) (?: \.\d+ | (?:\d{3}){0,3} )
+) (?!\d)"""
+
+_TOKEN: Final = r"(?ai)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![0-9a-f])(?=\d*[a-f])[0-9a-f]{16,}"
+"""A UUID, or a long hexadecimal number such as `secrets.token_hex` returns."""
+
+
+class Pattern(NamedTuple):
+    """The arguments of a call without their fresh values. It consists of digests, so that storing it reveals none of them."""
+
+    fixed: str
+    """Stands for everything but the fresh values and the timestamps in texts."""
+    timestamps: Sequence[str] = ()
+    """Stand for those timestamps, in order."""
+    fresh: Sequence[int] = ()
+    """The positions of the timestamps that are near to the present. They are not stored."""
+
+    @classmethod
+    def of(cls, params: str, now: float, *, only_times: bool = False) -> Pattern:
+        """The pattern of params (JSON). `now`: seconds since 1970. With `only_times`, floats and tokens are not fresh."""
+        fixed: list[Any] = []
+        found: list[re.Match[str]] = []
+
+        def take(timestamp: re.Match[str]) -> str:
+            found.append(timestamp)
+            return "\0time"
+
+        document = with_deep_stack(without_notes, decode(params))
+        for path, value in sorted(leaves(document), key=lambda leaf: repr(leaf[0])):
+            if is_time(value, now) or (isinstance(value, float) and not only_times):
+                fixed.append([path])
+            elif isinstance(value, str):
+                text = value if only_times else re.sub(_TOKEN, "\0token", value)
+                fixed.append([path, re.sub(_TIMESTAMP, take, text)])
+            else:
+                fixed.append([path, value])
+        fresh = [position for position, each in enumerate(found) if _is_near(each, now)]
+        return cls(_digest(json.dumps(fixed)), [_digest(each[0]) for each in found], fresh)
+
+    @classmethod
+    def read(cls, stored: str) -> Pattern:
+        """Parse the column `checkpoints.failure_path` of a spawn or a send."""
+        found = decode(stored)
+        return cls(found["fixed"], found["timestamps"])
+
+    def stored(self) -> str:
+        """The value of that column."""
+        return json.dumps({"fixed": self.fixed, "timestamps": self.timestamps})
+
+    def fits(self, earlier: Pattern) -> bool:
+        """Whether this call differs from an earlier one only in fresh values. If that has no timestamps, any will do."""
+        pairs = enumerate(zip(self.timestamps, earlier.timestamps, strict=False))
+        return self.fixed == earlier.fixed and all(new == old or at in self.fresh for at, (new, old) in pairs)
+
+
+def _is_near(found: re.Match[str], now: float) -> bool:
+    if found["epoch"]:
+        return abs(int(found["epoch"]) - now) <= _FRESH_SECONDS
+    day = "-".join(found.group("year", "month", "day"))
+    try:
+        moment = datetime.fromisoformat(
+            f"{day}T{found['hour']}:{found['minute']}:{found['second'] or 30}{found['zone'] or ''}"
+        )
+        # Without a zone, it may be local time or UTC.
+        readings = [moment.timestamp(), moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()]
+    except (ValueError, OverflowError, OSError):
+        return False
+    return any(abs(each - now) <= _FRESH_SECONDS for each in readings)
+
+
+def _digest(text: str) -> str:
+    from hashlib import sha256  # Takes long to load.
+
+    return sha256(text.encode()).hexdigest()[:16]
