@@ -132,7 +132,7 @@ class Calls:
         except Stop:
             await self.never()
         if self._run.collects_undos and not spawn.task_id and self._run.spawns.is_due():
-            await self.skipped(name)
+            await self.skipped(self._run.spawns.next_step(name))
         await self.first(None)
         return spawn
 
