@@ -209,9 +209,10 @@ class Handle(Generic[R]):
         sender is not told. Such a message stays in the store until cleanup removes the task.
 
         Between the steps of another task, the call is a step, so a replay sends nothing. A replay recognises
-        the call by its position among the task's sends. If that order can change, pass a `key`. In a step, or
-        in a task without a context, the next attempt does not send an equal message again. If the message can
-        differ between attempts, pass a `key`. An async task must use `asend`.
+        the call by its position among the task's sends. If that order can change, pass a `key`. A message
+        that a failed attempt has sent from an `except` block does not take the place of another message. In a
+        step, or in a task without a context, the next attempt does not send an equal message again. If the
+        message can differ between attempts, pass a `key`. An async task must use `asend`.
 
         Args:
             message: Any JSON value or dataclass, of up to 1,000,000 characters of JSON.
@@ -257,7 +258,7 @@ class Handle(Generic[R]):
         return self._definition.app.engine.database.write(partial(send, new=new))
 
     def _send_as_step(self, run: TaskRun, new: NewMessage) -> Any:
-        name = messages.step_name(run, self._step, new.key)
+        name = messages.step_name(run, self._step, new)
         key = partial(run.store.key_of, name)
         return context_of_run.get().step(name, partial(messages.send_in_step, self._send, key), new)
 

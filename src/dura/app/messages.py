@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -49,9 +51,14 @@ def is_step(run: TaskRun) -> bool:
     return run.definition.takes_context and is_between_steps and not run.engine.database.in_transaction()
 
 
-def step_name(run: TaskRun, receiver: str, key: str | None) -> str:
+def step_name(run: TaskRun, receiver: str, new: NewMessage) -> str:
     """The name of the step that sends the next message to a task. Without a key, a replay knows a message by its place in the order."""
-    return run.replay.numbered(f"send to {receiver}" if key is None else f"send {key!r} to {receiver}")
+    if new.key is not None:
+        return run.replay.numbered(f"send {new.key!r} to {receiver}")
+    if sys.exception() is None and not run.replay.history.failure_path:
+        return run.replay.numbered(f"send to {receiver}")
+    content = f"[{json.dumps(new.topic)}, {new.value}]"
+    return run.failure_path.step_of_send(f"send to {receiver}", content)
 
 
 def send_in_step(send: Callable[[NewMessage], bool], step_key: Callable[[], str], new: NewMessage) -> Any:

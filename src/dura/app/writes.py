@@ -1,6 +1,7 @@
 """Writes that a function makes between its steps, such as `emit` and `cancel`. Each happens once, and answers the same in every run.
 
-A write is known by its kind and its target, and its outcome is stored in its own transaction.
+A write is known by its kind and its target, and its outcome is stored in its own transaction. A failed attempt makes some outcomes void
+(see `running/failure_path.py`).
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from typing import Any, Final
 
 from dura.app.definition import Application
 from dura.app.replay.causes import rebuilt, stored_form
-from dura.app.replay.state import RUN, SKIP, Stop
+from dura.app.replay.state import RUN, SKIP, WORKING, Stop
 from dura.app.running.run import TaskRun, in_function
 from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
 from dura.records.outcomes import Stored, of_refused_write, write_in
@@ -19,6 +20,8 @@ from dura.workers.executor import message_of
 
 _REFUSALS: Final = (ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound)
 """Errors that depend on what is in the store, so that a replay could get another answer."""
+
+_SCHEDULE_WRITES: Final = ("add_schedule", "remove_schedule")
 
 _LONGEST_TARGET: Final = 200
 
@@ -52,10 +55,13 @@ def write_once(
     # With the syntax of a call, so that no step has this name.
     step, live = run.replay.numbered(f"{kind}({target!r})"), None
     found = run.replay.write(step)
-    if found is RUN:
+    is_void = step in run.replay.history.failure_path and run.replay.phase is WORKING
+    if found is RUN or is_void:
         if run.replay.ending is None:
             run.note_unwinding(step)
         try:
+            if is_void:
+                run.failure_path.delete_void_writes(write)
             found, live = _make(run, step, operation, write)
         except Stop:
             found = SKIP  # The function ends at its next step. Until then, its `finally` blocks still run.
@@ -63,10 +69,12 @@ def write_once(
         return None
     returned, refused = write_in(found)
     if refused is None:
+        if kind in _SCHEDULE_WRITES:
+            run.failure_path.note_write(step, kind, schedule=target)
         return returned
     error = live or rebuilt(refused["exception"], refused["message"], None)
     assert error is not None
-    run.refusals[step] = error
+    run.failure_path.note_write(step, kind, refusal=error)
     raise error
 
 

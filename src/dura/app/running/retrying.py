@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from dura.app.replay.failures import Next, Verdict, classify, involves, members
+from dura.app.replay.failures import Next, Verdict, classify, members
 from dura.app.replay.state import Stop
 from dura.app.running.reasons import failure, in_one_line, note_wrong_loop, outcome_of_failure, trace
 from dura.app.running.run import TaskRun
@@ -111,6 +111,7 @@ def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
     """End a run whose function has raised an exception outside of its steps."""
     task, is_working = run.claim.task, run.replay.ending is None
     if is_working and is_due_to_stop(run.claim, raised):
+        run.failure_path.record_calls(raised)
         _hand_back_at_stop(run, "the function", raised)
         return
     note_wrong_loop(raised)
@@ -124,9 +125,9 @@ def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
             run.decide(run.spawns)
         except GiveUp as ambiguous:
             verdict = Verdict(Next.GIVE_UP, ambiguous, None)
-    for step, refusal in run.refusals.items():
-        if involves(raised, refusal):
-            run.store.forget(step)  # The function has not gone on with it, so its next attempt asks again.
+    if is_working:
+        run.failure_path.record_calls(raised)
+        run.failure_path.void_writes(raised)
     error = verdict.error
     if run.store.is_outage(error):
         _hand_back(run, error)
