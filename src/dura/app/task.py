@@ -16,6 +16,7 @@ from dura.app.metadata import check_meta, stored_meta
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in, meta_of
+from dura.app.running.failure_path import with_handled
 from dura.app.running.run import TaskRun, run_in_context, scope_in_context
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds
 from dura.engine.tasks import new_task
@@ -174,7 +175,7 @@ class Task(Generic[F, P, R]):
         if run is None or attempt_in(run) is not None or not self._is_child_of(run):
             from asyncio import to_thread  # Takes long to load.
 
-            return await to_thread(self.spawn, *args, **kwargs)
+            return await to_thread(with_handled(self.spawn), *args, **kwargs)
         if run.loop is None:  # An ordinary task that has an event loop of its own.
             return self._spawn_child(run, args, kwargs)
         with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:

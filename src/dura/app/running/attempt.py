@@ -197,6 +197,10 @@ class Attempt:
     def failed(self, error: BaseException) -> Stored | Retry:
         """See `step_failed`. An abandoned thread that is still in a hook goes on to call the function."""
         self.error = error
+        if self._spawns and not self.step.is_exit:
+            self.run.failure_path.record_calls(
+                error, self._spawns[0].scope, self.run.unwinding.get(self.step.name)
+            )
         return step_failed(self.run, self.step, error, was_called=self.was_called or self.is_abandoned)
 
     def next_poll(self) -> Wait:

@@ -20,6 +20,7 @@ from dura.app.replay.matching import plain
 from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
+from dura.app.running.failure_path import FailurePath, handled_by_caller
 from dura.app.running.patching import keep_answer
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
@@ -131,9 +132,9 @@ class TaskRun:
     """The run of a task's function. It reads the task's history when it is made."""
 
     __slots__ = (
-        "__weakref__", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim", "committing",
+        "__weakref__", "_failure_path", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim", "committing",
         "context", "definition", "engine", "error", "exits", "is_left", "is_released", "is_reported", "locals", "loop", "may_expire", "misused", "offers",
-        "policy", "refusals", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
+        "policy", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
     )  # fmt: skip
 
     def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
@@ -164,8 +165,7 @@ class TaskRun:
         """Whether its deadline ends it, whatever it is doing."""
         self.unwinding: dict[str, BaseException] = {}
         """The steps that this run has begun while the function was handling an exception."""
-        self.refusals: dict[str, BaseException] = {}
-        """The errors of its writes between the steps."""
+        self._failure_path: list[FailurePath] = []
         self.context: Any = None
         """What its function and its hooks are given. Only a run with hooks keeps it, since it refers to the run."""
         self.locals: dict[Any, Any] = {}
@@ -185,6 +185,13 @@ class TaskRun:
         if not self._spawns:
             self._spawns.append(Spawns(self.replay, "", None if self.definition.takes_context else real_time))
         return self._spawns[0]
+
+    @property
+    def failure_path(self) -> FailurePath:
+        """The calls that depend on whether the attempt fails. Any thread may make it, and the first one counts."""
+        if not self._failure_path:
+            self._failure_path.append(FailurePath(self.store, real_time))
+        return self._failure_path[0]
 
     @property
     def stopped(self) -> bool:
@@ -380,11 +387,17 @@ class TaskRun:
         self, spawns: Spawns, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
     ) -> Spawn:
         """See `Spawns.request`."""
+        handled = sys.exception() or handled_by_caller.get()
         try:
             with spawns.lock:
-                return spawns.request(scope_in_context(), new, was, prepare)
+                spawn = spawns.request(
+                    scope_in_context(), new, was, prepare, real_time if handled is None else None
+                )
         except Unfit as error:
             raise self._mismatch(spawns, error) from None
+        if handled is not None and new.idempotency_key is None:
+            self.failure_path.note_spawn(spawns.scope, spawn, handled)
+        return spawn
 
     def decide(self, spawns: Spawns, *, everything: bool = True) -> None:
         """Spawn the tasks of new calls. See `Spawns.decide`."""
@@ -428,6 +441,7 @@ class TaskRun:
                 *(self.task_id, next(iter(plan.reused))),
             )
             self.store.note_other_arguments({step: each.new.params for step, each in plan.reused.items()})
+            self.failure_path.note_answers({step: each.new.params for step, each in plan.reused.items()})
         new = [(step, (each.new, each.was)) for step, each in plan.new.items()]
         for start in range(0, len(new), BATCH):
             spawns.note_spawned(
