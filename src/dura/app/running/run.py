@@ -387,7 +387,8 @@ class TaskRun:
         self, spawns: Spawns, new: NewTask, was: str | None, prepare: Callable[[NewTask], NewTask] | None
     ) -> Spawn:
         """See `Spawns.request`."""
-        handled = sys.exception() or handled_by_caller.get()
+        if (handled := sys.exception()) is None:
+            handled = handled_by_caller.get()
         try:
             with spawns.lock:
                 spawn = spawns.request(
