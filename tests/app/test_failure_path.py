@@ -299,7 +299,7 @@ def schedules(app):
 @both_kinds
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_a_retry_adds_the_schedule_that_the_failed_attempt_has_taken_back(
-    sandbox, app, bill, kind, in_transaction
+    sandbox, app, bill, caplog, kind, in_transaction
 ):
     connect = failing(ConnectionError(), ConnectionError())
 
@@ -317,6 +317,7 @@ def test_a_retry_adds_the_schedule_that_the_failed_attempt_has_taken_back(
     handle = subscribe.spawn()
     sandbox.drain()
     assert schedules(app) == []
+    assert "will not run a second time" not in caplog.text
     sandbox.advance(hours=1)
     assert app.remove_schedule("bill")
     sandbox.advance(days=1)

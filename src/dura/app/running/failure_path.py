@@ -169,6 +169,10 @@ class FailurePath:
         ]
         self._mark(dict.fromkeys(void, _VOID))
 
+    def is_void(self, step: str) -> bool:
+        """Whether a write was void when this run began, or has become so."""
+        return self._marks.get(step) == _VOID
+
     def delete_void_writes(self, write: Callable[[Any], Any] | None) -> None:
         """Delete all void outcomes, before one of their writes is made again. `write`: see `write_once`."""
 

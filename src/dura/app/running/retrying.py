@@ -151,7 +151,7 @@ def function_failed(run: TaskRun, raised: BaseException, attempts: int) -> None:
 def _warn_of_unwinding(run: TaskRun, raised: BaseException) -> None:
     passing = {id(each) for each in members(raised)}
     for step, error in run.unwinding.items():
-        if any(id(each) in passing for each in members(error)):
+        if any(id(each) in passing for each in members(error)) and not run.failure_path.is_void(step):
             logger.warning(
                 "%s: %r of task %s ran while %s was leaving the function, which is now tried again. It will not run a second time, so "
                 "if it cleans up, the next attempt works on what it has removed. Use `with ctx.on_exit(...)` in place of `finally`.",
