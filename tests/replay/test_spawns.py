@@ -1,7 +1,9 @@
 """Which calls of `spawn` get an earlier task, and which are new."""
 
 import json
+from base64 import urlsafe_b64encode
 from datetime import UTC, datetime
+from random import Random
 
 import pytest
 
@@ -169,3 +171,11 @@ def test_a_task_from_the_failure_path_makes_no_other_call_unclear(where):
 def test_other_work_stays_new_on_the_failure_path(handling):
     first, second = ({"id": digit * 32} for digit in "ab")
     assert decided([first], [second], where="step", failure_path=[0], handling=handling) == (["new"], 0)
+
+
+def test_random_tokens_are_fresh_values_and_long_names_are_not():
+    random = Random(1)
+    tokens = [urlsafe_b64encode(random.randbytes(32)).decode().rstrip("=") for _ in range(200)]
+    assert len({Pattern.of(json.dumps({"link": f"/reset/{each}"}), 0).fixed for each in tokens}) == 1
+    names = ["PaymentWasDeclinedError", "PaymentWasAcceptedEvent", "payment_was_declined_for_42"]
+    assert len({Pattern.of(json.dumps({"what": each}), 0).fixed for each in names}) == 3

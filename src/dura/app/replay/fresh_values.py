@@ -22,8 +22,11 @@ _TIMESTAMP: Final = r"""(?ax) (?<!\d) (?:
     | (?P<epoch>[12]\d{9}) (?: \.\d+ | (?:\d{3}){0,3} )
 ) (?!\d)"""
 
-_TOKEN: Final = r"(?ai)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![0-9a-f])(?=\d*[a-f])[0-9a-f]{16,}"
-"""A UUID, or a long hexadecimal number such as `secrets.token_hex` returns."""
+_TOKEN: Final = r"""(?ax)
+    (?i: [0-9a-f]{8} (?:-[0-9a-f]{4}){3} - [0-9a-f]{12} | (?<![0-9a-f]) (?=\d*[a-f]) [0-9a-f]{16,} )
+    | (?<![\w-]) (?=[\w-]*[a-z]) (?=(?:[a-z0-9_-]*[A-Z]){2}) (?=[\w-]*\d | (?:[a-z_-]*[A-Z]){6}) [\w-]{22,}
+"""
+"""A UUID, or a token such as `secrets.token_hex` and `secrets.token_urlsafe` return. A name in camel case has too few capitals."""
 
 
 class Pattern(NamedTuple):
