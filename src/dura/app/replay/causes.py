@@ -1,7 +1,7 @@
 """The stored form of an exception, from which a replay rebuilds the cause of a `StepFailed` or a `TaskFailed`.
 
-It has the class, and the small scalar attributes and arguments. Of an attribute that is an object, such as a response, it has only the
-whole numbers. Headers, bodies and secrets are never stored. A placeholder stands for whatever is missing, so that code which looks at it
+It has the class, and the small scalar attributes and arguments. Of any other part, such as a response, it has the whole numbers and an
+outline. Headers, bodies and secrets are never stored. A placeholder stands for whatever is missing, so that code which looks at it
 cannot take another branch than in the first run.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 import re
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
@@ -17,14 +16,14 @@ from itertools import islice
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NoReturn
 
-from dura.app.replay.placeholders import UnfitPlaceholder
+from dura.app.replay.namesakes import StandIn, StoredClass, classes_at, facts_of, path_of
+from dura.app.replay.outlines import Outliner
+from dura.app.replay.withheld import MARKER, Missing, from_outline, is_reporting, kept_numbers
 
 Form = dict[str, Any]
 
-Missing = Callable[[str], NoReturn]
-"""Ends the code that uses a part which was not stored. It is given the part's name."""
-
 _LONGEST_TEXT: Final = 200
+_LONGEST_NOTE: Final = 2_000
 _MOST_PARTS: Final = 30
 """Attributes or arguments of one exception whose values are stored."""
 
@@ -42,7 +41,10 @@ _PAYLOAD: Final = re.compile(
 
 def stored_form(error: BaseException, message_of: Callable[[BaseException], str]) -> Form:
     """What is kept of an exception, as JSON values, without its own message. `message_of` returns that of any exception."""
-    left = _MOST_EXCEPTIONS
+    from dura.redaction import Redaction  # Takes long to load, and is only needed for errors.
+
+    left, redaction = _MOST_EXCEPTIONS, Redaction.from_environment()
+    outliner = Outliner(redaction)
 
     def part_of(value: Any, links: int) -> Any:
         if issubclass(type(value), BaseException) and links < _MOST_LINKS and left > 0:
@@ -53,8 +55,9 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
         nonlocal left
         left -= 1
         message = message_of(each)
-        form: Form = {"classes": [_path(kind) for kind in type(each).__mro__ if _is_worth_naming(kind)]}
-        form["message"] = message
+        form: Form = {"classes": _paths(each), "message": message}
+        if facts := facts_of(type(each)):
+            form["namesakes"] = facts
         if isinstance(each, BaseExceptionGroup):
             form["args"] = [each.message[:_LONGEST_TEXT]]
             # Beyond the limit, one member of each class still tells `except*` what it has to know.
@@ -70,103 +73,83 @@ def stored_form(error: BaseException, message_of: Callable[[BaseException], str]
                 {} if _is_unshown(value, message) else part_of(value, links)
                 for value in _args(each)[:_MOST_PARTS]
             ]
-        if attributes := {name: part_of(value, links) for name, value in _attributes(each)}:
+        if attributes := {name: part_of(value, links) for name, value in _attributes(each, redaction.hides)}:
             form["attributes"] = attributes
+        # Outlines lie beside the parts, which the workers of earlier releases can still read.
+        if outlines := _outlines(each, form, outliner):
+            form["outlines"] = outlines
+        if type(notes := vars(each).get("__notes__")) is list:
+            form["notes"] = [note[:_LONGEST_NOTE] for note in notes[:_MOST_PARTS] if type(note) is str]
         if each.__cause__ is not None and links < _MOST_LINKS and left > 0:
             form["cause"] = form_of(each.__cause__, links + 1)
+        if (context := each.__context__) is not None and links < _MOST_LINKS and left > 0:
+            if context is each.__cause__:
+                form["context"] = "cause"
+            elif each.__suppress_context__:
+                # `from None` is how code hides a message that has a secret.
+                form["context"] = {"classes": _paths(context), "message": MARKER, "suppressed": True}
+            else:
+                form["context"] = form_of(context, links + 1)
         return form
 
     form = form_of(error)
-    del form["message"]
+    if "members" not in form:  # The message of a failure with a group also names a member.
+        del form["message"]
     return form
 
 
-def rebuilt(form: Any, message: str, missing: Missing | None) -> BaseException | None:
+def rebuilt(form: Any, message: str, missing: Missing) -> BaseException | None:
     """The exception for a stored form; None if there is no form. No module is imported, and no `__init__` called.
 
     Args:
         form: What `stored_form` has returned.
         message: The exception's text.
-        missing: Is called when code uses a part that was not stored. Without it, such parts are None.
+        missing: Is called when code uses a part that was not stored, or else stands for such parts.
     """
     # An application that uses the engine may store any JSON as the reason of a failure.
     if not isinstance(form, dict) or "classes" not in form:
         return None
-    is_armed = False
+    is_armed, message = False, form.get("message", message)
 
     def used(part: str) -> NoReturn:
-        if is_armed and missing is not None:
+        if is_armed and callable(missing):
             missing(part)
         raise LookupError(part)
 
-    def value_of(part: str, stored: Any) -> Any:
+    def value_of(part: str, key: str, stored: Any) -> Any:
         if isinstance(stored, list):
             with suppress(LookupError, TypeError):
-                return _find_class(stored[0], Enum)[stored[1]]  # type: ignore[index]
+                return classes_at(stored[0], Enum)[-1][stored[1]]  # type: ignore[index]
             stored = {}
         if not isinstance(stored, dict):
             return stored
         if isinstance(inner := stored.get("exception"), dict):
             return rebuilt(inner, inner["message"], missing)
-        if missing is None:
-            return _Numbers(stored) if stored else None
-        return _Withheld(f"{name}.{part}", stored, used)
+        outline = form.get("outlines", {}).get(key, {})
+        return from_outline(f"{name}.{part}", outline, used if callable(missing) else missing, stored)
 
     paths = form["classes"] or ["builtins:BaseException"]
     name = paths[0].rpartition(":")[2].rpartition(".")[2]
-    args = [value_of("args", each) for each in form.get("args", [message])]
+    args = [value_of("args", str(at), each) for at, each in enumerate(form.get("args", [message]))]
     if "members" in form:
         args.append([rebuilt(each, each["message"], missing) for each in form["members"]])
-    attributes = {key: value_of(key, each) for key, each in form.get("attributes", {}).items()}
-    error = _instance(_find_class(paths[0], BaseException), args, attributes)
+    attributes = {key: value_of(key, key, each) for key, each in form.get("attributes", {}).items()}
+    kind = StoredClass(paths[0], form.get("namesakes", {}))
+    error = (
+        None if kind.may_get_namesakes or kind.is_in_doubt() else _instance(kind.loaded(), args, attributes)
+    )
     if error is None or not _says(error, message):
-        error = _stand_in(paths, message, args, attributes, None if missing is None else used)
-    if (cause := form.get("cause")) is not None:
-        BaseException.__setattr__(error, "__cause__", rebuilt(cause, cause["message"], missing))
+        error = _stand_in(kind, paths, message, args, attributes, used if callable(missing) else None)
+    _link(error, form, missing)
     is_armed = True
     return error
-
-
-class _Withheld(UnfitPlaceholder):
-    """A part of an exception of which at most some numbers were stored."""
-
-    def __init__(self, part: str, numbers: dict[str, int], used: Missing) -> None:
-        super().__init__(lambda: used(part))
-        self._part, self._numbers, self._missing = part, numbers, used
-
-    def __getattr__(self, name: str) -> int:
-        if name.startswith("__"):
-            raise AttributeError(name)  # Python looks for these when it prints the exception.
-        return self._numbers[name] if name in self._numbers else self._missing(f"{self._part}.{name}")
-
-    def __repr__(self) -> str:
-        return "<not stored>"
-
-
-class _Numbers:
-    """The same where nothing may stop the code. Everything but the numbers is None."""
-
-    def __init__(self, numbers: dict[str, int]) -> None:
-        self._numbers = numbers
-
-    def __getattr__(self, name: str) -> int | None:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return self._numbers.get(name)
-
-
-class _StandIn:
-    """Marks the classes that `_stand_in` makes."""
-
-    __slots__ = ()
 
 
 # --- storing ----------------------------------------------------------------------------------------------------------
 
 
-def _path(kind: type) -> str:
-    # In the processes of a pool, the main module has another name.
-    return f"{str(kind.__module__).replace('__mp_main__', '__main__')}:{kind.__qualname__}"
+def _paths(error: BaseException) -> list[str]:
+    return [path_of(kind) for kind in type(error).__mro__ if _is_worth_naming(kind)]
 
 
 def _is_worth_naming(kind: type) -> bool:
@@ -187,11 +170,19 @@ def _is_unshown(argument: object, message: str) -> bool:
     return type(argument) is str and argument not in message and repr(argument) not in message
 
 
-def _attributes(error: BaseException) -> Iterator[tuple[str, Any]]:
-    """The attributes, with an empty dict in place of each that must not be stored."""
-    from dura.redaction import Redaction  # Takes long to load, and is only needed for errors.
+def _outlines(error: BaseException, form: Form, outliner: Outliner) -> dict[str, Any]:
+    """The outlines of the parts that a form lacks, by the names of attributes and the positions of arguments."""
+    values = dict(_fields(error)) | {str(at): value for at, value in enumerate(_args(error)[:_MOST_PARTS])}
+    parts = form.get("attributes", {}) | {str(at): part for at, part in enumerate(form.get("args", ()))}
+    lacking = [key for key, part in parts.items() if type(part) is dict and "exception" not in part]
+    return {
+        key: outliner.outline(error, form["message"], None if key.isdigit() else key, values[key])
+        for key in lacking[: 2 * _MOST_PARTS]
+    }
 
-    hides = Redaction.from_environment().hides
+
+def _attributes(error: BaseException, hides: Callable[[str], bool]) -> Iterator[tuple[str, Any]]:
+    """The attributes, with an empty dict in place of each that must not be stored."""
     for number, (name, value) in enumerate(_fields(error)):
         is_private = number >= _MOST_PARTS or (value is not None and type(value) is not bool and hides(name))
         is_payload = issubclass(type(value), str) and _PAYLOAD.search(name)
@@ -221,9 +212,9 @@ def _part(value: Any) -> Any:
     if _is_scalar(value):
         return value
     if issubclass(kind, Enum):
-        return [_path(kind), value.name]
-    if kind is _Withheld or kind is _Numbers:
-        return value._numbers  # noqa: SLF001
+        return [path_of(kind), value.name]
+    if (kept := kept_numbers(value)) is not None:
+        return kept
     try:
         fields = list(object.__getattribute__(value, "__dict__").items())
     except AttributeError:
@@ -251,20 +242,17 @@ def _is_scalar(value: Any) -> bool:
 # --- rebuilding -------------------------------------------------------------------------------------------------------
 
 
-def _find_class(path: str, base: type) -> type | None:
-    """The loaded class with this path."""
-    module, _, name = path.partition(":")
-    found = getattr(sys.modules.get(module), "__dict__", {}).get(name)
-    if isinstance(found, type) and issubclass(found, base):
-        return found
-    # It may be defined in a function or a class, or made at run time. Of several, the latest one is in use.
-    left, found = [base], None
-    while left:
-        kind = left.pop(0)
-        if kind.__qualname__ == name and _path(kind) == path and not issubclass(kind, _StandIn):
-            found = kind
-        left += type.__subclasses__(kind)
-    return found
+def _link(error: BaseException, form: Form, missing: Missing) -> None:
+    """Give an exception its notes, its cause and its context."""
+    if "notes" in form:
+        vars(error)["__notes__"] = list(form["notes"])
+    if (cause := form.get("cause")) is not None:
+        BaseException.__setattr__(error, "__cause__", rebuilt(cause, cause["message"], missing))
+    if (context := form.get("context")) == "cause":
+        BaseException.__setattr__(error, "__context__", error.__cause__)
+    elif context is not None:
+        BaseException.__setattr__(error, "__context__", rebuilt(context, context["message"], missing))
+        BaseException.__setattr__(error, "__suppress_context__", "suppressed" in context)
 
 
 def _instance(kind: Any, args: list[Any], attributes: dict[str, Any]) -> BaseException | None:
@@ -290,28 +278,38 @@ def _says(error: BaseException, message: str) -> bool:
 
 
 def _stand_in(
-    paths: list[str], message: str, args: list[Any], attributes: dict[str, Any], used: Missing | None
+    stored: StoredClass,
+    paths: list[str],
+    message: str,
+    args: list[Any],
+    attributes: dict[str, Any],
+    used: Callable[[str], NoReturn] | None,
 ) -> BaseException:
     """An instance of a new class with the same name and the stored message. It derives from the nearest class that allows that."""
     module, _, name = paths[0].partition(":")
 
     def absent(_: object, attribute: str) -> NoReturn:
         # The real class may have it as a method or a property.
-        real = _find_class(paths[0], BaseException)
-        if used is not None and not attribute.startswith("_") and (real is None or hasattr(real, attribute)):
+        real = classes_at(paths[0], BaseException)
+        may_have_it = not real or any(hasattr(each, attribute) for each in real)
+        if used is not None and not attribute.startswith("_") and may_have_it and not is_reporting():
             used(f"{name}.{attribute}")
         raise AttributeError(attribute)
 
+    def in_doubt() -> None:
+        if used is not None:
+            used(f"the exact class (several are named {name})")
+
     for path in [*paths, "builtins:BaseException"]:
-        if (base := _find_class(path, BaseException)) is None:
+        base = stored.loaded() if path == paths[0] else next(reversed(classes_at(path, BaseException)), None)
+        if base is None:
             continue
         methods: dict[str, Any] = {"__module__": module, "__qualname__": name, "__str__": lambda _: message}
+        methods |= {"__class__": stored.as_property(in_doubt), "_dura_facts": stored.facts}
         if path != paths[0]:
-            # `isinstance` accepts this too, once the class is loaded.
-            real = property(lambda error: _find_class(paths[0], BaseException) or type(error))
-            methods |= {"__class__": real, "__getattr__": absent}
+            methods["__getattr__"] = absent
         with suppress(TypeError):  # It cannot be a base class.
-            kind = type(base)(name.rpartition(".")[2], (base, _StandIn), methods)
+            kind = type(base)(name.rpartition(".")[2], (base, StandIn), methods)
             if (error := _instance(kind, args, attributes)) is not None:
                 return error
     return Exception(message)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from dura.app.replay.withheld import is_refusal
 from dura.app.retry_policy import GiveUpOn, gives_up
 from dura.errors import (
     EventTimeout,
@@ -77,7 +78,7 @@ def classify(
             return Next.PAUSE
         return Next.GIVE_UP if gives_up(give_up_on, each) else Next.RETRY
 
-    found = list(members(error))
+    found = [_as_unfit(each) if not in_step and is_refusal(each) else each for each in members(error)]
     follows, decisive = max(((alone(each), each) for each in found), key=lambda pair: pair[0])
     # The option of a step may be written for the group itself.
     if follows is Next.RETRY and (
@@ -120,3 +121,10 @@ def involves(error: BaseException, other: BaseException) -> bool:
             left += filter(lambda link: link is not None, (each.__cause__, each.__context__))  # type: ignore[arg-type]
             left += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
     return False
+
+
+def _as_unfit(refusal: BaseException) -> Unfit:
+    return Unfit(
+        f"the function uses a part of an exception that is not stored ({refusal}). Catch the exception where it is raised, and "
+        "return what the function needs."
+    )

@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from dura.app.replay.causes import Missing, rebuilt, stored_form
+from dura.app.replay.causes import rebuilt, stored_form
+from dura.app.replay.withheld import Missing
 from dura.errors import GiveUp, StepFailed, TaskFailed
 from dura.records import ClaimedTask
 from dura.records.outcomes import Stored, exception_in, failure_in, of_failure
@@ -54,7 +55,7 @@ def failure(task: ClaimedTask, error: BaseException, facts: dict[str, Any], **ho
 
 
 def failure_of(
-    name: str, task_id: str, state: str, why: Any, index: int | None = None, missing: Missing | None = None
+    name: str, task_id: str, state: str, why: Any, index: int | None = None, missing: Missing = None
 ) -> TaskFailed:
     """The error for a task that did not complete. `why` is the reason of its failure; `missing`: see `causes.rebuilt`."""
     if state == "cancelled":
@@ -69,15 +70,17 @@ def failure_of(
     return error
 
 
-def outcome_of_failure(error: BaseException, attempts: int, *, undoes: bool) -> Stored:
-    """The outcome of a step whose last attempt has raised this."""
-    form = stored_form(error, message_of)
-    return of_failure(type(error).__name__, message_of(error), attempts, undoes=undoes, exception=form)
+def outcome_of_failure(
+    error: BaseException, attempts: int, *, undoes: bool, decisive: BaseException | None = None
+) -> Stored:
+    """The outcome of a step whose last attempt has raised this. `decisive`: the member that has decided it, if it is a group."""
+    form, message = stored_form(error, message_of), message_of(error)
+    if isinstance(error, BaseExceptionGroup) and decisive is not None:
+        message = f"{message}: {in_one_line(decisive)}"
+    return of_failure(type(error).__name__, message, attempts, undoes=undoes, exception=form)
 
 
-def step_failure(
-    step: str, outcome: Stored, live: BaseException | None, missing: Missing | None
-) -> StepFailed:
+def step_failure(step: str, outcome: Stored, live: BaseException | None, missing: Missing) -> StepFailed:
     """The error in such an outcome. `live`: the step's exception, if it was raised in this run."""
     error = failure_in(step, outcome)
     error.__cause__ = rebuilt(exception_in(outcome), error.message, missing) if live is None else live

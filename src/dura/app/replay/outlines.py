@@ -1,0 +1,206 @@
+"""The outline of a part of an exception that is not stored whole, such as a response. `withheld.py` reads it in a replay.
+
+An outline is the value itself, if that is None, a boolean, an error code, or a text that the exception's message shows anyway.
+Otherwise it is a dict with `class`, and with those of these keys that are known:
+
+| Key | Meaning |
+| --- | --- |
+| `truth` | What `bool` returns. |
+| `text` | What `str` returns. |
+| `base64` | The whole text or bytes. |
+| `items` | The outlines of all items of a list or a tuple. |
+| `keys`, `size` | Pairs of a dict's key and the outline of its value, and the number of all its keys. |
+| `fields` | The outlines of an object's attributes. |
+| `json` | The outline of what the method `json` of a response returns. |
+| `diagnostics` | The outlines of the fields of a PostgreSQL error, by their letters in the protocol. |
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from base64 import b64encode
+from contextlib import suppress
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any, Final
+
+from dura.app.replay.withheld import Incomplete, kept_outline
+
+if TYPE_CHECKING:
+    from dura.redaction import Redaction
+
+_CODE: Final = re.compile(
+    r"(?:(?:error|decline|advice|status|failure|reason|sub)_?|^)(?:code|type|status|reason)$"
+    r"|^(?:err(?:ors?|no)|param|method|reason_phrase|request_?id|retry_?after)$",
+    re.IGNORECASE,
+)
+_CLOSED: Final = re.compile(r"header|cookie|param(?:eter)?s|^_*request_?(?:body|data|json)", re.IGNORECASE)
+_WORD: Final = re.compile(r"[\w.\- ]{0,64}")
+_NAME: Final = re.compile(r"[A-Za-z_][\w\-]{0,63}")
+_STATUS_LINE: Final = re.compile(r"<Response \[\d+[\w' \-]{0,64}\]>")
+
+_OF_REQUEST: Final = ("method", "url")
+_OF_RESPONSE: Final = (
+    "ok", "is_success", "is_redirect", "is_error", "is_client_error", "is_server_error", "reason_phrase", "url", "request",
+)  # fmt: skip
+"""Properties of the responses of requests and httpx that read no stream."""
+
+_DIAGNOSTIC_CODES: Final = "SVCPpstcdnFLR"
+"""The severity, the SQLSTATE, positions, and names such as that of the constraint."""
+_DIAGNOSTIC_TEXTS: Final = "MDHqW"
+"""These may quote rows."""
+
+_DEEPEST: Final = 6
+_WIDEST: Final = 50
+_MOST_NAMES: Final = 150
+"""In the outline of one attribute. All outlines of a failure have four times as many."""
+_LONGEST_JSON: Final = 65_536
+_LONGEST_OUTPUT: Final = 32_768
+"""Of one stream of a program. All texts in the outlines of a failure may be three times as long."""
+
+
+class Outliner:
+    """Makes the outlines of one failure, within bounds that they share."""
+
+    def __init__(self, redaction: Redaction) -> None:
+        self._redaction = redaction
+        self._all_names, self._names, self._characters = 4 * _MOST_NAMES, 0, 3 * _LONGEST_OUTPUT
+        self._message = ""
+
+    def outline(self, error: BaseException, message: str, name: str | None, value: Any) -> Any:
+        """The outline of an attribute of an exception, or of an argument if `name` is None."""
+        self._message = message
+        self._names = allowed = min(self._all_names, _MOST_NAMES)
+        try:
+            if name in ("output", "stderr") and _is_of_program(error) and self._may_keep_output(value):
+                return _whole(value)
+            # An argument has no name that could say what it is, so it is not looked into.
+            return self._of(name or "", value, _DEEPEST if name is None else 0)
+        except Exception:  # noqa: BLE001 - the application's objects must not keep a failure from being stored
+            return {}
+        finally:
+            self._all_names -= allowed - self._names
+
+    def _may_keep_output(self, output: Any) -> bool:
+        """A text that was cut or redacted could lead a replay to another branch, so it is kept whole or not at all."""
+        if type(output) not in (str, bytes) or len(output) > _LONGEST_OUTPUT:
+            return False
+        text = _as_text(output)
+        return self._redaction.text(text) == text and self._has_room_for(text)
+
+    def _has_room_for(self, text: str) -> bool:
+        if has_room := len(text) <= self._characters:
+            self._characters -= len(text)
+        return has_room
+
+    def _is_shown(self, text: str) -> bool:
+        is_shown = len(text) <= len(self._message) and (text in self._message or repr(text) in self._message)
+        return is_shown and self._has_room_for(text)
+
+    def _of(self, name: str, value: Any, depth: int) -> Any:
+        value = dict(value) if type(value) is Incomplete else value
+        kind = type(value)
+        if (kept := kept_outline(value)) is not None:
+            return kept
+        if value is None or kind is bool:
+            return value
+        outline: dict[str, Any] = {"class": f"{kind.__module__}:{kind.__qualname__}"}
+        # The truth of another object may cost a query.
+        if kind.__module__ == "builtins" or not (hasattr(kind, "__bool__") or hasattr(kind, "__len__")):
+            outline["truth"] = bool(value)
+        if self._redaction.hides(name) or _CLOSED.search(name):
+            return outline
+        is_code = _CODE.search(name) is not None
+        if kind is int:
+            return value if is_code and abs(value) < 2**31 else outline
+        if kind is str or kind is bytes:
+            text = _as_text(value)
+            if (is_code and _WORD.fullmatch(text)) or self._is_shown(text):
+                return value if kind is str else _whole(value)
+        elif (name == "url" or issubclass(kind, PurePath)) and self._is_shown(str(value)):
+            outline["text"] = str(value)
+        elif depth < _DEEPEST and self._names > 0:
+            outline |= self._inside(name, value, depth)
+        return outline
+
+    def _inside(self, name: str, value: Any, depth: int) -> dict[str, Any]:
+        kind = type(value)
+        if name.strip("_") == "request":
+            own = {} if kind is dict else _fields(value)
+            return {"fields": self._each({key: own[key] for key in _OF_REQUEST if key in own}, depth)}
+        if kind is list or kind is tuple:
+            if len(value) > min(self._names, _WIDEST):
+                return {}
+            self._names -= len(value)
+            return {"items": [self._of("", each, depth + 1) for each in value]}
+        if kind is dict:
+            parts = self._each(value, depth)
+            # They are pairs because a store may sort the keys of an object.
+            return {"keys": [[key, parts[key]] for key in value if key in parts], "size": len(value)}
+        if kind.__name__ == "PGresult":
+            return {"diagnostics": self._diagnostics(value)}
+        own = _fields(value)
+        if "_content" in own and "status_code" in own and hasattr(kind, "json"):
+            return self._response(value, own, depth)
+        if type(own.get("_data")) is dict and hasattr(kind, "__getattr__"):
+            return {"fields": self._each(own["_data"], depth)}  # Stripe's objects keep their fields there.
+        return {"fields": self._each(_public(own), depth)} if not depth or _CODE.search(name) else {}
+
+    def _each(self, parts: dict[Any, Any], depth: int) -> dict[str, Any]:
+        """The outlines of the parts whose keys look like names. Codes come first, in case not all fit."""
+        names = [key for key in parts if type(key) is str and _NAME.fullmatch(key)]
+        names = sorted(names, key=lambda key: not _CODE.search(key))[: max(0, min(self._names, _WIDEST))]
+        self._names -= len(names)
+        return {key: self._of(key, parts[key], depth + 1) for key in names}
+
+    def _diagnostics(self, result: Any) -> dict[str, Any]:
+        return {
+            letter: self._of(
+                "code" if letter in _DIAGNOSTIC_CODES else "", result.error_field(ord(letter)), 1
+            )
+            for letter in _DIAGNOSTIC_CODES + _DIAGNOSTIC_TEXTS
+        }
+
+    def _response(self, response: Any, own: dict[str, Any], depth: int) -> dict[str, Any]:
+        """What is inside a response of requests or httpx."""
+        fields, body = _public(own), own["_content"]
+        for name in _OF_RESPONSE:
+            with suppress(AttributeError, RuntimeError):  # The other library has it, or it has no request.
+                fields[name] = getattr(response, name)
+        if type(body) is bytes:
+            fields |= {
+                "content": body,
+                "text": response.text if len(body) <= _LONGEST_JSON else _as_text(body),
+            }
+        inside: dict[str, Any] = {"truth": bool(response), "fields": self._each(fields, depth)}
+        if _STATUS_LINE.fullmatch(text := str(response)):
+            inside["text"] = text
+        if type(body) is bytes and len(body) <= _LONGEST_JSON:
+            with suppress(ValueError):
+                inside["json"] = self._of("", json.loads(body), depth + 1)
+        return inside
+
+
+def _is_of_program(error: BaseException) -> bool:
+    return issubclass(type(error), getattr(sys.modules.get("subprocess"), "SubprocessError", ()))
+
+
+def _as_text(value: str | bytes) -> str:
+    return value if isinstance(value, str) else value.decode(errors="replace")
+
+
+def _whole(value: str | bytes) -> dict[str, str]:
+    data = value.encode(errors="surrogatepass") if isinstance(value, str) else value
+    return {"class": f"builtins:{type(value).__name__}", "base64": b64encode(data).decode()}
+
+
+def _fields(value: object) -> dict[str, Any]:
+    try:
+        return dict(object.__getattribute__(value, "__dict__"))
+    except AttributeError:
+        return {}
+
+
+def _public(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: each for name, each in fields.items() if not name.startswith("_")}

@@ -1,0 +1,336 @@
+"""What a replay makes of the outline of a part of an exception. `outlines.py` describes outlines.
+
+A placeholder answers from its outline. Inside `logging` and Sentry it is a marker text, and any other use stops the code. While a
+task is undone nothing may stop the code, so None or a marker text stands for what is missing.
+"""
+
+from __future__ import annotations
+
+import sys
+from base64 import b64decode
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import PurePath
+from types import FrameType, FunctionType
+from typing import Any, Final, Literal, NoReturn
+
+from dura.app.replay.placeholders import UnfitPlaceholder
+
+Guess = Literal["unequal", "equal"] | None
+"""What stands for a part that was not stored while a task is undone: None, or a marker that compares with any text in this way."""
+
+GUESSES: Final[tuple[Guess, ...]] = (None, "unequal", "equal", None)
+"""They are tried in this order until the function reaches its undo steps. If no marker helps, the outcome with None counts."""
+
+Missing = Callable[[str], NoReturn] | Guess
+"""What ends the code that uses a part which was not stored, given the part's name; or else what stands for such a part."""
+
+MARKER: Final = "<not stored>"
+
+_TEXTS: Final = {"builtins:str": "", "builtins:bytes": b""}
+_EDITS: Final = ("strip", "lstrip", "rstrip", "lower", "upper", "decode", "replace")
+_REPORTS_OF_SENTRY: Final = ("capture_event", "capture_exception", "event_from_exception", "add_breadcrumb")
+_MOST_OBJECTS: Final = 10_000
+"""How far the arguments of a step are searched."""
+
+
+def from_outline(
+    part: str,
+    outline: Any,
+    missing: Missing,
+    numbers: dict[str, int] | None = None,
+    *,
+    is_inner: bool = False,
+) -> Any:
+    """The value, if the outline has all of it, or else what stands for it.
+
+    Args:
+        part: How the code reaches the value, such as `HTTPError.response`.
+        outline: What is stored. It is empty if an earlier release has stored the failure.
+        missing: See `Missing`.
+        numbers: The integers among the value's attributes, which are stored beside the outline.
+        is_inner: Whether the value is inside an attribute of the exception.
+    """
+    if not isinstance(outline, dict):
+        return outline
+    if "base64" in outline:
+        data = b64decode(outline["base64"])
+        return data.decode(errors="surrogatepass") if outline["class"] == "builtins:str" else data
+    if "text" in outline and issubclass(kind := _class_in(outline) or object, PurePath):
+        return kind(outline["text"])
+
+    def inner(label: str, each: Any) -> Any:
+        return from_outline(part + label, each, missing, is_inner=True)
+
+    if "items" in outline:
+        values = [inner(f"[{at}]", each) for at, each in enumerate(outline["items"])]
+        return tuple(values) if outline["class"] == "builtins:tuple" else values
+    fields = {name: inner(f".{name}", each) for name, each in outline.get("fields", {}).items()}
+    items = {key: inner(f"[{key!r}]", each) for key, each in outline.get("keys", ())}
+    if len(items) == outline.get("size"):
+        return Incomplete(items) if any(map(_is_incomplete, items.values())) else items
+    if "json" in outline:
+        fields["json"] = lambda: inner(".json()", outline["json"])
+    if "diagnostics" in outline:
+        fields["error_field"] = lambda code: inner(
+            ".error_field()", outline["diagnostics"].get(chr(code), {})
+        )
+    known = _Known(outline, fields | (numbers or {}), items, numbers or {})
+    if missing is None:
+        return items or (_OrNone(known) if known.fields else None)
+    if isinstance(missing, str):
+        return _OrMarker(known, missing == "equal")
+    return _PLACEHOLDERS.get(outline.get("class"), UnstoredPart)(part, known, missing, is_inner=is_inner)
+
+
+def kept_outline(value: Any) -> dict[str, Any] | None:
+    """The outline from which `from_outline` has made this stand-in; None for other values."""
+    return value._known.outline if _stands_in(value) else None  # noqa: SLF001
+
+
+def kept_numbers(value: Any) -> dict[str, int] | None:
+    """The same for its numbers."""
+    return value._known.numbers if _stands_in(value) else None  # noqa: SLF001
+
+
+def stop_at_texts(*values: object) -> None:
+    """Stop the code if it passes a missing text from inside an attribute to a step. Inside the step, it is too late to wait."""
+    left: list[Any] = list(values)
+    for _ in range(_MOST_OBJECTS):
+        if not left:
+            return
+        kind = type(each := left.pop())
+        if kind is UnstoredPart and each._is_inner and each._known.outline.get("class") in _TEXTS:  # noqa: SLF001
+            each._used()  # noqa: SLF001
+        elif kind in (list, tuple, dict):
+            left += each.values() if kind is dict else each
+        elif kind is partial:
+            left += each.args, each.keywords
+        elif kind is FunctionType:
+            left += (_contents(cell) for cell in each.__closure__ or ())
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Whether code that is written in C has refused a placeholder. Such code calls none of its methods, but names its class."""
+    return type(error) is TypeError and UnstoredPart.__name__ in str(error.args[:1])
+
+
+def is_reporting() -> bool:
+    """Whether the calling code runs inside `logging`, or inside a call that reports to Sentry."""
+    return any(
+        _package(frame) == "logging"
+        # Sentry also wraps threads and coroutines, so not each of its frames counts.
+        or (_package(frame) == "sentry_sdk" and frame.f_code.co_name in _REPORTS_OF_SENTRY)
+        for frame in _callers()
+    )
+
+
+def is_asked_by_application() -> bool:
+    """Whether the application asks for a class, and not code that goes on to convert or print whatever it is given."""
+    package = next((each for each in map(_package, _callers()) if each != "abc"), "dura")
+    return package not in ("dura", "pydantic") and package not in sys.stdlib_module_names
+
+
+class _Known:
+    """What is known of a part."""
+
+    def __init__(
+        self, outline: dict[str, Any], fields: dict[str, Any], items: dict[str, Any], numbers: dict[str, int]
+    ) -> None:
+        self.outline, self.fields, self.items, self.numbers = outline, fields, items, numbers
+
+
+class Incomplete(dict[str, Any]):
+    """A dict with all its keys, and with placeholders among its values. A step may well use only the others."""
+
+
+class UnstoredPart(UnfitPlaceholder):
+    """The placeholder for a part of an exception."""
+
+    def __init__(
+        self, part: str, known: _Known, missing: Callable[[str], NoReturn], *, is_inner: bool
+    ) -> None:
+        super().__init__(self._refuse)
+        self._part, self._known, self._missing, self._is_inner = part, known, missing, is_inner
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        if is_reporting():
+            return UnstoredPart
+        return (is_asked_by_application() and _class_in(self._known.outline)) or self._used()
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)  # Python looks for these when it prints the exception.
+        known = self._known
+        if name in known.fields:
+            return known.fields[name]
+        if name == "get" and known.items:
+            return lambda key, _=None: self[key]
+        if name in _EDITS and hasattr(_TEXTS.get(known.outline.get("class", "")), name):
+            return lambda *_, **__: self._edited("builtins:str" if name == "decode" else None)
+        if is_reporting():
+            raise AttributeError(name)
+        return self._missing(f"{self._part}.{name}")
+
+    def __getitem__(self, key: Any) -> Any:
+        if type(key) is slice and self._known.outline.get("class") in _TEXTS:
+            return self._edited()
+        if type(key) is str and key in self._known.items:
+            return self._known.items[key]
+        return MARKER if is_reporting() else self._used()
+
+    def __contains__(self, key: Any) -> bool:
+        return (type(key) is str and key in self._known.items) or (not is_reporting() and self._used())
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(()) if is_reporting() else self._used()
+
+    def __len__(self) -> int:
+        return 0 if is_reporting() else self._used()
+
+    def __bool__(self) -> bool:
+        truth: bool | None = self._known.outline.get("truth")
+        return (is_reporting() or self._used()) if truth is None else truth
+
+    def __str__(self) -> str:
+        text: str | None = self._known.outline.get("text")
+        if text is not None:
+            return text
+        return MARKER if is_reporting() else self._used()
+
+    def __format__(self, spec: str) -> str:
+        return MARKER if spec and is_reporting() else format(str(self), spec)
+
+    def __repr__(self) -> str:
+        # `str` of a dict calls this for its values, and the code may search the result.
+        is_data = self._is_inner and self._known.outline.get("class", "").startswith("builtins:")
+        return self._used() if is_data and not is_reporting() else MARKER
+
+    def _refuse(self) -> NoReturn:
+        if is_reporting():
+            raise TypeError(f"{self._part} is not stored")  # Logging and Sentry catch it.
+        self._missing(self._part)
+
+    def _edited(self, kind: str | None = None) -> UnstoredPart:
+        """A text that is made from this one, usually on its way to the log."""
+        known = _Known({"class": kind or self._known.outline["class"]}, {}, {}, {})
+        return UnstoredPart(self._part, known, self._missing, is_inner=True)
+
+
+@Mapping.register
+class _UnstoredPartOfDict(UnstoredPart):
+    """`match` would pass over a placeholder that is not a mapping, without asking it anything."""
+
+    def items(self) -> Any:
+        return {"": MARKER}.items() if is_reporting() else self._used()
+
+
+@Sequence.register
+class _UnstoredPartOfList(UnstoredPart):
+    """The same for sequences."""
+
+
+_PLACEHOLDERS: Final[dict[str | None, type[UnstoredPart]]] = {
+    "builtins:dict": _UnstoredPartOfDict,
+    "builtins:list": _UnstoredPartOfList,
+    "builtins:tuple": _UnstoredPartOfList,
+}
+
+
+class _OrNone:
+    """An object whose missing attributes are None."""
+
+    def __init__(self, known: _Known) -> None:
+        self._known = known
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return self._known.fields.get(name)
+
+    def __bool__(self) -> bool:
+        return bool(self._known.outline.get("truth", True))
+
+
+class _OrMarker(str):
+    """A marker text that also allows what code does with objects and dicts. Whatever is missing inside it is such a text too."""
+
+    _known: _Known
+    _is_equal: bool
+
+    def __new__(cls, known: _Known, is_equal: bool) -> _OrMarker:
+        marker = super().__new__(cls, MARKER)
+        marker._known, marker._is_equal = known, is_equal
+        return marker
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        if name == "get":
+            return lambda key, _=None: self[key]
+        return self._known.fields.get(name, self())
+
+    def __getitem__(self, key: Any) -> Any:
+        return self._known.items.get(key, self()) if type(key) is str else self()
+
+    def __call__(self, *_: Any, **__: Any) -> _OrMarker:
+        return _OrMarker(_Known({}, {}, {}, {}), self._is_equal)
+
+    def __contains__(self, key: Any) -> bool:
+        return self._is_equal or (type(key) is str and key in self._known.items)
+
+    def __eq__(self, _: object) -> bool:
+        return self._is_equal
+
+    def __ne__(self, _: object) -> bool:
+        return not self._is_equal
+
+    __hash__ = str.__hash__
+    lower = upper = strip = __call__
+
+    def __bool__(self) -> bool:
+        return bool(self._known.outline.get("truth", True))
+
+    def __int__(self) -> int:
+        return 0
+
+    def __float__(self) -> float:
+        return 0.0
+
+
+def _stands_in(value: Any) -> bool:
+    return issubclass(type(value), UnstoredPart | _OrNone | _OrMarker)
+
+
+def _is_incomplete(value: Any) -> bool:
+    if type(value) in (list, tuple):
+        return any(map(_is_incomplete, value))
+    return issubclass(type(value), UnstoredPart | Incomplete)
+
+
+def _class_in(outline: dict[str, Any]) -> type | None:
+    module, _, name = outline.get("class", "").partition(":")
+    found = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+    return found if isinstance(found, type) else None
+
+
+def _contents(cell: Any) -> object:
+    try:
+        return cell.cell_contents
+    except ValueError:  # The variable has no value yet.
+        return None
+
+
+def _callers() -> Iterator[FrameType]:
+    """The frames of the calling thread, from the first one that is not part of a stand-in."""
+    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
+    while frame is not None and frame.f_globals.get("__name__") in (__name__, "dura.app.replay.namesakes"):
+        frame = frame.f_back
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
