@@ -334,20 +334,24 @@ class StepFailed(EngineError):
     Its `__cause__` is the exception of the step's last attempt. When the step has just failed, the cause is
     the real exception. A replay rebuilds the cause from the store, with these parts:
 
-    - its class, its text and its own `__cause__`
+    - its class, its text, its notes, and its own `__cause__` and `__context__` (after `from None`, only the
+      class of the context)
     - up to 200 members, if it is a group
     - its attributes and arguments that are exceptions, numbers, booleans, None, members of an enum, or
       strings of up to 200 characters
-    - the integers inside an attribute that is an object, such as `response.status_code`
+    - of any other attribute, such as a response: its class, its truth, the names and error codes inside it,
+      and the texts that the exception's message shows too
+    - each output stream of a failed `subprocess` call, if it is no longer than 32,768 characters and
+      `Redaction` finds no secret in it
 
-    Headers, bodies and attributes with the name of a secret are never stored. A few classes that are written
-    in C or Rust cannot be rebuilt, such as pydantic's `ValidationError`. `isinstance` still recognises such a
-    cause, but an `except` clause does not.
+    Headers, cookies, bodies and attributes with the name of a secret are never stored. Some classes cannot be
+    rebuilt exactly, such as pydantic's `ValidationError` and those in boto3's `client.exceptions`. Test a
+    cause with `isinstance`, because `type(cause)` and an `except` clause may miss them.
 
     Attributes:
         step: The name of the step.
         kind: The name of the class of the step's last exception.
-        message: The text of that exception.
+        message: The text of that exception. For a group, it also names the member that decided the failure.
     """
 
     def __init__(self, step: str, kind: str, message: str) -> None:

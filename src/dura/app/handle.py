@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 from dura.app import messages
 from dura.app.definition import Definition
 from dura.app.endings import is_done
-from dura.app.replay.causes import Missing
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.spawns import Spawn
 from dura.app.replay.state import SKIPPED
+from dura.app.replay.withheld import Missing
 from dura.app.running.async_gathering import only_waits
 from dura.app.running.attempt import attempt_in
 from dura.app.running.reasons import failure_of
@@ -407,7 +407,7 @@ class Handle(Generic[R]):
             self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0], None
         )
 
-    def _read(self, end: Stored | None, seconds: float | None, missing: Missing | None = None) -> R:
+    def _read(self, end: Stored | None, seconds: float | None, missing: Missing = None) -> R:
         """The result in a task's end, unless it has not ended in time."""
         if end is None or end.value is None:
             raise self._late(seconds)

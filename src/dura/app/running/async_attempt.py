@@ -48,7 +48,7 @@ class AsyncAttempt(Attempt):
 
     async def execute(self) -> Stored | Retry | Wait | None:
         """Returns the step's outcome, or what it waits for before the next call; None if it was interrupted."""
-        if (self.step.is_once or not self.is_clear()) and (
+        if (self.step.is_once or self.run.has_causes or not self.is_clear()) and (
             found := await self._store(self.check)
         ) is not None:
             return found  # type: ignore[no-any-return]

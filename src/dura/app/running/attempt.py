@@ -13,6 +13,7 @@ from dura.app.emitting import dump_result
 from dura.app.hooks import Around, StepInfo
 from dura.app.replay.spawns import Spawns
 from dura.app.replay.state import ENDED, Stop
+from dura.app.replay.withheld import stop_at_texts
 from dura.app.running.rate_limiting import admit_step
 from dura.app.running.retrying import Retry, forgive, pending_retry, step_failed
 from dura.app.running.run import TaskRun, current_attempt, real_time
@@ -140,6 +141,8 @@ class Attempt:
         It only uses the store if `is_clear` is false, or the step has `once`.
         """
         step = self.step
+        if self.run.has_causes:
+            stop_at_texts(step.fn, step.args, step.kwargs)
         if not self.is_clear() and (found := self._ask_store()) is not None:
             return found
         if self._is_wanted() and step.options is not None and step.options.once:

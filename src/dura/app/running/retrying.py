@@ -76,7 +76,7 @@ def step_failed(
         said = message_of(error) or type(error).__name__
         logger.warning("%s: step %r of task %s failed for good: %s", *named, said, exc_info=trace(error))
         run.store.last_calls[step.name] = call, step.result_form()
-        return outcome_of_failure(error, made, undoes=run.replay.ending is not None)
+        return outcome_of_failure(error, made, undoes=run.replay.ending is not None, decisive=verdict.error)
     line, counted = in_one_line(error), before._replace(failures=made)
     if once:
         # It is due at once, and then asks in place of calling the function.

@@ -14,12 +14,12 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 from weakref import ref
 
 from dura.app.definition import Definition
-from dura.app.replay.causes import Missing
 from dura.app.replay.exits import Exit, Exits
 from dura.app.replay.matching import plain
 from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
+from dura.app.replay.withheld import GUESSES, Missing
 from dura.app.running.failure_path import FailurePath, handled_by_caller
 from dura.app.running.patching import keep_answer
 from dura.app.running.policy import Policy
@@ -132,9 +132,9 @@ class TaskRun:
     """The run of a task's function. It reads the task's history when it is made."""
 
     __slots__ = (
-        "__weakref__", "_failure_path", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim", "committing",
-        "context", "definition", "engine", "error", "exits", "is_left", "is_released", "is_reported", "locals", "loop", "may_expire", "misused", "offers",
-        "policy", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
+        "__weakref__", "_failure_path", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim",
+        "committing", "context", "definition", "engine", "error", "exits", "guess", "has_causes", "is_left", "is_released", "is_reported",
+        "locals", "loop", "may_expire", "misused", "offers", "policy", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
     )  # fmt: skip
 
     def __init__(self, definition: Definition, engine: DurableEngine, claim: CurrentClaim) -> None:
@@ -173,6 +173,10 @@ class TaskRun:
         """Why the task fails, for its hooks; and whether they were told of its end."""
         self.is_reported = False
         self.unfit_values = None if self.replay.ending is None else UnfitValues(self.needs_unfit)
+        self.has_causes = False
+        """Whether the function may have been given an exception that was rebuilt from the store."""
+        self.guess = 0
+        """The index in `GUESSES` of what stands for the unstored parts of such exceptions while the task is undone."""
         self._settlement: Settlement | None = None
         self._unfit: Exception | None = None
         self._hung = self._has_unseen = False
@@ -360,14 +364,15 @@ class TaskRun:
         """End the function or the undo step that uses a value which does not fit."""
         raise Stop if self.collects_undos else self.leave_to_others(error)
 
-    def missing(self, failed: str) -> Missing | None:
+    def missing(self, failed: str) -> Missing:
         """What ends the code that uses an unstored part of the exception of `failed`. Nothing does while the task is undone."""
-        return None if self.replay.ending is not None else partial(self._needs_part, failed)
+        self.has_causes = True
+        return GUESSES[self.guess] if self.replay.ending is not None else partial(self._needs_part, failed)
 
     def _needs_part(self, failed: str, part: str) -> NoReturn:
         message = (
-            f"the function uses {part} of the exception of {failed}, and that is not stored. Use only its class and its short texts "
-            "and numbers, or catch the exception where it is raised, and return what the function needs."
+            f"the function uses {part} of the exception of {failed}, and that is not stored. Use its error code, pass the part to "
+            "logging as an argument, or catch the exception where it is raised, and return what the function needs."
         )
         if self.is_left or self.is_reported:
             raise Unfit(message)

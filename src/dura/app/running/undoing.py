@@ -9,6 +9,7 @@ import json
 from typing import Any
 
 from dura.app.replay.failures import decisive
+from dura.app.replay.withheld import GUESSES
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
@@ -26,14 +27,18 @@ def begin_again(run: TaskRun, error: BaseException | None) -> bool:
     """Prepare a second replay, if a payload that does not fit has ended the first one short of its undo steps.
 
     The first one gets the error, since the function may have caught it in an earlier run. The second gets a placeholder.
+    If the function has got a rebuilt exception, it is also replayed with each of the `GUESSES` for the unstored parts.
     """
     unfit = run.unfit_values
     assert unfit is not None
-    if error is None or unfit.hides_errors or run.stopped:
+    if run.stopped or not run.replay.is_behind():
         return False
-    if not (isinstance(decisive(error), Unfit) and run.replay.is_behind()):
+    if error is not None and not unfit.hides_errors and isinstance(decisive(error), Unfit):
+        unfit.hides_errors = True
+    elif run.has_causes and run.guess + 1 < len(GUESSES):
+        run.guess += 1
+    else:
         return False
-    unfit.hides_errors = True
     run.collect_again()
     return True
 
