@@ -1,7 +1,9 @@
 """A failure has the same cause in every run."""
 
 import asyncio
+import re
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,6 +19,7 @@ class DeclinedError(Exception):
     def __init__(self, *, status):
         super().__init__("declined")
         self.status, self.body = status, "insufficient funds"
+        self.response = SimpleNamespace(text="insufficient funds")
 
 
 def charge(_=None) -> None:
@@ -160,3 +163,67 @@ def test_a_task_group_in_a_step_pauses_and_gives_up_like_its_member(sandbox, app
     handle = job.spawn()
     sandbox.advance(seconds=10)
     assert (handle.status(), errors) == ("failed", [])
+    with pytest.raises(TaskFailed, match=r"\(1 sub-exception\): GiveUp: no$") as caught:
+        handle.result()
+    assert str(caught.value.__cause__).endswith("(1 sub-exception)")
+
+
+@both_kinds
+@pytest.mark.parametrize("use", ["argument", "closure", "spawn", "regex"])
+def test_a_missing_text_reaches_no_new_call_and_fails_no_task(sandbox, app, done, kind, use):
+    @app.task
+    def report(text: str) -> None:
+        done.append(text)
+
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        try:
+            await ctx.step(ONCE, charge)
+        except StepFailed as failure:
+            text = failure.__cause__.response.text.strip()
+        await ctx.step("finished", len, text)
+        await ctx.sleep("rest", 60)
+        if use == "argument":
+            await ctx.step("new", done.append, {"why": text})
+        elif use == "closure":
+            await ctx.step("new", lambda: done.append(text))
+        elif use == "spawn":
+            await ctx.spawn(report, text)
+        else:
+            re.search("funds", text)
+
+    handle = order.spawn()
+    sandbox.advance(minutes=2)
+    assert (handle.status(), done) == ("sleeping", [])
+    [(why,)] = stored(app, "SELECT unfit FROM runs")
+    assert "is not stored" in why
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    "is_expected",
+    [
+        lambda cause: "funds" in cause.body.lower(),
+        lambda cause: "stolen" not in cause.response.text,
+        lambda cause: cause.body == "insufficient funds",
+    ],
+    ids=["in", "not in", "equal"],
+)
+def test_a_missing_part_does_not_block_an_undo_step(sandbox, app, done, kind, is_expected):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        try:
+            await ctx.step(ONCE, charge)
+        except StepFailed as failure:
+            if not is_expected(failure.__cause__):
+                raise
+        await ctx.step("invoice", done.append, "invoice")
+        ctx.on_failure("void", done.append, "void")
+        await ctx.sleep("rest", "1h")
+
+    handle = order.spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.advance(minutes=2)
+    assert (handle.status(), done) == ("cancelled", ["invoice", "void"])

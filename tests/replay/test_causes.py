@@ -1,12 +1,14 @@
 """What a replay knows of an exception, compared with the exception itself."""
 
 import json
+import logging
 import subprocess
 import sys
 import traceback
 import types
 from dataclasses import dataclass
 from http import HTTPStatus
+from pathlib import Path
 from urllib.error import HTTPError, URLError
 
 import pydantic
@@ -83,7 +85,8 @@ class WordyError(Exception):
         (raised(open, "/no/such/file"), ["args", "errno", "strerror", "filename"]),
         (raised(json.loads, "{"), ["args", "msg", "pos", "lineno"]),
         (raised(getattr, 1, "size"), ["args", "name"]),
-        (subprocess.CalledProcessError(3, "make", output="secret"), ["returncode", "cmd"]),
+        (subprocess.CalledProcessError(3, "make", "é\0" * 300, b"\xff"), ["returncode", "stdout", "stderr"]),
+        (subprocess.TimeoutExpired(["make", Path("all")], 3), ["cmd", "timeout", "stderr"]),
         (
             ApiError("/charges", status=HTTPStatus.PAYMENT_REQUIRED),
             ["args", "status", "code", "retry", "request_id"],
@@ -135,10 +138,14 @@ def test_bodies_headers_and_secrets_are_not_stored():
     [
         (lambda error: getattr(error, "body", "") == "", "ApiError.body"),
         (lambda error: "declined" in error.response.text, "ApiError.response.text"),
-        (lambda error: getattr(error.response, "headers", None), "ApiError.response.headers"),
-        (lambda error: isinstance(error.response, Response), "ApiError.response"),
-        (lambda error: bool(error.details), "ApiError.details"),
+        (lambda error: error.response.headers["Set-Cookie"], "ApiError.response.headers"),
+        (lambda error: error.response == Response(), "ApiError.response"),
+        (lambda error: f"{error.response.text[:9].strip()}", "ApiError.response.text"),
+        (lambda error: f"{error.response.text!r}", "ApiError.response.text"),
+        (lambda error: json.loads(error.response.text), "ApiError.response.text"),
+        (lambda error: len(error.details), "ApiError.details"),
     ],
+    ids=["default", "search", "header", "comparison", "f-string", "repr", "parse", "length"],
 )
 def test_code_that_uses_what_was_not_stored_is_stopped(use, part):
     cause = again(ApiError("/", status=402))
@@ -207,3 +214,81 @@ def test_a_module_is_never_imported_and_its_class_is_recognised_once_it_is_loade
 @pytest.mark.parametrize("form", [None, "boom", {"class": "x"}])
 def test_a_failure_without_a_form_has_no_cause(form):
     assert rebuilt(form, "", stop) is None
+
+
+def test_the_class_and_the_truth_of_a_missing_part_are_known():
+    cause = again(ApiError("/", status=402))
+    assert (isinstance(cause.response, Response), isinstance(cause.body, bytes)) == (True, False)
+    assert (bool(cause.details), bool(cause.response.headers)) == (True, True)
+
+
+def test_a_missing_part_is_a_marker_in_the_log(caplog):
+    response = again(ApiError("/", status=402)).response
+    logging.getLogger("shop").error("%s %r %s", response.text[:9].strip(), response.text, response.headers)
+    logging.getLogger("shop").error("%s", response.headers)
+    assert caplog.messages == ["<not stored> <not stored> <not stored>", "<not stored>"]
+
+
+@pytest.mark.parametrize("output", ["x" * 32_769, "connecting with password=hunter2"], ids=["long", "secret"])
+def test_output_that_cannot_be_stored_whole_is_missing(output):
+    error = subprocess.CalledProcessError(1, "make", stderr=output)
+    assert len(json.dumps(stored_form(error, str))) < 500
+    with pytest.raises(Stopped, match="stderr"):
+        again(error).stderr.endswith("x")
+
+
+def with_reply(reply):
+    error = ValueError("refused")
+    error.reply = reply
+    return error
+
+
+@pytest.mark.parametrize("others", [{"name": "Ada"}, {"ada@example.com": 1}])
+def test_a_dict_keeps_its_codes_and_never_fails_a_pattern_in_silence(others):
+    error = with_reply({"error": {"code": "gone"}, **others})
+    assert "ada" not in json.dumps(stored_form(error, str)).lower()
+    reply = again(error).reply
+    assert reply.get("error") == {"code": "gone"}
+    with pytest.raises(Stopped):
+        str(reply)
+    with pytest.raises(Stopped):  # noqa: PT012
+        match reply:
+            case {"name": "Ada"}:
+                pass
+
+
+def test_outlines_are_bounded():
+    reply = {}
+    reply |= {f"error{number}": reply for number in range(1000)}
+    group = ExceptionGroup("all", [with_reply(reply) for _ in range(100)])
+    assert len(json.dumps(stored_form(group, str))) < 100_000
+
+
+def test_notes_and_the_context_come_back_but_not_the_text_of_a_suppressed_one():
+    error = ValueError("bad row")
+    error.__context__ = KeyError("hunter2")
+    error.add_note("may be skipped")
+    cause = again(error)
+    assert (cause.__notes__, repr(cause.__context__)) == (["may be skipped"], "KeyError('hunter2')")
+    error.__suppress_context__ = True
+    assert "hunter2" not in json.dumps(stored_form(error, str))
+    assert isinstance(again(error).__context__, KeyError)
+    assert again(error).__suppress_context__
+
+
+def test_a_class_with_a_later_namesake_is_not_guessed():
+    first, second = (type("TwinError", (LookupError,), {}) for _ in range(2))
+    cause = again(first("no"))
+    assert isinstance(cause, LookupError)
+    assert "TwinError: no" in "".join(traceback.format_exception(cause))
+    for kind in (first, second):
+        with pytest.raises(Stopped, match="several are named TwinError"):
+            isinstance(cause, kind)
+
+
+def test_a_form_without_outlines_has_its_numbers():
+    form = {"classes": ["builtins:ValueError"], "attributes": {"response": {"status_code": 402}}}
+    response = rebuilt(form, "no", stop).response
+    assert response.status_code == 402
+    with pytest.raises(Stopped):
+        bool(response)
