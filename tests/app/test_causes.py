@@ -169,7 +169,7 @@ def test_a_task_group_in_a_step_pauses_and_gives_up_like_its_member(sandbox, app
 
 
 @both_kinds
-@pytest.mark.parametrize("use", ["argument", "closure", "spawn", "regex"])
+@pytest.mark.parametrize("use", ["argument", "closure", "object", "transaction", "spawn", "regex"])
 def test_a_missing_text_reaches_no_new_call_and_fails_no_task(sandbox, app, done, kind, use):
     @app.task
     def report(text: str) -> None:
@@ -188,6 +188,10 @@ def test_a_missing_text_reaches_no_new_call_and_fails_no_task(sandbox, app, done
             await ctx.step("new", done.append, {"why": text})
         elif use == "closure":
             await ctx.step("new", lambda: done.append(text))
+        elif use == "object":
+            await ctx.step("new", done.append, SimpleNamespace(error=ValueError(text)))
+        elif use == "transaction":
+            await ctx.transaction("new", lambda _, why: done.append(why), text)
         elif use == "spawn":
             await ctx.spawn(report, text)
         else:

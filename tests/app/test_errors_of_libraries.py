@@ -24,8 +24,6 @@ from app.stored import stored
 from dura import Context, Step, StepFailed
 from dura.app.replay.causes import stored_form
 
-pytestmark = pytest.mark.slow
-
 log = logging.getLogger("shop")
 
 PRIVATE = "private-word"
@@ -240,10 +238,9 @@ def test_sqlalchemy(answers):
 def test_psycopg(answers, server):
     if server is None:
         pytest.skip("needs --postgres")
-    address = server.new_address()
 
     def call():
-        with psycopg.connect(address) as connection:
+        with psycopg.connect(server.url) as connection:
             connection.execute("CREATE TEMPORARY TABLE users (name text CONSTRAINT one_name UNIQUE)")
             connection.execute("INSERT INTO users VALUES ('a'), ('a')")
 

@@ -88,7 +88,7 @@ class UnfitValues:
                 return self._errors[id(each)]
             if id(each) not in seen:
                 seen.add(id(each))
-                left += _parts(each)
+                left += parts_of(each)
         return None
 
 
@@ -127,7 +127,7 @@ def arguments_that_fit(
     return list(bound.args), bound.kwargs
 
 
-def _parts(value: object) -> Iterable[object]:
+def parts_of(value: object) -> Iterable[object]:
     """What a value holds, without the code and the globals of the program."""
     if type(value) is FunctionType:
         return value.__closure__, value.__defaults__, value.__kwdefaults__

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import sys
 from base64 import b64decode
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain, islice
 from pathlib import PurePath
-from types import FrameType, FunctionType
+from types import FrameType
 from typing import Any, Final, Literal, NoReturn
 
-from dura.app.replay.placeholders import UnfitPlaceholder
+from dura.app.replay.placeholders import UnfitPlaceholder, parts_of
 
 Guess = Literal["unequal", "equal"] | None
 """What stands for a part that was not stored while a task is undone: None, or a marker that compares with any text in this way."""
@@ -30,8 +31,9 @@ MARKER: Final = "<not stored>"
 _TEXTS: Final = {"builtins:str": "", "builtins:bytes": b""}
 _EDITS: Final = ("strip", "lstrip", "rstrip", "lower", "upper", "decode", "replace")
 _REPORTS_OF_SENTRY: Final = ("capture_event", "capture_exception", "event_from_exception", "add_breadcrumb")
-_MOST_OBJECTS: Final = 10_000
-"""How far the arguments of a step are searched."""
+_DEEPEST: Final = 6
+_MOST_OBJECTS: Final = 300
+"""How far the arguments of a step are searched: the number of levels, and of objects on each."""
 
 
 def from_outline(
@@ -95,19 +97,12 @@ def kept_numbers(value: Any) -> dict[str, int] | None:
 
 def stop_at_texts(*values: object) -> None:
     """Stop the code if it passes a missing text from inside an attribute to a step. Inside the step, it is too late to wait."""
-    left: list[Any] = list(values)
-    for _ in range(_MOST_OBJECTS):
-        if not left:
-            return
-        kind = type(each := left.pop())
-        if kind is UnstoredPart and each._is_inner and each._known.outline.get("class") in _TEXTS:  # noqa: SLF001
-            each._used()  # noqa: SLF001
-        elif kind in (list, tuple, dict):
-            left += each.values() if kind is dict else each
-        elif kind is partial:
-            left += each.args, each.keywords
-        elif kind is FunctionType:
-            left += (_contents(cell) for cell in each.__closure__ or ())
+    level: list[Any] = list(values)
+    for _ in range(_DEEPEST):
+        for each in level:
+            if type(each) is UnstoredPart and each._is_inner and each._known.outline.get("class") in _TEXTS:  # noqa: SLF001
+                each._used()  # noqa: SLF001
+        level = list(islice(chain.from_iterable(map(_held_by, level)), _MOST_OBJECTS))
 
 
 def is_refusal(error: BaseException) -> bool:
@@ -315,11 +310,11 @@ def _class_in(outline: dict[str, Any]) -> type | None:
     return found if isinstance(found, type) else None
 
 
-def _contents(cell: Any) -> object:
-    try:
-        return cell.cell_contents
-    except ValueError:  # The variable has no value yet.
-        return None
+def _held_by(value: Any) -> Iterable[object]:
+    """What a value holds. An exception and what is known of its parts do not count, since a step may read only their codes."""
+    if issubclass(type(value), BaseException):
+        return BaseException.args.__get__(value)  # type: ignore[attr-defined, no-any-return]
+    return () if type(value) is Incomplete or _stands_in(value) else parts_of(value)
 
 
 def _callers() -> Iterator[FrameType]:
