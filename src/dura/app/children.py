@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from dura.app.hooks import AroundSpawn
@@ -131,7 +132,7 @@ class Children(Generic[R]):
         run = self._run
         if end is SKIPPED:
             return run.placeholder(self.wait.step)  # type: ignore[no-any-return]
-        returns, missing = self._task.definition.returns, run.missing(f"task {self._task.name}")
+        returns, missing = self._task.definition.returns, partial(run.missing, f"task {self._task.name}")
         failed = set(failed_in(end))
         spawned = run.store.members(self._group, failed)
         members = [spawned[position] for position in self._positions]

@@ -372,7 +372,11 @@ class Handle(Generic[R]):
         if stored.value is None:
             run.replay.note_timeout(name)
         return read_value(
-            run.unfit_values, self._read, stored, seconds, run.missing(f"task {self._definition.name}")
+            run.unfit_values,
+            self._read,
+            stored,
+            seconds,
+            partial(run.missing, f"task {self._definition.name}"),
         )
 
     def _wait(self, seconds: float | None) -> None:
@@ -407,7 +411,9 @@ class Handle(Generic[R]):
             self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0], None
         )
 
-    def _read(self, end: Stored | None, seconds: float | None, missing: Missing = None) -> R:
+    def _read(
+        self, end: Stored | None, seconds: float | None, missing: Callable[[], Missing] | None = None
+    ) -> R:
         """The result in a task's end, unless it has not ended in time."""
         if end is None or end.value is None:
             raise self._late(seconds)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -55,9 +56,14 @@ def failure(task: ClaimedTask, error: BaseException, facts: dict[str, Any], **ho
 
 
 def failure_of(
-    name: str, task_id: str, state: str, why: Any, index: int | None = None, missing: Missing = None
+    name: str,
+    task_id: str,
+    state: str,
+    why: Any,
+    index: int | None = None,
+    missing: Callable[[], Missing] | None = None,
 ) -> TaskFailed:
-    """The error for a task that did not complete. `why` is the reason of its failure; `missing`: see `causes.rebuilt`."""
+    """The error for a task that did not complete. `why` is the reason of its failure; `missing` returns that of `causes.rebuilt`."""
     if state == "cancelled":
         return TaskFailed(f"task {task_id} ({name}) was cancelled", task_id=task_id, kind=None, index=index)
     reason = why if isinstance(why, dict) else {"message": why}
@@ -65,7 +71,9 @@ def failure_of(
     message = str(reason.get("message"))
     text = f"task {task_id} ({name}) failed: {kind}: {message}"
     error = TaskFailed(text, task_id=task_id, kind=kind, message=message, index=index)
-    if (cause := rebuilt(reason.get("exception"), message, missing)) is not None:
+    if (
+        cause := rebuilt(reason.get("exception"), message, None if missing is None else missing())
+    ) is not None:
         error.__cause__ = cause
     return error
 
