@@ -5,11 +5,12 @@ Everything that depends on the time takes `now` as an argument, which `present` 
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
-from typing import Final
+from functools import lru_cache, partial
+from typing import Any, Final
 
 Clock = Callable[[], datetime]
 """Returns the present time; a naive datetime counts as UTC."""
@@ -21,6 +22,19 @@ _LAST: Final = "9999-12-31T23:59:59.999998+00:00"
 """The latest due time that is not FOREVER."""
 
 _LATEST: Final = datetime.max.replace(tzinfo=UTC)
+
+FREEZEGUN: Final = "freezegun.api"
+"""The module of freezegun. While a test is frozen, it replaces the clocks, `date` and `datetime` among the globals of all modules."""
+
+monotonic: Final[Callable[[], float]] = partial(
+    getattr(sys.modules.get(FREEZEGUN), "real_monotonic", time.monotonic)
+)
+"""`time.monotonic` for what waits in a sandbox. It keeps running under freezegun, which does not look into a `partial`."""
+
+
+def unfrozen(kind: Any) -> Any:
+    """Return `date` or `datetime` for the subclass that freezegun puts in its place, and anything else as it is."""
+    return kind.__bases__[0] if isinstance(kind, type) and kind.__module__ == FREEZEGUN else kind
 
 
 def system_clock() -> datetime:

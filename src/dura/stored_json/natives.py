@@ -1,4 +1,4 @@
-"""Scalars of numpy and pandas as Python's own values. Neither library is imported: a program that has such a value has loaded it."""
+"""Scalars of numpy, pandas and freezegun as Python's own values. No library is imported: a program that has such a value has loaded it."""
 
 from __future__ import annotations
 
@@ -6,9 +6,15 @@ import sys
 from datetime import date, datetime, timedelta
 from typing import Any
 
+from dura.clock import FREEZEGUN, unfrozen
+
 
 def native(value: Any) -> Any:
-    """Return Python's equal of a scalar of numpy or pandas. Other values, and those that would lose something, are returned as they are."""
+    """Return Python's equal of a library's scalar. Other values, and those that would lose something, are returned as they are."""
+    if type(value).__module__ == FREEZEGUN and isinstance(value, date):
+        if isinstance(value, datetime):
+            return unfrozen(datetime).combine(value, value.timetz())
+        return unfrozen(date)(value.year, value.month, value.day)
     kind = native_type(type(value))
     if kind is None:
         return value

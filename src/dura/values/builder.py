@@ -31,6 +31,7 @@ from typing import (
     get_origin,
 )
 
+from dura.clock import unfrozen
 from dura.errors import InvalidValue, NotStorable, raised_by_dura
 from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_stack
 from dura.stored_json.codec import encode
@@ -116,7 +117,7 @@ def _kept_payload_form(annotation: Any) -> str | None:
 
 def is_built_in(cls: type) -> bool:
     """Whether a class is one of Python's own scalars and containers that are stored without a registration."""
-    return cls in SCALARS or cls in _CONTAINERS or cls is object
+    return unfrozen(cls) in SCALARS or cls in _CONTAINERS or cls is object
 
 
 def as_json(value: Any) -> Any:
@@ -191,9 +192,9 @@ class _Builder:
             )
         if not isinstance(annotation, Hashable):
             raise InvalidValue(f"a type is needed, such as list[str], not a {type(annotation).__name__}")
-        annotation = _SAME.get(annotation, annotation)
+        annotation = unfrozen(_SAME.get(annotation, annotation))
         if annotation in SCALARS:
-            self.has_notes |= annotation in (datetime, time)
+            self.has_notes |= annotation in (unfrozen(datetime), time)
             return SCALARS[annotation]
         if annotation in (Any, object, Self, Parameter.empty) or isinstance(annotation, _VARIABLES):
             return ANY

@@ -6,6 +6,7 @@ import json
 from types import NoneType
 from typing import Any, Final
 
+from dura.clock import unfrozen
 from dura.errors import shown
 from dura.stored_json.bounds import check_bounds
 from dura.stored_json.natives import native, native_type
@@ -59,7 +60,7 @@ def registered_codec(cls: type, conversion: Conversion) -> Codec:
 
 def scalar_codec(cls: type) -> Codec:
     """Return the codec for a scalar type of numpy or pandas that an annotation names."""
-    name, own = cls.__name__, SCALARS[native_type(cls)]
+    name, own = cls.__name__, SCALARS[unfrozen(native_type(cls))]
 
     def convert(value: Any) -> Any:
         stored = own.convert(value)

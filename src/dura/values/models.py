@@ -6,6 +6,7 @@ import json
 import sys
 from typing import Any, Final
 
+from dura.clock import unfrozen
 from dura.errors import shown
 from dura.stored_json.natives import native
 from dura.stored_json.notes import split_note, with_note
@@ -69,7 +70,7 @@ def pydantic_codec(cls: Any, wanted: str) -> Codec:
                     value, f"{wanted} whose JSON passes its own validation ({why})"
                 ) from problem
             raise WrongTypeError(value, wanted) from None
-        if type(back) is not type(value):
+        if unfrozen(type(back)) is not unfrozen(type(value)):
             raise _lost(value, wanted, "")
         comparison = Comparison()
         try:

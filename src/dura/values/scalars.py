@@ -13,6 +13,7 @@ from types import NoneType
 from typing import Any, Final, TypeVar
 from uuid import UUID
 
+from dura.clock import unfrozen
 from dura.errors import raised_by_dura, shown
 from dura.stored_json.natives import native
 from dura.values.codecs import Codec, Schema, WrongTypeError
@@ -109,8 +110,8 @@ SCALARS: Final[dict[Any, Codec]] = {
         lambda text: b64decode(text, validate=True),
         _text("base64"),
     ),
-    date: text_codec(date, date.isoformat, date.fromisoformat, _text("date")),
-    datetime: text_codec(datetime, write_datetime, read_datetime, _text("date-time")),
+    unfrozen(date): text_codec(unfrozen(date), date.isoformat, unfrozen(date).fromisoformat, _text("date")),
+    unfrozen(datetime): text_codec(unfrozen(datetime), write_datetime, read_datetime, _text("date-time")),
     time: text_codec(time, write_time, read_time, _text("time")),
     timedelta: text_codec(
         timedelta,
