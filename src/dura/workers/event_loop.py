@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar, copy_context
 from functools import cached_property
-from time import monotonic
 from typing import Any, Final, Protocol, cast
 
+from dura.clock import monotonic
 from dura.system.loops import loop_class
 from dura.workers.hosting import Host
 from dura.workers.serving_hooks import ServingHooks

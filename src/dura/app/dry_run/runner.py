@@ -8,7 +8,6 @@ import selectors
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
-from time import monotonic
 from typing import Any, ClassVar, NoReturn, TypeVar, cast
 
 from dura.app.application import Dura
@@ -22,6 +21,7 @@ from dura.app.replay.state import Stop
 from dura.app.running.claimed import Owner
 from dura.app.running.policy import Policy
 from dura.app.running.run import TaskRun, watching_failures
+from dura.clock import monotonic
 from dura.current import CurrentClaim, current, is_dry_run
 from dura.engine import DurableEngine
 from dura.errors import Unfit

@@ -17,7 +17,6 @@ from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from threading import Event, Thread
-from time import monotonic
 from typing import Final
 
 from dura.app.application import Dura
@@ -38,7 +37,7 @@ from dura.app.dry_run.wording import allowed_by, sentences
 from dura.app.own_code import OwnCode
 from dura.app.running.reasons import in_one_line
 from dura.checks import check_text, seconds_of
-from dura.clock import Clock
+from dura.clock import Clock, monotonic
 from dura.engine import DurableEngine
 from dura.errors import ActionRefused, InvalidValue, StoreError, TaskNotFound, Unfit, shown
 from dura.locks import Lock

@@ -13,7 +13,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from threading import get_ident
-from time import monotonic
 from traceback import walk_stack, walk_tb
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
@@ -24,6 +23,7 @@ from dura.app.own_code import OwnCode
 from dura.app.replay.state import Stop, patch_name
 from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall, Undo
+from dura.clock import monotonic
 from dura.errors import Unfit
 from dura.records.dry_run import FindingKind
 from dura.records.outcomes import Stored, write_in

@@ -14,7 +14,7 @@ from typing import Final
 
 from dura.app.running.claimed import ClaimedStore
 from dura.app.steps import StepCall
-from dura.clock import add_seconds
+from dura.clock import add_seconds, monotonic
 from dura.errors import EngineError
 from dura.log import logger_of
 from dura.records.outcomes import Attempts, Entry, History
@@ -97,8 +97,8 @@ class Abandoned:
         """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""
         if not (step.is_exit and self._may_exist()):
             return
-        latest = time.monotonic() + ABANDONED_SECONDS
-        while (executing := self.executing()) and time.monotonic() < latest:
+        latest = monotonic() + ABANDONED_SECONDS
+        while (executing := self.executing()) and monotonic() < latest:
             if self.undoing_waits_until(executing) is None:
                 return
             time.sleep(_LOOK_SECONDS)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
@@ -18,6 +17,7 @@ from dura.app.running.attempt import Attempt
 from dura.app.running.retrying import Retry, cancelled_step_failed
 from dura.app.running.run import TaskRun, current_attempt
 from dura.app.steps import StepCall
+from dura.clock import monotonic
 from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait
 from dura.system.programs import end_with_descendants
@@ -75,7 +75,7 @@ class AsyncAttempt(Attempt):
         return not self._interrupted
 
     async def _call_function(self) -> Stored | None:
-        seconds, began, variables = self.step.timeout, time.monotonic(), None
+        seconds, began, variables = self.step.timeout, monotonic(), None
         if _is_async(self.step.fn):
             result = self.call()
         else:
@@ -113,7 +113,7 @@ class AsyncAttempt(Attempt):
         outcome, limit = None, None
         programs: list[asyncio.SubprocessTransport] = []
         if seconds is not None:
-            limit = asyncio.timeout(seconds - (time.monotonic() - began))
+            limit = asyncio.timeout(seconds - (monotonic() - began))
             if self.run.store.supervision is not None:
                 started_programs.set(programs)
         try:

@@ -13,7 +13,6 @@ from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
-from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar
 from weakref import proxy
 
@@ -26,6 +25,7 @@ from dura.app.running.async_work import OpenCall, Work
 from dura.app.running.attempt import attempt_in
 from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall
+from dura.clock import monotonic
 from dura.log import logger_of
 from dura.records.outcomes import CANCELLED, Stored
 from dura.states import OutcomeKind

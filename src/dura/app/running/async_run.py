@@ -18,13 +18,13 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
-from time import monotonic
 from typing import Any, Final, TypeVar
 
 from dura.app.replay.state import Stop
 from dura.app.running.async_attempt import Carried, without_exit
 from dura.app.running.async_calls import Calls
 from dura.app.running.run import TaskRun
+from dura.clock import monotonic
 from dura.log import logger_of
 from dura.workers.async_runs import Call
 from dura.workers.event_loop import observer

@@ -11,9 +11,9 @@ from collections import Counter, deque
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 
+from dura.clock import monotonic
 from dura.log import logger_of
 
 logger = logger_of("dura.app")

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 
 from dura.app.replay.state import Stop
@@ -23,7 +22,7 @@ from dura.app.running.async_timers import Activity
 from dura.app.running.retrying import Retry, pending_retry
 from dura.app.running.run import TaskRun
 from dura.app.steps import StepCall
-from dura.clock import FOREVER, seconds_between
+from dura.clock import FOREVER, monotonic, seconds_between
 from dura.current import Listening
 from dura.records.outcomes import CANCELLED, TIMED_OUT, Entry, Stored
 from dura.reserved import SLEEP_EVENT, WaitKind

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 from typing import ClassVar, NoReturn
 
 from dura.app.replay.placeholders import Placeholder
 from dura.app.running.claimed import Owner
 from dura.app.running.store import RunStore
+from dura.clock import monotonic
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 

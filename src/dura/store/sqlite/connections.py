@@ -12,9 +12,10 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from time import monotonic, sleep
+from time import sleep
 from typing import Final
 
+from dura.clock import monotonic
 from dura.errors import StoreError, StoreNotFound, raised_by_dura
 from dura.locks import RLock
 from dura.store.core import schema_version
