@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, Rate, TaskFailed
+from dura import AsyncContext, Context, Dura, Rate, TaskFailed, Transaction
 from support.kinds import both_kinds, task_of
 from support.sandboxes import sandbox_on
 
@@ -48,6 +48,17 @@ def test_a_step_that_stored_the_none_of_emit_gets_it_again(app):
     @app.task
     def order(ctx: Context) -> list[bool | None]:
         return [ctx.step("announce", app.emit, "placed"), ctx.step("new", app.emit, "new")]
+
+    handle = order.spawn()
+    app.engine.checkpoint(task_id=handle.task_id, step_name="announce", fn=lambda: None)
+    assert handle.result() == [None, True]
+
+
+@both_kinds
+def test_a_transaction_that_stored_the_none_of_emit_gets_it_again(app, kind):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> list[bool | None]:
+        return [await ctx.transaction(name, Transaction.emit, name) for name in ("announce", "new")]
 
     handle = order.spawn()
     app.engine.checkpoint(task_id=handle.task_id, step_name="announce", fn=lambda: None)

@@ -123,6 +123,8 @@ class Writer:
 
         return noted(bool(self._once("emit", event, operation)))
 
+    emit.__dura_returns__ = bool | None  # type: ignore[attr-defined]  # Stores have None for steps that called it.
+
     def send(
         self, task: str | Handle[Any], message: Any, *, topic: str = "default", key: str | None = None
     ) -> bool:
