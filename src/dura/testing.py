@@ -119,6 +119,9 @@ class Sandbox:
     it uses a temporary table and one more connection. The sandbox accepts a connection to any database, so a
     test cannot tell you that your real store is in another database than the connection.
 
+    **freezegun.** It changes the time that your own code reads, and not the sandbox's clock. Set `now` if
+    the two must agree. Timeouts of steps and asyncio's timers keep running in real time.
+
     **Django.** A `TestCase`, or a test with pytest-django's `db`, never commits. A task can therefore run
     when your outermost `atomic()` block has ended, or at once if you spawn it outside of such a block.
     Callbacks of `transaction.on_commit` still need `captureOnCommitCallbacks(execute=True)`.
@@ -262,8 +265,8 @@ class Sandbox:
         An exception of a task is stored, as a worker would store it, and only `handle.result()` raises it.
 
         The clock stands still while a step is executing. If a step hangs, this call therefore waits until the
-        step's own timeout or an asyncio timeout ends it. The task's deadline does not end it, so test such
-        deadlines with real workers.
+        step returns, or, in an async task, until a timeout ends it. The task's deadline does not end it, so
+        test such deadlines with real workers.
 
         Returns:
             How many times the call has taken up a task, so each replay counts too.
@@ -323,11 +326,13 @@ class Sandbox:
         The check finds these mistakes:
 
         - A replay makes other calls, passes other arguments, or returns something else.
-        - The function reads the wall clock between steps.
+        - The function reads the wall clock between steps, itself or through a library's function such as
+          Django's `timezone.now()`. What `logging` and other libraries read for themselves does not count.
         - A step changes a list or another object that the task's function has made, assigns to one of the
           function's variables with `nonlocal`, or sets a context variable. The message names the step and the
           variable. A step may change objects that outlive the function, such as a global variable or a fake
-          client of your test.
+          client of your test. It may also fill an empty attribute that the code tests before it assigns it,
+          as a client does that logs in at its first use.
 
         It misses these mistakes:
 

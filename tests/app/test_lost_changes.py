@@ -196,6 +196,96 @@ def test_objects_that_outlive_the_run_may_change(app: Dura, sandbox: Sandbox, do
     assert (budget.left, calls, done) == (20, 1, ["shop"])
 
 
+class Client:
+    def __init__(self) -> None:
+        self.token, self.expires_at, self.is_open = "", 0, False
+        self.session: object = None
+        self.headers: dict[str, str] = {}
+        self.order: str | None = None
+        self.spent = 0
+
+    def log_in(self) -> None:
+        self.token, self.expires_at = "secret", 3600
+        self.headers["Authorization"] = self.token
+
+    def through_a_method(self) -> None:
+        if not self.token:
+            self.log_in()
+
+    def with_a_flag(self) -> None:
+        if self.is_open:
+            return
+        self.is_open = True
+
+    def with_or(self) -> None:
+        self.session = self.session or object()
+
+    def with_hasattr(self) -> None:
+        if not hasattr(self, "pool"):
+            self.pool = object()
+
+    def place(self) -> None:
+        self.through_a_method()
+        self.order = "o1"
+
+    def spend(self) -> None:
+        if self.spent < 100:
+            self.spent += 80 if self.token else 70
+
+    def refund(self) -> str:
+        return "refunded" if self.order else "nothing to do"
+
+
+@pytest.mark.parametrize(
+    "use", [Client.through_a_method, Client.with_a_flag, Client.with_or, Client.with_hasattr]
+)
+def test_a_client_may_log_in_at_its_first_use(app: Dura, sandbox: Sandbox, use: Any) -> None:
+    @app.task
+    def job(ctx: Context) -> None:
+        client = Client()
+        ctx.step("first", use, client)
+        ctx.step("second", lambda: use(client))
+
+    assert sandbox.check_replay(job).status() == "completed"
+
+
+def test_a_closure_may_make_its_client_at_its_first_use(app: Dura, sandbox: Sandbox) -> None:
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        client = None
+
+        async def use() -> None:
+            nonlocal client
+            if client is None:
+                client = Client()
+
+        await ctx.step("first", use)
+        await ctx.step("second", use)
+
+    assert sandbox.check_replay(job).status() == "completed"
+
+
+@pytest.mark.parametrize("change", [Client.place, Client.spend])
+def test_what_a_client_would_not_make_again_is_found(app: Dura, sandbox: Sandbox, change: Any) -> None:
+    @app.task
+    def job(ctx: Context) -> None:
+        client = Client()
+        ctx.step("change", change, client)
+
+    assert "changes `client` outside" in complaint(sandbox, job)[1]
+
+
+def test_a_decision_on_a_lazy_attribute_is_found(app: Dura, sandbox: Sandbox) -> None:
+    @app.task
+    def job(ctx: Context) -> None:
+        client = Client()
+        ctx.step("first", client.through_a_method)
+        ctx.step("known" if client.token else "unknown", int)
+
+    with pytest.raises(ReplayDiverged, match=r"Before, it called 'known'\. Now it called 'unknown'"):
+        sandbox.check_replay(job)
+
+
 def test_libraries_may_keep_state(app: Dura, sandbox: Sandbox) -> None:
     def work(client: Mock, logger: logging.Logger) -> str:
         client.post("/orders")

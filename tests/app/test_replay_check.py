@@ -1,8 +1,12 @@
 """`check_replay` names the line at which a replay goes another way, and passes functions that keep the rules."""
 
 import asyncio
+import bdb
+import io
 import linecache
+import logging
 import random
+import sys
 import time
 from datetime import UTC, datetime
 
@@ -63,6 +67,64 @@ def test_the_clock_is_found_although_it_has_hardly_moved(app, sandbox):
             ctx.step("call", int)
 
     assert line_of(sandbox, job)[0].startswith("if datetime.now(UTC)")
+
+
+@pytest.mark.parametrize(
+    "read",
+    [lambda: time.localtime(), lambda: time.gmtime(), lambda: time.ctime(), lambda: time.strftime("%Y")],
+    ids=["localtime", "gmtime", "ctime", "strftime"],
+)
+def test_the_other_clocks_of_the_standard_library_are_found(app, sandbox, read):
+    @app.task
+    def job(ctx: Context) -> None:
+        read()
+
+    assert "It reads the clock" in line_of(sandbox, job)[1]
+
+
+def test_logging_and_the_conversion_of_a_stored_time_do_not_count_as_reads(app, sandbox):
+    class Stamped(logging.Formatter):
+        def formatTime(self, record, datefmt=None):  # noqa: N802
+            return time.strftime("at %H")
+
+    logger, handler = logging.Logger("shop"), logging.StreamHandler(lines := io.StringIO())
+    handler.setFormatter(Stamped("%(asctime)s %(message)s"))
+    logger.addHandler(handler)
+
+    @app.task
+    def job(ctx: Context) -> list[str]:
+        logger.info("charging")
+        stored = ctx.step("now", int, 86_400 * 400)
+        return [time.strftime("%Y", time.localtime(stored)), time.ctime(stored)[-4:]]
+
+    assert sandbox.check_replay(job).result() == ["1971", "1971"]
+    assert lines.getvalue().startswith("at ")
+
+
+@pytest.mark.parametrize("stays", [True, False])
+def test_a_debugger_stops_in_a_checked_task_and_may_leave(app, sandbox, done, stays):
+    @app.task
+    def job(ctx: Context) -> None:
+        if not done:
+            ctx.step("greet", done.append, 1)
+
+    class Debugger(bdb.Bdb):
+        def user_line(self, frame):
+            if frame.f_code.co_name == "job":
+                stops.append(linecache.getline(__file__, frame.f_lineno).strip())
+                if not stays:
+                    self.clear_all_breaks()
+            self.set_continue()
+
+    stops, debugger, before = [], Debugger(), sys.gettrace()
+    debugger.set_break(__file__, job.definition.fn.__code__.co_firstlineno + 2)
+    try:
+        line, _ = debugger.runcall(line_of, sandbox, job)
+    finally:
+        debugger.clear_all_breaks()
+        sys.settrace(before)
+    assert line == "if not done:"
+    assert stops == [line] * (2 if stays else 1)
 
 
 def test_a_sound_task_runs_each_step_once_and_is_checked_beyond_its_question(app, sandbox, done):

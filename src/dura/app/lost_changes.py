@@ -3,7 +3,8 @@
 1. Around a step's function, it notes which objects, closure variables and context variables change.
 2. At the task's next call, or its return, it looks for those among the function's variables, and notes their state.
 3. When a replay gets to the same call, it compares the same variables. An object that is the very same in both runs outlives them,
-   such as a global or a test's fake, and does not count. Nor does a change that the function repeats from the step's result.
+   such as a global or a test's fake, and does not count. Nor does a change that the function repeats from the step's result,
+   nor state that the code makes whenever it is missing.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
-from inspect import CO_COROUTINE
 from types import CellType, CodeType, FrameType
 from typing import Any, NamedTuple
 
 from dura.app.hooks import StepInfo
-from dura.app.object_graph import UNSET, ObjectGraph, Reached, is_cache_filled
+from dura.app.lazy_state import lazily_filled
+from dura.app.object_graph import UNSET, ObjectGraph, Reached
 from dura.app.steps import StepCall
 
 Line = tuple[str, int]
@@ -97,7 +98,7 @@ class LostChanges:
                 stack.append(frame)
             frame = frame.f_back
         for frame in stack:
-            self._keep(frame)
+            self.keep(frame)
         if isinstance(arguments, StepCall):
             line = (stack[0].f_code.co_filename, stack[0].f_lineno) if stack else last_line
             self._steps[arguments.name] = arguments, line
@@ -106,10 +107,11 @@ class LostChanges:
         self._expect(context, is_exact=True)
         self._calls += 1
 
-    def note_frame(self, frame: FrameType) -> None:
-        """Code between steps begins. A coroutine is not on the stack when its branches call steps."""
-        if frame.f_code.co_flags & CO_COROUTINE:
-            self._keep(frame)
+    def keep(self, frame: FrameType) -> None:
+        """Count the variables of a frame between steps among the function's."""
+        if frame not in self._frames:
+            self._frames[frame] = self._entered[frame.f_code]
+            self._entered[frame.f_code] += 1
 
     def profile(self, frame: FrameType, event: str, called: Any) -> None:
         """Takes the events of `sys.setprofile`."""
@@ -130,7 +132,7 @@ class LostChanges:
         try:
             yield
         finally:
-            for each in filter(self._has_changed, before.values()):
+            for each in self._changed(before):
                 name = each.labels[-1][1:] if each.labels else ""
                 text = self._graph.text(each.value, each.parts)
                 self._changes.append(_Change(step.name, line, each.value, name, text))
@@ -145,22 +147,21 @@ class LostChanges:
         self._steps: dict[str, tuple[StepCall, Line]] = {}
         self._changes: list[_Change] = []
 
-    def _keep(self, frame: FrameType) -> None:
-        if frame not in self._frames:
-            self._frames[frame] = self._entered[frame.f_code]
-            self._entered[frame.f_code] += 1
-
     def _note_variable(self, method: object) -> None:
         if type(variable := getattr(method, "__self__", None)) is ContextVar:
             self._context_variables[variable.name] = variable
 
-    def _has_changed(self, reached: Reached) -> bool:
-        before, now = reached.parts, self._graph.parts(reached.value) or {}
-        return any(
-            before.get(label, UNSET) is not now.get(label, UNSET)
-            and not is_cache_filled(reached.value, label, before)
-            for label in before.keys() | now.keys()
-        )
+    def _changed(self, before: dict[int, Reached]) -> Iterator[Reached]:
+        """The objects that a step has changed, apart from what it has filled at first use."""
+        lazy_objects: set[int] = set()
+        for reached in before.values():  # An object comes before its parts.
+            old, now = reached.parts, self._graph.parts(reached.value) or {}
+            labels = {each for each in old | now if old.get(each, UNSET) is not now.get(each, UNSET)}
+            if labels and id(reached.value) not in lazy_objects:
+                lazy = lazily_filled(reached, now, before.values())
+                lazy_objects.update(id(now[each]) for each in lazy)
+                if labels - lazy:
+                    yield reached
 
     def _variables(self, context: Context) -> dict[_Variable, object]:
         """The function's variables, without those of the code around it, which outlive the run."""

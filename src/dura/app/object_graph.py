@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time, timedelta
 from enum import Enum
-from functools import cached_property, partial
+from functools import partial
 from itertools import islice
 from numbers import Number
 from operator import length_hint
@@ -126,13 +126,6 @@ class ObjectGraph:
     def _key(key: object, position: int) -> str:
         is_plain = all(issubclass(type(each), _SCALARS) for each in (key if type(key) is tuple else (key,)))
         return f"[{key!r}]" if is_plain else f"[key {position}]"
-
-
-def is_cache_filled(value: object, label: str, before: Parts) -> bool:
-    """Whether an attribute has got its first value, and is private or a `cached_property`."""
-    if not label.startswith(".") or before.get(label) is not None:
-        return False
-    return label.startswith("._") or isinstance(getattr(type(value), label[1:], None), cached_property)
 
 
 def _counted(parts: Parts, container: Any) -> Parts:

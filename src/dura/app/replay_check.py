@@ -9,23 +9,24 @@ from __future__ import annotations
 import json
 import linecache
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
-from datetime import date
-from inspect import unwrap
+from inspect import CO_COROUTINE, unwrap
 from itertools import takewhile
 from threading import get_ident
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
+from dura.app.clock_reads import reader_of_clock
 from dura.app.definition import Definition
 from dura.app.lost_changes import Line, LostChange, LostChanges
 from dura.app.own_code import is_library
 from dura.app.running.policy import Policy
 from dura.app.running.run import current_attempt, run_in_context
+from dura.app.shared_tracer import SharedTracer
 from dura.app.steps import StepCall, Undo
+from dura.clock import monotonic
 from dura.current import Supervised
 from dura.errors import InvalidValue
 from dura.records import ClaimedTask
@@ -87,9 +88,9 @@ class ReplayCheck(Policy):
 
     def is_stopping(self) -> bool:
         """Let one step begin in a run that is not a mere replay."""
-        if self._replays or time.monotonic() < self._step_at:
+        if self._replays or monotonic() < self._step_at:
             return True
-        self._step_at = time.monotonic() + _DRAIN_SECONDS
+        self._step_at = monotonic() + _DRAIN_SECONDS
         return False
 
     def seconds_to_stay(self) -> float:
@@ -116,16 +117,15 @@ class ReplayCheck(Policy):
         """
         self._events, self._lines, self._step_at, self._thread = [], [], 0.0, get_ident()
         self._own_file = getattr(getattr(unwrap(definition.fn), "__code__", None), "co_filename", "")
-        tracer, profiler = sys.gettrace(), sys.getprofile()
+        profiler = sys.getprofile()
         hooks = definition.app.hooks
         hooks.stepping += (self._changes.stepping,)
         self._changes.begin_run()
-        sys.settrace(self._trace)
         sys.setprofile(self._profile)
         try:
-            settlement = execute()
+            with SharedTracer(self._is_between_steps, self._note_line):
+                settlement = execute()
         finally:
-            sys.settrace(tracer)
             sys.setprofile(profiler)
             hooks.stepping = tuple(each for each in hooks.stepping if each != self._changes.stepping)
         has_returned = settlement is not None and settlement.result is not None
@@ -192,26 +192,16 @@ class ReplayCheck(Policy):
             return False
         return run_in_context() is not None and current_attempt.get() is None
 
-    def _trace(self, frame: FrameType, event: str, _: Any) -> Any:
-        if event == "line":
-            self._lines.append((frame.f_code.co_filename, frame.f_lineno))
-        elif event == "call":
-            if not self._is_between_steps(frame):
-                return None
-            self._changes.note_frame(frame)
-        return self._trace
+    def _note_line(self, frame: FrameType) -> None:
+        self._lines.append((frame.f_code.co_filename, frame.f_lineno))
 
     def _profile(self, frame: FrameType, event: str, called: Any) -> None:
         self._changes.profile(frame, event, called)
-        if event == "c_call" and _reads_clock(called) and self._is_between_steps(frame):
-            self._clock_read = self._clock_read or (frame.f_code.co_filename, frame.f_lineno)
-
-
-def _reads_clock(called: Any) -> bool:
-    owner = getattr(called, "__self__", None)
-    if isinstance(owner, type) and issubclass(owner, date):
-        return called.__name__ in ("now", "utcnow", "today")
-    return owner is time and called.__name__ in ("time", "time_ns", "strftime")
+        if event == "call" and frame.f_code.co_flags & CO_COROUTINE and self._is_between_steps(frame):
+            self._changes.keep(frame)  # A coroutine is not on the stack when its branches call steps.
+        reader = reader_of_clock(frame, event, called, self._is_own)
+        if reader is not None and self._is_between_steps(reader):
+            self._clock_read = self._clock_read or (reader.f_code.co_filename, reader.f_lineno)
 
 
 def _comparable(arguments: object) -> object:

@@ -1,0 +1,63 @@
+"""For `check_replay`: recognises where the application's code asks for the present time, directly or through a library.
+
+Libraries read the clock for many purposes of their own, such as the stamp of a log record, which never reach the task. So a read
+inside a library counts only if the application has called a function whose name says that it returns the time.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from datetime import date
+from dis import opname
+from types import FrameType
+from typing import Any, Final
+
+_MOST_ARGUMENTS: Final = {
+    "time": 0, "time_ns": 0, "localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1,
+}  # fmt: skip
+"""The functions of `time` that read the wall clock. With one more argument, they convert the time that they are given."""
+
+_OF_DATES: Final = ("now", "utcnow", "today")
+
+_OF_LIBRARIES: Final = frozenset(
+    {*_OF_DATES, "localdate", "localtime", *(f"fake_{name}" for name in _MOST_ARGUMENTS)}
+)
+"""As Django, Arrow, Pendulum and freezegun name them."""
+
+
+def reader_of_clock(
+    frame: FrameType, event: str, called: Any, is_own: Callable[[str], bool]
+) -> FrameType | None:
+    """Takes an event of `sys.setprofile`. Returns the application's frame if it asks for the present time."""
+    if not (_is_clock(called, frame) if event == "c_call" else event == "call" and _is_frozen_clock(frame)):
+        return None
+    stack = [frame]
+    while (caller := stack[-1].f_back) is not None:
+        stack.append(caller)
+    if any(each.f_globals.get("__name__") == "logging" for each in stack):
+        return None  # A formatter or a filter may be the application's own.
+    for inner, each in zip([None, *stack], stack, strict=False):
+        if is_own(each.f_code.co_filename):
+            is_asked = inner is None or inner.f_code.co_name in _OF_LIBRARIES
+            return each if is_asked else None
+    return None
+
+
+def _is_clock(called: Any, frame: FrameType) -> bool:
+    owner = getattr(called, "__self__", None)
+    if isinstance(owner, type) and issubclass(owner, date):
+        return called.__name__ in _OF_DATES
+    if owner is not time or (most := _MOST_ARGUMENTS.get(called.__name__)) is None:
+        return False
+    return called.__name__ in ("time", "time_ns") or _arguments(frame) in range(most + 1)
+
+
+def _is_frozen_clock(frame: FrameType) -> bool:
+    return frame.f_code.co_name == "get_current_time" and frame.f_globals.get("__name__") == "freezegun.api"
+
+
+def _arguments(frame: FrameType) -> int | None:
+    """How many arguments the frame's present call has; None if it unpacks them. A profiler is not given them."""
+    instruction, argument = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
+    return argument if opname[instruction] == "CALL" else None
