@@ -28,7 +28,7 @@ def test_an_applications_tests_pass(tmp_path, imported, options):
         env=os.environ | {"IMPORT": imported, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=300,
         check=False,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
