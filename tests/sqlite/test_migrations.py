@@ -136,6 +136,8 @@ def make(path: Path, version: int) -> None:
 def take_back(path: Path, version: int) -> None:
     """Take away what later versions have added."""
     with plain(path) as store:
+        if version < 17:
+            store.execute("DROP TABLE dura_discrepancies")
         if version < 15:
             store.execute("DROP INDEX tasks_deadline")
             store.execute("DROP INDEX tasks_spared")

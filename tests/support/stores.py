@@ -128,6 +128,7 @@ TABLES = (
     "dura_items",
     "dura_failed_calls",
     "dura_series",
+    "dura_discrepancies",
 )
 
 

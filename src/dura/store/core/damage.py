@@ -24,7 +24,7 @@ Stream = Callable[[str], Iterable[Any]]
 
 TABLES: Final = (
     "tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts", "dura_rate_slots", "dura_schedules",
-    "dura_messages", "dura_items", "dura_failed_calls", "dura_series",
+    "dura_messages", "dura_items", "dura_failed_calls", "dura_series", "dura_discrepancies",
 )  # fmt: skip
 
 _JSON: Final = frozenset({
@@ -32,6 +32,7 @@ _JSON: Final = frozenset({
     "checkpoints.state", "events.payload", "state.value", "tasks.first_params", "tasks.owed", "tasks.meta",
     "checkpoints.params", "waits.rate", "dura_messages.value", "dura_items.value", "dura_schedules.value",
     "dura_failed_calls.error", "dura_series.ran", "dura_series.took", "checkpoints.unused_params",
+    "dura_discrepancies.unused",
     "step_attempts.result_form", "dura_messages.refused_by", "waits.payload_form", "runs.unfit_payload",
     "tasks.kept_times", "tasks.earlier_calls", "checkpoints.failure_path",
 })  # fmt: skip
@@ -40,7 +41,7 @@ _KEYS: Final = frozenset({
     "tasks.task_id", "runs.run_id", "checkpoints.task_id", "checkpoints.checkpoint_name", "events.event_name", "waits.task_id",
     "waits.step_name", "state.namespace", "state.key", "step_attempts.task_id", "step_attempts.step_name",
     "dura_messages.task_id", "dura_items.task_id", "dura_failed_calls.task_id", "dura_failed_calls.step_name",
-    "dura_rate_slots.rate_key", "dura_schedules.name", "dura_series.task_name",
+    "dura_rate_slots.rate_key", "dura_schedules.name", "dura_series.task_name", "dura_discrepancies.task_id",
 })  # fmt: skip
 """Columns that identify a row to people."""
 

@@ -51,7 +51,7 @@ _LEAST_SECONDS: Final = 0.05
 
 _INDEXES: Final = frozenset(
     ("checkpoints_unused", "dura_messages_unread", "events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children",
-     "tasks_live", "tasks_terminal")
+     "tasks_live", "tasks_terminal", "dura_discrepancies_noted")
 )  # fmt: skip
 """Those that queries ask about, because older files lack them."""
 

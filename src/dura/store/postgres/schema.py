@@ -35,6 +35,7 @@ _ADDED_TABLES: Final = {
     "dura_items": 11,
     "dura_series": 12,
     "dura_failed_calls": 12,
+    "dura_discrepancies": 17,
 }
 """The tables that later versions have added, and these versions."""
 

@@ -154,6 +154,7 @@ def has_application_tables(connection: sqlite3.Connection) -> bool:
             "dura_items",
             "dura_series",
             "dura_failed_calls",
+            "dura_discrepancies",
             FENCE_TABLE,
         }
     )

@@ -282,6 +282,10 @@ def _remove(tx: Transaction, rows: Mapping[str, int]) -> None:
         "WHERE child_id = ? AND COALESCE(params, unused_params) IS NOT NULL",
         [(task_id,) for task_id in rows],
     )
+    tx.executemany(
+        "UPDATE dura_discrepancies SET unused = NULL WHERE task_id = (SELECT parent_id FROM tasks WHERE task_id = ?) AND child_id = ?",
+        [(task_id, task_id) for task_id in rows],
+    )
     retention.remove(tx, [*rows.values()], ended_before=tx.now)
 
 

@@ -113,6 +113,9 @@ _EXCEPTIONS: Final = {
     "every failed call belongs to a task": f"""
         SELECT DISTINCT task_id FROM dura_failed_calls c WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id)
         AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "every discrepancy belongs to a task": f"""
+        SELECT DISTINCT task_id FROM dura_discrepancies d WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = d.task_id)
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
     "no more tasks have a place than their limit allows": """
         SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL
         GROUP BY limit_key HAVING count(*) > max(limit_count)""",

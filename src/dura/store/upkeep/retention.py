@@ -48,6 +48,7 @@ _BELONGINGS: Final = (
     "checkpoints",
     "step_attempts",
     "dura_failed_calls",
+    "dura_discrepancies",
     "dura_messages",
     "dura_items",
     "runs",

@@ -7,3 +7,18 @@ ALTER TABLE checkpoints ADD COLUMN failure_path TEXT;
 ALTER TABLE checkpoints ADD COLUMN patched_by TEXT;
 ALTER TABLE dura_pools ADD COLUMN fingerprints TEXT;
 ALTER TABLE dura_pools ADD COLUMN draining_at TEXT;
+
+CREATE TABLE dura_discrepancies (  -- a task has dropped or repeated work, or has got an outcome for other input
+    task_id   TEXT NOT NULL,
+    kind      TEXT NOT NULL,
+    step_name TEXT NOT NULL,       -- empty if it is about the whole task
+    restarts  INTEGER NOT NULL,    -- those of the task at that time
+    noted_at  TEXT NOT NULL,
+    child_id  TEXT,                -- the task that a changed item of a map has got
+    unused    TEXT,                -- JSON: what the call has passed
+
+    PRIMARY KEY (task_id, kind, step_name)
+) STRICT;
+
+-- Which tasks had a discrepancy lately?
+CREATE INDEX dura_discrepancies_noted ON dura_discrepancies (noted_at);
