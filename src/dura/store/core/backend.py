@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Collection, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from contextvars import ContextVar
+from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
@@ -19,6 +20,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from dura.address import without_password
 from dura.clock import Clock, microseconds, present, system_clock
 from dura.errors import StoreError, StoreMoved
+from dura.log import logger_of
 from dura.records import Finding
 from dura.records.write_faults import WriteCause
 from dura.store.core.connection import Connection
@@ -29,6 +31,8 @@ from dura.store.core.write_queue import WriteQueue, WriteRequest, by_operation
 
 Q = TypeVar("Q")
 R = TypeVar("R")
+
+logger = logger_of("dura")
 
 
 lent_connection: Final[ContextVar[object]] = ContextVar("dura_lent_connection", default=None)
@@ -96,6 +100,7 @@ class Backend(ABC):
         self.ignores_mark = False
         """Whether it writes to a store that `dura copy` has marked. Only that command does."""
         self._queue = WriteQueue()
+        self._warnings: deque[str] = deque()
         self._clock = clock
         self._busy_timeout_ms = busy_timeout_ms
         self._synchronous = synchronous
@@ -130,7 +135,10 @@ class Backend(ABC):
         """
         request: WriteRequest[R] = WriteRequest(operation, alone=alone)
         request.give_up_at = monotonic() + patience
-        return self._serve(request)
+        result = self._serve(request)
+        if self._warnings:
+            self._log_warnings()
+        return result
 
     def write_together(
         self,
@@ -146,7 +154,10 @@ class Backend(ABC):
             argument: The caller's; not None.
             undo: Called on another thread with the committed result if an interrupt keeps it from the caller.
         """
-        return self._serve(WriteRequest(operation, argument, undo))
+        result: R = self._serve(WriteRequest(operation, argument, undo))
+        if self._warnings:
+            self._log_warnings()
+        return result
 
     def try_writes(self, requests: Sequence[WriteRequest[Any]]) -> None:
         """Make one attempt at the requests of `write_together` for callers that have no threads. It raises nothing.
@@ -164,6 +175,7 @@ class Backend(ABC):
         """Run the request in the thread's open transaction, or in a new one."""
 
     def _after_commit(self, transaction: Transaction) -> None:
+        self._warnings += transaction.warnings
         if transaction.invalidates_claims:
             claims_version.value += 1
         if transaction.checked_due:
@@ -171,6 +183,14 @@ class Backend(ABC):
         if transaction.workers_to_wake or transaction.ends_waits:
             for signal in self.work_signals:
                 signal.notify(transaction.workers_to_wake)
+
+    def _log_warnings(self) -> None:
+        """Log the warnings of commits, once the write queue is free: a log handler may be slow, or write to the store."""
+        with suppress(IndexError):  # Another thread has taken the last one.
+            while self._warnings:
+                Context().run(
+                    logger.warning, "%s", self._warnings.popleft()
+                )  # It is not about the caller's task.
 
     @abstractmethod
     def read(self, query: Callable[[Connection], R]) -> R:

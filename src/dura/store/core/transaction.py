@@ -73,7 +73,7 @@ class Transaction:
 
     __slots__ = (
         "checked_due", "connection", "counted_by_triggers", "counters", "due_timer", "ends_waits", "execute",
-        "executemany", "invalidates_claims", "now", "workers_to_wake",
+        "executemany", "invalidates_claims", "now", "warnings", "workers_to_wake",
     )  # fmt: skip
 
     def __init__(
@@ -89,6 +89,8 @@ class Transaction:
         """Whether something has happened that a step waits for. Its run may stay at that wait without being parked."""
         self.invalidates_claims = False
         """Whether the commit changes the claims version."""
+        self.warnings: tuple[str, ...] = ()
+        """What is logged after the commit. An operation cannot log, since it may be rolled back and run again."""
         self.due_timer = due_timer
         self.checked_due = False
         """Whether expired leases and sleeping runs were checked; the timer restarts after the commit."""

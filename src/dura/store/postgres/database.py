@@ -125,7 +125,12 @@ class ServerDatabase(Backend):
 
     def _serve(self, request: WriteRequest[R]) -> R:
         if (outer := self._open_transaction()) is not None:
-            self._join(outer.server, lambda tx: self._run(tx, [request]))
+
+            def run(tx: ServerTransaction) -> tuple[str, ...]:
+                self._run(tx, [request])
+                return tx.warnings
+
+            outer.warnings += self._join(outer.server, run)
             return cast("R", request.result)
         deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
         request.error = _NOT_SERVED

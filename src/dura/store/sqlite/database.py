@@ -301,6 +301,7 @@ class Database(Backend):
             raise
         outer.execute("RELEASE joined")
         outer.workers_to_wake += transaction.workers_to_wake
+        outer.warnings += transaction.warnings
         return request.result  # type: ignore[return-value]  # the operation returned it
 
     @contextmanager
