@@ -43,6 +43,7 @@ from dura.store.core.counts import count_failure
 from dura.store.core.settlement import Settlement
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import RetryIndividually, Transaction
+from dura.store.lifecycle.discrepancies import HAS_UNREAD, note_unread
 from dura.store.lifecycle.kept_times import note_sleeps
 from dura.store.lifecycle.limits import PLACE_TO_GIVE_UP, free_place, take_place
 from dura.store.lifecycle.notices import report_failure
@@ -232,12 +233,14 @@ def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
         if len(settlements) > 1:
             raise RetryIndividually
         require_held(tx, settlements[0].run_id, settlements[0].token)
-    ended = tx.executemany(_COMPLETE_TASK, tasks).rowcount
+    ended = tx.executemany(_COMPLETE_PLAIN_TASK, tasks).rowcount
     if ended < len(settlements):
         if len(settlements) > 1:
             raise RetryIndividually
-        _return_cancelled(tx, settlements[0].run_id)
-        return
+        if not tx.changes(_COMPLETE_TASK, tasks[0]):
+            _return_cancelled(tx, settlements[0].run_id)
+            return
+        note_unread(tx, settlements[0].task_id, settlements[0].name)
     if tx.executemany("DELETE FROM waits WHERE task_id = ?", waits).rowcount:
         for done in settlements:
             wake_those_that_await(tx, done.task_id)
@@ -251,6 +254,8 @@ _COMPLETE_TASK: Final = f"""
     UPDATE tasks SET state = 'completed', completed_payload = ?, terminal_at = ?
     WHERE task_id = ? AND (ending IS NULL OR NOT {_CANCELLED_SINCE})
 """  # noqa: S608 - constants
+
+_COMPLETE_PLAIN_TASK: Final = f"{_COMPLETE_TASK} AND NOT ({HAS_UNREAD})"
 
 
 def _return_cancelled(tx: Transaction, run_id: str) -> None:
@@ -277,10 +282,10 @@ def fail(
     `delay` and `undone`: see `Settlement`. A task that may have something to undo does not fail yet: the run is due again, to do that.
     The same happens if the task was cancelled while it ran. `before`: the state of a run that fails for good without a worker.
     """
-    strategy, max_attempts, undoes, deadline, ends, cancelled_since = tx.execute(
+    strategy, max_attempts, undoes, deadline, ends, cancelled_since, has_unread = tx.execute(
         with_fragments(
             "SELECT @strategy_bytes, max_attempts, undoes, deadline_at, ending IS NOT NULL, "  # noqa: S608 - constants
-            f"ending IS NOT NULL AND {_CANCELLED_SINCE} FROM tasks WHERE task_id = ?"
+            f"ending IS NOT NULL AND {_CANCELLED_SINCE}, {HAS_UNREAD} FROM tasks WHERE task_id = ?"
         ),
         (run.task_id,),
     ).fetchone()
@@ -316,6 +321,8 @@ def fail(
         end_waits(tx, run)
         tx.count_transition(run.queue, run.name, before, State.FAILED)
         report_failure(tx, run.task_id, run.name, reason)
+        if has_unread:
+            note_unread(tx, run.task_id, run.name)
     count_failure(tx, run.run_id)
 
 
@@ -440,9 +447,12 @@ def defer(tx: Transaction, run_id: str, token: int | None, unfit: str | None = N
 
 def cancel(tx: Transaction, run: Run, before: str) -> None:
     """A live task becomes cancelled, with its latest run."""
-    tx.execute(
-        "UPDATE tasks SET state = 'cancelled', terminal_at = ? WHERE task_id = ?", (tx.now, run.task_id)
-    )
+    [(has_unread,)] = tx.execute(
+        f"UPDATE tasks SET state = 'cancelled', terminal_at = ? WHERE task_id = ? RETURNING {HAS_UNREAD}",  # noqa: S608 - a constant
+        (tx.now, run.task_id),
+    ).fetchall()
+    if has_unread:
+        note_unread(tx, run.task_id, run.name)
     tx.execute(
         "UPDATE runs SET state = 'cancelled', claim_expires_at = NULL, sleep_cause = NULL, wake_event = NULL "
         "WHERE task_id = ? AND state IN ('pending', 'running', 'sleeping')",

@@ -25,6 +25,7 @@ from dura.store.core.counts import count_failure, uncount_failure
 from dura.store.core.state import delete, lock_key, put
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times, mailbox
+from dura.store.lifecycle.discrepancies import forget_unread
 from dura.store.lifecycle.lookup import replacement, task_info
 from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
@@ -147,6 +148,7 @@ def _rewind(tx: Transaction, task: Task, rewind: Rewind) -> str:
     streams.withdraw_after_last_step(tx, task_id)
     follow_replacements(tx, task_id, [each for each in past.outcomes if each not in dropped])
     tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
+    forget_unread(tx, task_id)
     stop_cancelling(tx, task_id)
     return how
 
@@ -171,6 +173,7 @@ def _replace(tx: Transaction, task: Task, by: Actor, *, repeats_all: bool) -> Ta
     new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority, meta=meta)
     [[ref]] = spawn(tx, [[new]])
     mailbox.hand_over(tx, task_id, ref.task_id)
+    forget_unread(tx, task_id)
     doubts.hand_over(tx, task_id, ref.task_id)
     if not repeats_all:
         only_exits = bool(json.loads(task.ending or "{}").get("only_exits"))

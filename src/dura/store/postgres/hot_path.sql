@@ -82,6 +82,7 @@ BEGIN
     IF cardinality(done_runs) != (
         SELECT count(*) FROM runs WHERE run_id = ANY (done_runs) AND state || '' = 'running'
         AND claim_token = tokens[array_position(done_runs, run_id)])
+    OR EXISTS (SELECT FROM dura_messages WHERE task_id = ANY (done_tasks) AND read_at IS NULL)
     OR EXISTS (SELECT FROM waits WHERE task_id = ANY (done_tasks)) THEN
         RETURN NULL;
     END IF;
