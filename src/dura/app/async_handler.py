@@ -53,8 +53,8 @@ class AsyncHandler(Handler):
         context, hooks = AsyncContext(run, loop.calls), self.definition.app.hooks
         run.context = context if hooks else None
         try:
-            republishes = not self.definition.takes_context and run.replay.history.published is not None
-            writes = self._lacks_rules(claim) or self.definition.rate is not None or republishes
+            begins_again = not (self.definition.takes_context or claim.notes.fresh)
+            writes = self._lacks_rules(claim) or self.definition.rate is not None or begins_again
             writes = writes or bool(run.replay.history.patched_by)
             arguments = (
                 await call(self._prepare, run) if writes or claim.task.reclaims else self._prepare(run)

@@ -19,6 +19,7 @@ from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import RUN, SKIPPED, WORKING
 from dura.app.running.attempt import attempt_in
+from dura.app.running.discrepancies import FormerNames
 from dura.app.running.reasons import step_failure
 from dura.app.running.run import TaskRun, context_of_run
 from dura.app.slips import refuse, refuse_if_new, slip_in
@@ -236,9 +237,13 @@ class BaseContext:
 
     def _first_name(self, name: str, was: str | None) -> str:
         try:
-            return self._run.replay.first_name(name, was)
+            first_name = self._run.replay.first_name(name, was)
         except Unfit as error:
             raise self._run.leave_to_others(error) from None
+        if was is not None:
+            names = self._run.former_names = self._run.former_names or FormerNames()
+            names.note(self._run.store, name, first_name)
+        return first_name
 
     def _read_step(
         self,

@@ -17,6 +17,7 @@ from dura.app.hooks import Around
 from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import exhaust
+from dura.app.running.discrepancies import note_start
 from dura.app.running.patching import leave_to_newer
 from dura.app.running.rate_limiting import admit_task
 from dura.app.running.retrying import function_failed
@@ -200,6 +201,8 @@ class Handler:
             run.check_deadline()
         if demand is not None and not run.collects_undos:
             admit_task(run, demand)
+        if not (task.takes_context or notes.fresh):
+            note_start(run.store)
         if not task.takes_context and run.replay.history.published is not None:
             run.store.outbox.withdraw(BETWEEN_STEPS)  # Its whole function begins again.
         return args, kwargs

@@ -20,6 +20,7 @@ from dura.app.replay.placeholders import Placeholder, UnfitValues
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
 from dura.app.replay.withheld import GUESSES, Missing
+from dura.app.running.discrepancies import FormerNames
 from dura.app.running.failure_path import FailurePath, handled_by_caller
 from dura.app.running.patching import keep_answer
 from dura.app.running.policy import Policy
@@ -133,7 +134,7 @@ class TaskRun:
 
     __slots__ = (
         "__weakref__", "_failure_path", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim",
-        "committing", "context", "definition", "engine", "error", "exits", "guess", "has_causes", "is_left", "is_released", "is_reported",
+        "committing", "context", "definition", "engine", "error", "exits", "former_names", "guess", "has_causes", "is_left", "is_released", "is_reported",
         "locals", "loop", "may_expire", "misused", "offers", "policy", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
     )  # fmt: skip
 
@@ -153,6 +154,8 @@ class TaskRun:
         """The blocks of `on_exit`, once the function has entered one."""
         self.offers: Any = None
         """The messages that were set aside and are on offer, once the function has received."""
+        self.former_names: FormerNames | None = None
+        """Those of its steps, once one has `was`."""
         self.committing: set[str] = set()
         """The steps that store their outcomes in transactions of their own, from just before they do."""
         self.misused = False
@@ -442,10 +445,6 @@ class TaskRun:
         may_write = in_step or not self.collects_undos
         plan = spawns.decide(everything=everything, spawns=may_write)
         if plan.reused and may_write:
-            logger.warning(
-                "task %s calls %r with other arguments than before, and gets what it spawned then. New tasks need keys",
-                *(self.task_id, next(iter(plan.reused))),
-            )
             self.store.note_other_arguments({step: each.new.params for step, each in plan.reused.items()})
             self.failure_path.note_answers({step: each.new.params for step, each in plan.reused.items()})
         new = [(step, (each.new, each.was)) for step, each in plan.new.items()]

@@ -19,6 +19,7 @@ from weakref import proxy
 from dura.app.replay.state import Replay, Stop
 from dura.app.running.abandoned import Abandoned
 from dura.app.running.claimed import LOST, ClaimedStore, Owner
+from dura.app.running.discrepancies import report
 from dura.app.running.doubting import Doubts
 from dura.app.running.outbox import Outbox
 from dura.app.running.reasons import error_of_call, in_one_line, outcome_of_failure
@@ -29,12 +30,14 @@ from dura.engine import DurableEngine
 from dura.errors import EngineError, LeaseLost, NotStorable, StoreError, Unfit
 from dura.log import logger_of
 from dura.records import FullTaskInfo
+from dura.records.discrepancies import DiscrepancyKind
 from dura.records.outcomes import Attempts, Ending, Entry, History, Owed, Stored, of_write
 from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, mailbox, outcomes, transitions
+from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import (
@@ -584,12 +587,7 @@ class RunStore(ClaimedStore):
 
     def note_other_arguments(self, unused: Mapping[str, str]) -> None:
         """Record, by the steps of spawns, the params (JSON) of calls that have got those tasks."""
-
-        def operation(tx: Transaction) -> None:
-            for step, params in unused.items():
-                children.note_other_arguments(tx, self.task_id, step, params)
-
-        self.write(operation)
+        report(self, *(NewDiscrepancy(DiscrepancyKind.SPAWN, *each) for each in unused.items()))
 
     def begin_group(self, step: str, size: int, first: Sequence[NewTask]) -> Stored:
         """Spawn the first tasks of a group as a step. The step's outcome is the group."""
