@@ -10,10 +10,11 @@ from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, RetryStrategy
 from dura.ids import new_id
+from dura.records.discrepancies import DiscrepancyKind
 from dura.records.outcomes import CANCELLED, Attempts, Entry, Owed, Stored, of_group
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import holders, limits, mailbox, notices, transitions
+from dura.store.lifecycle import discrepancies, holders, limits, mailbox, notices, transitions
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.operations import (
     attempts,
@@ -287,6 +288,8 @@ def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -
         history.read_history(tx.connection, task_id, task.run_id)
         mailbox.hand_over(tx, task_id, successor)
         mailbox.forget_steps(tx, task_id)
+        for kind in (DiscrepancyKind.SPAWN, DiscrepancyKind.MAP):
+            discrepancies.note(tx, task_id, discrepancies.NewDiscrepancy(kind, "mail", "1"))
 
 
 def _steps(engine: DurableEngine) -> None:

@@ -11,7 +11,10 @@ from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
 from dura.current import CurrentClaim
-from dura.store.operations import attempts, children
+from dura.records.discrepancies import DiscrepancyKind
+from dura.store.lifecycle import discrepancies
+from dura.store.lifecycle.discrepancies import NewDiscrepancy
+from dura.store.operations import attempts
 from dura.store.operations.checkpoints import Holder
 from dura.testing import _on_thread, _run_async
 
@@ -62,7 +65,9 @@ def with_other_arguments(engine: DurableEngine) -> tuple[str, Callable[[str], No
     def note(to: str) -> None:
         params = json.dumps(arguments | {"to": to})
         engine.database.write(
-            partial(children.note_other_arguments, task_id=task_id, step="mail", params=params)
+            partial(
+                discrepancies.note, task_id=task_id, new=NewDiscrepancy(DiscrepancyKind.SPAWN, "mail", params)
+            )
         )
 
     task_id, _ = begin(engine, confirm, app)

@@ -8,14 +8,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from dura.app.hooks import AroundSpawn
-from dura.app.replay.matching import match_items
+from dura.app.replay.matching import match_items, plain
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED
 from dura.app.running.attempt import meta_of
+from dura.app.running.discrepancies import report
 from dura.app.running.reasons import failure_of
 from dura.app.running.run import TaskRun
 from dura.errors import InvalidValue, TaskFailed, Unfit
+from dura.records.discrepancies import DiscrepancyKind
 from dura.records.outcomes import Stored, failed_in
+from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.children import BATCH, Group
 from dura.stored_json.codec import decode, encode
@@ -103,11 +106,17 @@ class Children(Generic[R]):
             )
         earlier = run.store.first_params(group)
         dump, what = self._task.definition.parameters.dump, f"an item of {step!r}"
-        pairs = match_items(earlier, [encode(dump((item,), {}), what) for item in items])
+        params = [encode(dump((item,), {}), what) for item in items]
+        pairs = match_items(earlier, params)
         if pairs is None:
             raise Unfit(
                 f"the items of {step!r} have both moved and changed, so it is unclear which task belongs to which. {advice}"
             )
+        for index, position in sorted(pairs.items()):
+            if params[index] != earlier[position] and plain(params[index]) != plain(earlier[position]):
+                child_id = run.store.guarded(run.store.members, group, set())[position]
+                report(run.store, NewDiscrepancy(DiscrepancyKind.MAP, step, params[index], child_id))
+                break
         rest = [index for index in range(len(items)) if index not in pairs]
         pairs |= {index: position for position, index in enumerate(rest, len(earlier))}
         self._positions = [pairs[index] for index in range(len(items))]

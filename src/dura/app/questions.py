@@ -6,13 +6,16 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from dura.app.running.discrepancies import report
 from dura.app.running.run import TaskRun
 from dura.checks import check_name, check_optional_name
 from dura.errors import Unfit
 from dura.forms import fit_answer, form_of
 from dura.ids import new_id
+from dura.records.discrepancies import DiscrepancyKind
 from dura.reserved import ANSWER
-from dura.store.operations.asked import asked_again, checksum
+from dura.store.lifecycle.discrepancies import NewDiscrepancy
+from dura.store.operations.asked import asked_again, checksum, checksum_of_content, content
 from dura.store.operations.events import Wait
 from dura.stored_json.codec import encode
 from dura.values import Codec, as_json, codec_of
@@ -53,8 +56,9 @@ def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
     A form cannot say all that a type demands, such as the validators of a model. If the type refuses the answer, the question is asked
     again. That is not so if the code has changed its form, or has gone on with this answer before.
     """
+    assert asking.question is not None
     try:
-        return codec_of(kind).load_payload(payload["answer"])
+        answer = codec_of(kind).load_payload(payload["answer"])
     except Unfit as error:
         if (
             run.collects_undos
@@ -62,10 +66,14 @@ def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
             or run.replay.has_gone_past(asking.step)
         ):
             raise
-        assert asking.question is not None
         why = error.about("it")
         run.store.ask_again(replace(asking, question=asked_again(asking.question, why)))
         raise run.pause() from error
+    # Asking again would be wrong here, since the approved step itself may have changed the details.
+    if "content" in payload and payload["content"] != checksum_of_content(asking.question):
+        changed = encode(content(asking.question), "the question")
+        report(run.store, NewDiscrepancy(DiscrepancyKind.ANSWER, asking.step, changed))
+    return answer
 
 
 def read_event(codec: Codec, step: str, form: str | None, payload: Any) -> Any:

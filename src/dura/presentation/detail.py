@@ -11,10 +11,10 @@ from typing import Final
 from dura.presentation import calls, cells, pacing, why
 from dura.presentation.attempts import attempt_facts, has_rounds, position
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.discrepancies import discrepancy_facts
 from dura.presentation.error import step_under_way
 from dura.presentation.fact import Fact, section, step_key
 from dura.presentation.family import about, branches, whose
-from dura.presentation.other_arguments import other_arguments_facts
 from dura.presentation.periods import periods
 from dura.presentation.steps import (
     abandonment,
@@ -187,8 +187,8 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
         pieces += [
             (f"   {plural(unread, 'message')} {'never read' if task.ended_at else 'unread'}", "yellow")
         ]
-    if detail.other_arguments:
-        pieces += [("   spawn arguments not used", "yellow")]
+    if noted := len(detail.discrepancies):
+        pieces += [(f"   {noted} {'discrepancy' if noted == 1 else 'discrepancies'}", "yellow")]
     if task.idempotency_key:
         pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
     if task.debounce is not None:
@@ -225,7 +225,7 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
         *_end_of_chain(detail),
         section("STEPS"),
         *steps,
-        *other_arguments_facts(detail, now),
+        *discrepancy_facts(detail, now),
         *_relatives(detail, now),
         *attempt_facts(detail, now),
         section("DATA"),

@@ -12,11 +12,11 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.discrepancies import discrepancy_problems
 from dura.presentation.failure_problems import failure_problems
 from dura.presentation.headline import all_is_well as all_is_well
 from dura.presentation.headline import has_no_worker
 from dura.presentation.holdups import blocked_loop, fate, holdup_problems
-from dura.presentation.other_arguments import other_arguments_problems
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.schedule_problems import schedule_problems
 from dura.presentation.steps import tasks_waiting
@@ -94,7 +94,7 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
         *_pools(snapshot, now),
         *_retries(snapshot),
         *_questions(snapshot, now),
-        *other_arguments_problems(snapshot, now),
+        *discrepancy_problems(snapshot, now),
         *_store(snapshot),
     ]
     found = with_symptoms(found, snapshot, now)

@@ -30,6 +30,7 @@ from dura.records.calls import (
 )
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.conversation import Conversation, MessageRow, MessageState, Passage, SentMessage
+from dura.records.discrepancies import Discrepancy, TasksWithDiscrepancy
 from dura.records.health import FailingTasks, Symptom
 from dura.records.history import History, HistoryPoint, HistoryQuery
 from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
@@ -121,6 +122,7 @@ __all__ = [
     "Debouncing",
     "DeferredTasks",
     "Descendant",
+    "Discrepancy",
     "Emitted",
     "EventRow",
     "FailedCall",
@@ -185,6 +187,7 @@ __all__ = [
     "TaskRef",
     "TaskRow",
     "TaskTimes",
+    "TasksWithDiscrepancy",
     "TasksWithOtherArguments",
     "Throughput",
     "UndoStatus",

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 from dura.records.calls import FailureInfo
 from dura.records.conversation import Conversation, MessageRow, Passage, shared_length
+from dura.records.discrepancies import Discrepancy
 from dura.records.health import FailingTasks
 from dura.records.numbers import FailureGroup
 from dura.records.other_arguments import OtherArguments
@@ -180,6 +181,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Conversation: {"passages": _passages},
     DeferredTasks: {"unfit": _text},
     Descendant: {"params": _json},
+    Discrepancy: {"used": _json, "unused": _json},
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
     FailedCall: {"message": _text, "traceback": _text},
     FailingTasks: {"error": _text},

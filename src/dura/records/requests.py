@@ -184,7 +184,7 @@ class Want:
     open_failures: bool = False
     """The failed tasks of the last day that nobody has dealt with, as `OpenFailures` records."""
     other_arguments: bool = False
-    """The tasks whose call of `spawn` got an earlier task with other arguments in the last day, as `TasksWithOtherArguments` records."""
+    """The tasks with a discrepancy in the last day, as `TasksWithDiscrepancy` records, and for spawns also as `TasksWithOtherArguments`."""
     symptoms: bool = False
     """The task names that do worse than usual, as `Symptom` records. This also fills `failing` and `pools`."""
     queues: bool = False

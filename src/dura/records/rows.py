@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from dura.records.conversation import Conversation
+from dura.records.discrepancies import Discrepancy
 from dura.records.other_arguments import OtherArguments
 from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import PoolRow, StepInProgress
@@ -318,6 +319,8 @@ class TaskDetail:
     """
     other_arguments: tuple[OtherArguments, ...] = ()
     """The task's calls of `spawn` that got an earlier task with other arguments."""
+    discrepancies: tuple[Discrepancy, ...] = ()
+    """Where the task has dropped or repeated work, or has got an outcome for other input: those calls, and up to 20 other cases."""
     result_forms: tuple[ResultForm, ...] = ()
     """What a result that you give by hand must look like. They cover the steps that have no result of their own, as far as their types
     are known.

@@ -8,6 +8,7 @@ from typing import Literal
 
 from dura.records.calls import FailureInfo
 from dura.records.choices import KnownWords, Removable, StepCount
+from dura.records.discrepancies import TasksWithDiscrepancy
 from dura.records.health import FailingTasks, Symptom
 from dura.records.history import History
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
@@ -178,6 +179,8 @@ class Snapshot:
     """What keeps the store from being written. It is filled if you ask for `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
     other_arguments: tuple[TasksWithOtherArguments, ...] = ()
+    discrepancies: tuple[TasksWithDiscrepancy, ...] = ()
+    """It is filled if you ask for `other_arguments`, and includes those."""
     symptoms: tuple[Symptom, ...] = ()
     failing: tuple[FailingTasks, ...] = ()
     """The tasks that do nothing but fail. The name with the most tasks comes first. It is filled if you ask for `symptoms`."""

@@ -17,13 +17,13 @@ from dura.presentation import calls, detail
 from dura.presentation.attempts import run_name
 from dura.presentation.cells import FAINT
 from dura.presentation.conversation import conversation_lines
+from dura.presentation.discrepancies import labelled_arguments
 from dura.presentation.documents import document
 from dura.presentation.error import error_lines
 from dura.presentation.family import family_progress
 from dura.presentation.journal import latest_log, log_lines, progress_line
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.tasks import TASKS
-from dura.presentation.other_arguments import labelled_arguments
 from dura.presentation.steps import named_step
 from dura.presentation.text import at_with_zone, failure_lines
 from dura.records import TASK_SORTS, FailedCall, Snapshot, TaskDetail, TaskQuery, Want
@@ -188,7 +188,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: in
         page.heading("Conversation", part if len(lines) > conversation else "")
         for line in lines[-conversation:]:
             page.line(("  ", ""), *line)
-    for call in found.other_arguments:
+    for call in found.discrepancies:
         for label, params in labelled_arguments(call):
             page.heading(f"Arguments of {printable(call.step_name)}", label)
             page.block(value_lines(params))

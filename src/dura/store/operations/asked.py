@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 from zlib import crc32
 
+from dura.stored_json.bounds import with_deep_stack
 from dura.stored_json.codec import decode, encode
+from dura.stored_json.notes import without_notes
 
 
 def is_same_question(asked: str, wanted: str) -> bool:
@@ -41,6 +44,18 @@ def doubted_call(question: str | None) -> str | None:
 def checksum(form: Any) -> str:
     """Stands for a form in the answer to it, so that a later run knows whether it has the code that asked."""
     return f"{crc32(json.dumps(form).encode()):08x}"
+
+
+def content(question: str) -> dict[str, Any]:
+    """What people decide about: the text and the details of a question."""
+    asked = decode(question)
+    details = with_deep_stack(without_notes, asked["details"])
+    return {"details": details, "question": asked.get("first_asked", asked["question"])}
+
+
+def checksum_of_content(question: str) -> str:
+    """Stands for `content` in the answer, so that a later run knows whether it still asks the same."""
+    return checksum(with_deep_stack(partial(json.dumps, sort_keys=True), content(question)))
 
 
 def _without_names(form: dict[str, Any]) -> dict[str, Any]:

@@ -100,21 +100,6 @@ def spawn_children(
     return known
 
 
-def note_other_arguments(tx: Transaction, task_id: str, step: str, params: str) -> None:
-    """Note that a call has got the task of the spawn `step`, although it has passed other `params` (JSON).
-
-    People see the latest such call of each spawn. Repeating this changes nothing.
-    """
-    tx.lock_tasks([task_id])
-    tx.execute(
-        """
-        UPDATE checkpoints SET unused_params = :params, unused_at = :now
-        WHERE task_id = :task AND checkpoint_name = :step AND child_id IS NOT NULL AND COALESCE(unused_params, '') != :params
-        """,
-        {"task": task_id, "step": step, "params": params, "now": tx.now},
-    )
-
-
 def begin_group(
     tx: Transaction, parent_id: str, step: str, holder: Holder, size: int, first: Sequence[NewTask]
 ) -> Stored:

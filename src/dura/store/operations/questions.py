@@ -14,7 +14,7 @@ from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
-from dura.store.operations.asked import checksum
+from dura.store.operations.asked import checksum, checksum_of_content
 from dura.store.operations.events import emit
 from dura.stored_json.codec import decode, encode
 from dura.stored_json.notes import without_notes
@@ -108,6 +108,7 @@ def answer(
         "question": asked.question,
         "form": checksum(asked.form),
         "asked_at": asked.asked_at,
+        "content": checksum_of_content(row[3]),
     }
     emit(tx, asked.event_name, encode(payload, "the answer"), by.actor)
     after = json.dumps(value, ensure_ascii=False)

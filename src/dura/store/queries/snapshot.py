@@ -9,6 +9,7 @@ from typing import Any, Concatenate, ParamSpec
 from dura.records import Snapshot, StoreFile, Want
 from dura.states import LIVE
 from dura.store.queries.conditions import known_words
+from dura.store.queries.discrepancies import tasks_with_discrepancies, tasks_with_other_arguments
 from dura.store.queries.events import (
     approvals,
     awaited_event,
@@ -25,7 +26,6 @@ from dura.store.queries.failures import failed_tasks, failures
 from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
 from dura.store.queries.open_failures import open_failures
-from dura.store.queries.other_arguments import tasks_with_other_arguments
 from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
@@ -119,7 +119,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.open_failures:
         read("open_failures", open_failures)
     if want.other_arguments:
-        read("other_arguments", tasks_with_other_arguments)
+        read("discrepancies", tasks_with_discrepancies)
+        parts["other_arguments"] = tasks_with_other_arguments(parts.get("discrepancies", ()))
     if (want.schedules or want.added_schedules) and "schedules" in parts.get("in_use", ("schedules",)):
         from dura.store.queries.schedules import added_schedules, schedules
 

@@ -29,9 +29,9 @@ from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
 from dura.store.queries.conversation import conversation, has_conversations
+from dura.store.queries.discrepancies import discrepancies, other_arguments
 from dura.store.queries.failed_calls import failed_calls
 from dura.store.queries.limits import key_limit
-from dura.store.queries.other_arguments import other_arguments
 from dura.store.queries.pacing import RATE, rate_in
 from dura.store.queries.pools import registered_tasks, steps_in_progress
 from dura.store.queries.presence import presences
@@ -129,7 +129,8 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         reported=reported[0] if reported else None,
         conversation=conversation(tx, tasks[0], {step.name for step in checkpoints}),
         failed_calls=failed_calls(tx, task_id, attempts),
-        other_arguments=other_arguments(tx, task_id),
+        discrepancies=(noted := discrepancies(tx, task_id)),
+        other_arguments=other_arguments(noted),
         result_forms=result_forms(tx, task_id),
         unfit_payload=unfit_payload(tx, tasks[0]),
         app=next((each.app for each in registered_tasks(tx) if each.name == tasks[0].name), None),

@@ -1,17 +1,21 @@
-"""A call of `spawn` that got an earlier task with other arguments shows on the task's page, and as a notice."""
+"""A discrepancy shows on the task's page, and as a notice. A spawn with other arguments stands for all kinds here."""
 
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from datetime import timedelta
 
+import pytest
+
 from cli.shop import run_command
-from dura import Monitor
+from dura import DurableEngine, Monitor
 from dura.presentation.cells import plain
 from dura.presentation.detail import facts, summary
 from dura.presentation.verdict import problems, with_verdict
 from dura.records import Want
 from dura.redaction import MARK, Redaction
+from sqlite.test_migrations import take_back
 from support.stalled import with_other_arguments
 from support.stores import dump
 
@@ -33,13 +37,13 @@ def test_the_page_has_the_arguments_that_were_used_and_those_that_were_not(engin
     assert json.loads(call.used) == {"subject": "Your order", "token": MARK, "to": "ann"}
     assert json.loads(call.unused) == {"subject": "Your order", "token": MARK, "to": "bob"}
     lines = [[plain(cell).strip() for cell in fact.cells[:2]] for fact in facts(detail, engine.now())]
-    start = lines.index(["OTHER ARGUMENTS", ""])
+    start = lines.index(["DISCREPANCIES", ""])
     assert lines[start + 1 : start + 4] == [
         ["≠ mail", f"got earlier task {call.child_id[-8:]}"],
         ["used", "to=ann"],
         ["not used", "to=bob"],
     ]
-    assert "spawn arguments not used" in plain(summary(detail, engine.now())[2])
+    assert "1 discrepancy" in plain(summary(detail, engine.now())[2])
 
 
 def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock):
@@ -58,7 +62,7 @@ def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock)
 
 
 def test_the_notice_says_at_least_if_it_has_not_read_all(engine, monkeypatch):
-    monkeypatch.setattr("dura.store.queries.other_arguments._MOST_OF_STORE", 2)
+    monkeypatch.setattr("dura.store.queries.discrepancies._MOST_OF_STORE", 2)
     for _ in range(3):
         with_other_arguments(engine)
     assert "(at least 2 tasks)" in plain(notices(engine)[0].text)
@@ -95,3 +99,14 @@ def test_the_commands_show_it_without_secrets_and_the_check_passes(engine, path,
     assert (call["used"]["to"], call["unused"]["to"], call["unused"]["token"]) == ("ann", "bob", MARK)
     assert "got an earlier task with other arguments" in run_command(capsys, "status", path).out
     assert run_command(capsys, "status", path, "--check").code == 0
+
+
+@pytest.mark.sqlite
+def test_a_file_from_before_the_other_kinds_still_shows_its_spawns(path, clock):
+    with closing(DurableEngine(path, clock=clock)) as engine:
+        task_id, _ = with_other_arguments(engine)
+    take_back(path, 16)
+    with Monitor(path, clock=clock) as monitor:
+        seen = monitor.snapshot(with_verdict(Want(task_id=task_id)))
+    assert [each.kind for each in (*seen.discrepancies, *seen.task.discrepancies)] == ["spawn", "spawn"]
+    assert [each.latest_step for each in seen.other_arguments] == ["mail"]
