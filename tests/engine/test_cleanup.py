@@ -126,7 +126,7 @@ def test_a_batch_removes_its_tasks_with_a_statement_a_table_and_never_by_vacuum(
     # A statement is traced again with each trigger that it fires.
     deletes = [set(of_kind(each, "DELETE FROM")) for each in transactions(statements)]
     # One for each table with rows of tasks, and one for hourly numbers that are too old.
-    assert max(map(len, deletes)) == 9
+    assert max(map(len, deletes)) == 10
     assert max(len(of_kind(list(each), "DELETE FROM tasks")) for each in deletes) == 1
     assert not of_kind(statements, "VACUUM")
 
