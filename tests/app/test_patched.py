@@ -1,12 +1,16 @@
 """`ctx.patched` gives new code to new work only."""
 
 import asyncio
+import threading
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, TaskFailed
+from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
 from dura.current import current
+from dura.workers import slow_steps
 from support.kinds import both_kinds, task_of
+from support.pools import hurry
+from support.stores import rows
 from support.waiting import wait_until
 
 
@@ -198,20 +202,35 @@ def test_the_answer_outlives_a_requeue_and_not_a_restart(sandbox, app, done, kin
 
 
 @both_kinds
-@pytest.mark.parametrize(
-    ("misuse", "error"), [("twice", "called twice"), ("in a step", "inside another step")]
-)
-def test_a_misuse_fails_the_task_and_says_why(app, kind, misuse, error):
+def test_a_call_inside_a_step_fails_the_task_and_says_why(app, kind):
     @task_of(app, kind)
     async def job(ctx: AsyncContext) -> None:
         ctx.patched("fee")
         await ctx.step("fee", int)  # A step may have the name of a patch.
-        if misuse == "twice":
-            ctx.patched("fee")
-        await ctx.step("other", ctx.patched, "inner")
+        await ctx.step("other", ctx.patched, "fee")
 
-    with pytest.raises(TaskFailed, match=error):
+    with pytest.raises(TaskFailed, match="inside another step"):
         job.spawn().result()
+
+
+@both_kinds
+def test_a_patch_that_is_asked_again_gives_the_same_answer(sandbox, app, kind):
+    deployed = False
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[bool]:
+        answers = [deployed and ctx.patched("points")]
+        await ctx.sleep("nap", 1)
+        answers.append(ctx.patched("points"))
+        await ctx.sleep("replay", 1)
+        await ctx.step("note", int)
+        return [*answers, ctx.patched("points"), ctx.patched("other")]
+
+    old = job.spawn()
+    sandbox.drain()
+    deployed, new = True, job.spawn()
+    sandbox.advance(seconds=2)
+    assert (old.result(), new.result()) == ([False, False, False, True], [True] * 4)
 
 
 def test_scopes_have_their_own_patches_and_a_checked_replay_gets_the_same_answers(sandbox, app):
@@ -298,3 +317,193 @@ def test_a_new_task_that_is_cancelled_cleans_up_with_the_new_code(sandbox, app):
     handle.cancel()
     sandbox.drain()
     assert (app.emit("new"), app.emit("old")) == (False, True)
+
+
+@both_kinds
+@pytest.mark.parametrize("passed", ["a step", "a write"])
+def test_an_inserted_step_makes_it_true_only_until_the_next_stored_outcome(sandbox, app, kind, passed):
+    deployed = False
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[bool]:
+        if deployed:
+            await ctx.step("inserted", int)
+        if passed == "a step":
+            await ctx.step("welcome", int)
+        else:
+            app.emit("welcome")
+        before = deployed and ctx.patched("before")
+        await ctx.step("bill", int)
+        if not deployed:
+            raise RetryAfter(1)
+        return [before, ctx.patched("after")]
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    sandbox.advance(seconds=1)
+    assert handle.result() == [False, True]
+
+
+@both_kinds
+@pytest.mark.parametrize("requeues", [1, 2])
+@pytest.mark.parametrize(("how", "answer"), [({}, False), ({"keep_checkpoints": False}, True)])
+def test_a_cancelled_wait_is_the_place_of_its_task_until_a_restart(sandbox, app, kind, requeues, how, answer):
+    deployed, answers = False, []
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext, last: bool = False) -> None:
+        before = deployed and ctx.patched("before")
+        if not last:
+            await ctx.wait_for_event("paid")
+        await ctx.step("note", answers.append, [before, ctx.patched("after")])
+        if not last:
+            await ctx.restart(True)
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    for _ in range(requeues):
+        app.engine.cancel_task(handle.task_id, undo=False)
+        app.engine.requeue_task(handle.task_id, **how)
+    app.emit("paid")
+    sandbox.drain()
+    assert answers == [[answer, True], [True, True]]
+
+
+@both_kinds
+@pytest.mark.parametrize("is_requeued", [False, True])
+def test_a_step_in_progress_is_the_place_of_its_task(engine, path, monkeypatch, clock, kind, is_requeued):
+    hurry(monkeypatch)
+    monkeypatch.setattr(slow_steps, "_SLOW_SECONDS", 0)
+    old, new, release = Dura(path), Dura(path), threading.Event()
+    old.use(engine)
+    new.use(engine)
+
+    def charge() -> None:
+        claim = current.get()
+        release.wait(60)
+        claim.ended = True  # It writes nothing more, as if its worker had been killed.
+        raise OSError
+
+    @task_of(old, kind, name="order")
+    async def before(ctx: AsyncContext) -> None:
+        await ctx.step("charge", charge)
+
+    @task_of(new, kind, name="order")
+    async def after(ctx: AsyncContext) -> list[bool]:
+        passed = ctx.patched("before")
+        await ctx.step(Step("pay", was="charge"), int)
+        return [passed, ctx.patched("after")]
+
+    task_id = before.spawn().task_id
+    with old.workers(1):
+        try:
+            wait_until(lambda: rows(path, "SELECT 1 FROM runs WHERE activity IS NOT NULL"))
+            if is_requeued:
+                engine.cancel_task(task_id, undo=False)
+        finally:
+            release.set()
+    clock.advance(3600)
+    if is_requeued:
+        engine.requeue_task(task_id)
+    with new.workers(1):
+        wait_until(lambda: clock.advance(10) or after.handle(task_id).status() == "completed")
+    assert after.handle(task_id).result() == [False, True]
+
+
+@both_kinds
+@pytest.mark.parametrize("call", ["step", "child", "event"])
+@pytest.mark.parametrize("follows", ["handler", "work"])
+def test_a_requeued_call_is_new_unless_work_outside_its_handler_follows(sandbox, app, kind, call, follows):
+    deployed = False
+
+    @app.task
+    def child() -> None:
+        if not deployed:
+            raise GiveUp("no")
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> list[bool]:
+        failure = None
+        try:
+            if call == "step":
+                await ctx.step(Step("book", attempts=1), int, "1" if deployed else "no number")
+            elif call == "child":
+                booking = await ctx.spawn(child)
+                await booking.aresult() if kind == "async" else booking.result()
+            else:
+                await ctx.wait_for_event("booked", timeout=1)
+        except (StepFailed, TaskFailed, EventTimeout) as error:
+            app.emit("alert")
+            failure = error
+            if follows == "handler":
+                raise
+        passed = deployed and ctx.patched("between")
+        app.emit("work")
+        if failure:
+            raise failure
+        return [passed, ctx.patched("after")]
+
+    handle = job.spawn()
+    sandbox.advance("1h")
+    deployed = True
+    app.emit("booked")
+    for (task_id,) in rows(app.engine.db_path, "SELECT task_id FROM tasks WHERE state = 'failed'"):
+        app.engine.requeue_task(task_id)
+    sandbox.drain()
+    assert handle.result() == [follows == "handler", True]
+
+
+@both_kinds
+def test_it_is_false_in_the_handler_of_a_requeued_step_that_fails_again(sandbox, app, done, kind):
+    deployed = False
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        try:
+            await ctx.step(Step("ship", attempts=1), int, "no number")
+        except StepFailed:
+            way = "page" if deployed and ctx.patched("pager") else "mail"
+            await ctx.step(way, done.append, way)
+            raise
+
+    handle = job.spawn()
+    sandbox.drain()
+    deployed = True
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert done == ["mail"]
+
+
+@both_kinds
+def test_work_stays_the_place_inside_another_handler_and_after_two_requeues(sandbox, app, done, kind):
+    version = 1
+
+    def pay(name: str) -> None:
+        if name == "ann" and version < 3:
+            raise GiveUp("refused")
+        done.append(name)
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        failures = []
+        try:
+            await ctx.step(Step("pay all", attempts=1), int, "no number")
+        except StepFailed:
+            for name in ("ann", "bob"):
+                try:
+                    bank = "new" if version == 3 and ctx.patched(name) else "old"
+                    await ctx.step(f"{bank} {name}", pay, name)
+                except StepFailed as failure:
+                    failures.append(failure)
+        if failures:
+            raise failures[0]
+
+    handle = job.spawn()
+    sandbox.drain()
+    for _ in range(2):
+        version += 1
+        app.engine.requeue_task(handle.task_id)
+        sandbox.drain()
+    assert (handle.status(), done) == ("completed", ["bob", "ann"])

@@ -132,7 +132,9 @@ class Run:
         self.open: set[Place] = set()
         """Its latest calls, without those that have lost a race before them."""
         self.registered: set[Place] = set()
-        self.has_crashed = self.has_called_a_step = False
+        self.has_crashed = False
+        self.has_called_a_step = False
+        """Since the last call that an earlier run had finished."""
 
     @contextmanager
     def __call__(self, node: int, *rounds: int) -> Iterator[Call]:
@@ -144,6 +146,8 @@ class Run:
         except StepFailed:
             self.life.finished.add(place)
             raise
+        finally:
+            self.has_called_a_step &= is_new
         if self.life.is_cancelled:
             return  # The call may have been skipped.
         self.life.finished.add(place)
@@ -164,6 +168,7 @@ class Run:
             return answer
         life, place = self.life, Place(node, rounds)
         is_first = place not in life.patches
+        self.has_called_a_step &= is_first
         expected = self._model(place) if is_first else life.patches[place]
         if expected is not None:
             self.world.patches_checked[expected] += is_first
@@ -175,7 +180,7 @@ class Run:
         return answer
 
     def _model(self, patch: Place) -> bool | None:
-        """True after a new step, or if all that the task has done comes before this place. False if it has been beyond it."""
+        """True right after a new step, or if all that the task has done comes before this place. False if it has been beyond it."""
         life, program = self.life, self.program
         if self.has_called_a_step and not program.is_in_branch(patch.node):
             return True

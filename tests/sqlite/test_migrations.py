@@ -81,7 +81,7 @@ ADDED = {
         ("checkpoints", "slept_until"),
         ("tasks", "earlier_calls"),
     ),
-    17: (("checkpoints", "failure_path"), ("checkpoints", "patched_by")),
+    17: (("checkpoints", "failure_path"), ("checkpoints", "patched_by"), ("tasks", "requeued_from")),
 }
 """Columns by the version that has added them."""
 

@@ -134,27 +134,26 @@ class BaseContext:
         """Return whether new code applies to this task.
 
         The answer is True unless the task had already passed this place under the older code. The first
-        answer is stored, which takes one commit, so every replay gets the same answer.
+        answer is stored, which takes one commit. Every replay, and every later call with the same name, gets
+        that answer.
 
-        dura decides by comparing the replay with the task's history. The answer is False if the replay has
-        yet to reach the place where the task last stood. That place is the last step that has finished or
-        failed for good, a wait that the task has begun, or a step that is being retried. If a worker was
-        stopped between two steps, an undo step that the task had registered there counts too. But as soon as
-        a new step has finished in this replay, the answer is True at every place. The rule has three
-        consequences that you might not expect:
+        The answer is False if the replay has yet to reach the place where the task last stood. That place is
+        the last step that has finished or failed for good, a wait that the task has begun, or a step that is
+        being retried or was interrupted. A requeue keeps the place, unless it goes back to an earlier step.
+        After a new step, the answer is True until the replay comes to the next stored outcome.
 
-        - If a deploy adds a patch, and also adds steps above that patch in the function, those steps must be
-          under patches too.
-        - If an exception has left the function, the task last stood at the steps that its `except` and
-          `finally` blocks have run. In the task's next attempt, a patch below the line that raised therefore
-          returns False, unless a new step has finished before it. That holds even for a task that was spawned
-          under the new code.
-        - A requeue forgets the waits of a cancelled task. A patch just before such a wait is therefore True
-          after the requeue.
+        The history does not show everything, so keep these cases in mind:
+
+        - A step that was interrupted in its first seconds has left no record, unless it has `once=True`.
+        - If a deploy inserts a step directly above a patch, that step must be under a patch too.
+        - If an exception between the steps has left the function, the task last stood at the steps that its
+          `except` and `finally` blocks have run. In the next attempt, a patch below the line that raised is
+          therefore False until a new step has finished, even for a task that was spawned under the new code.
+        - If a failed step succeeds after a requeue, a patch in the `finally` block around that step is True.
 
         Args:
-            name: The patch's name. It must be unique among the task's patches, but a step may have the same
-                name. In a loop, put the number of the iteration into it.
+            name: The patch's name. A step may have the same name. To let a loop switch to the new code in
+                its next iteration, put the number of the iteration into the name.
         """
         return self._run.patched(self._name(name, "the name of a patch"))
 

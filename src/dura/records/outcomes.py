@@ -11,12 +11,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from dura.errors import StepFailed, Unfit
+from dura.records.places import Place
 from dura.reserved import FAILURE_KEY, GROUP_KEY
 from dura.states import OutcomeKind, State
 from dura.stored_json.codec import decode, encode
 
 SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
 FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
+FAILED_CALLS: Final = (OutcomeKind.FAILURE, OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
+"""The failures that a call raises in the function: of a step, of another task, and of a group."""
 
 
 class Stored(NamedTuple):
@@ -102,6 +105,9 @@ class History:
     unreached: Sequence[str] = ()
     """Finished steps that the function did not call when this run was last claimed."""
     owed: Owed | None = None
+    in_progress: Sequence[str] = ()
+    """The first names of the steps that a worker of this attempt has last recorded as in progress. Quick steps are not recorded."""
+    requeued_from: Place | None = None
     published: int | None = None
     """How many items the function has published between its steps; None if the task has no items at all."""
 

@@ -88,7 +88,7 @@ class Trace:
         self.unreached_executing = set(position.executing - self.open)
         """The steps in progress that the function has not come to.
 
-        They are not among `unreached`: workers do not read their record, so for workers the task has not passed the place before them.
+        They are not among `unreached`: quick steps have no such record, so only a possible renaming is reported.
         """
         self.new: list[Call] = []
         """The calls that would be made, and that the task has never made."""

@@ -16,17 +16,19 @@ from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
 
+from dura.app.replay.handlers import Handlers
 from dura.app.replay.placeholders import Placeholder
+from dura.app.replay.requeued import Requeued
 from dura.app.steps import Undo, called_twice
 from dura.errors import Unfit
-from dura.records.outcomes import Attempts, Ending, History, Owed, Stored, write_in
+from dura.records.outcomes import FAILED_CALLS, Attempts, Ending, History, Owed, Stored, write_in
 from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
 
 _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
 """Outcomes that say nothing about how far the function has come."""
 
-_FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
+_RAISING: Final = (*FAILED_CALLS, OutcomeKind.TIMEOUT)
 
 _PATCH: Final = "patched("
 """Begins the name of the write that holds a patch's answer. Writes have the syntax of calls, so that no step has such a name."""
@@ -106,8 +108,9 @@ class Replay:
     """
 
     __slots__ = (
-        "_asked", "_calls", "_counts", "_delivered", "_exits", "_finished", "_has_new_outcome", "_key_names", "_seen_at", "_undos",
-        "_withdrawn", "ending", "history", "phase", "skipping", "task_id",
+        "_answers", "_asked", "_calls", "_counts", "_delivered", "_exits", "_finished", "_handlers", "_has_finished",
+        "_has_new_outcome", "_key_names", "_replayed", "_requeued", "_seen_at", "_undos", "_withdrawn", "ending", "history", "phase", "skipping",
+        "task_id",
     )  # fmt: skip
 
     def __init__(self, task_id: str, history: History, ending: Ending | None = None) -> None:
@@ -124,8 +127,16 @@ class Replay:
         """The steps whose outcomes it has got, in that order."""
         self._finished: dict[str, str | None] = {}
         """The kinds of the outcomes that this run has stored, in order. Their values can be large."""
+        self._replayed: str | None = None
+        """The outcome of an earlier run that the function has got last."""
+        self._has_finished = False
+        """Whether this run has stored an outcome since then, and since the last write that it has replayed."""
         self._has_new_outcome = False
-        """Whether one of those belongs to a call that no earlier run has begun."""
+        """Whether one of those belongs to a call that no earlier run has left open."""
+        self._requeued = None if history.requeued_from is None else Requeued(history, history.requeued_from)
+        self._handlers: Handlers | None = None
+        self._answers: dict[str, bool] = {}
+        """What this run has decided about patches, by their writes."""
         self._withdrawn: set[str] = set()
         """Steps whose earlier outcomes are not given to the function any more."""
         self._undos: dict[str, Undo] = {}
@@ -147,7 +158,9 @@ class Replay:
         """Prepare a second call of a function that is replayed for its undo steps."""
         for calls in (self._asked, self._delivered, self._undos, self._exits, self._counts, self._withdrawn):
             calls.clear()
-        self.skipping = Skipping()
+        self.skipping, self._replayed = Skipping(), None
+        if self._requeued is not None:
+            self._requeued.move_on()
 
     def begin_undoing(self) -> list[Undo]:
         """End the collecting. Returns the undo steps, the latest first."""
@@ -176,6 +189,8 @@ class Replay:
         if was is not None or self.history.later_names:
             self._asked.add(name := self.stored_name(name, was))
         self._calls.append(name)
+        if self._handlers is not None:
+            self._handlers.note_call(name)
         return name
 
     def has_asked(self, name: str) -> bool:
@@ -253,24 +268,27 @@ class Replay:
         A `finally` block writes nothing when its run is merely parked. It does when the task is undone, since it is left for good then.
         """
         self._calls.append(name)
+        if self._handlers is not None:
+            self._handlers.note_call(name)
         if (found := self.history.writes.get(name)) is not None:
             self._delivered[name] = None
+            if self._requeued is None or not self._requeued.has_just_passed():
+                self._has_finished = self._has_new_outcome = False
             return found
         skipping = self.skipping
         follows_skipped = skipping is not None and bool(skipping.in_a_row or skipping.is_past_the_end)
         return SKIP if follows_skipped or self.phase is ENDED or self.phase is UNDOING else RUN
 
     def patch(self, name: str) -> tuple[str, bool | None]:
-        """Note a call of `ctx.patched`. Returns the name of its write, and the answer that an earlier run has stored.
-
-        Raises:
-            InvalidValue: The name was used before.
-        """
+        """Note a call of `ctx.patched`. Returns the name of its write, and its answer if the task has got one before."""
         step = f"{_PATCH}{name!r})"
-        if self.numbered(step) != step:
-            raise called_twice("patch", name, self.task_id)
-        found = self.write(step)
-        return step, bool(write_in(found)[0]) if isinstance(found, Stored) else None
+        # Asking again says nothing about how far earlier runs have come.
+        found = self.write(step) if self.numbered(step) == step else self.history.writes.get(step)
+        return step, bool(write_in(found)[0]) if isinstance(found, Stored) else self._answers.get(step)
+
+    def note_answer(self, step: str, answer: bool) -> bool:
+        """Note the answer of a patch. Returns the one that counts: another thread may have asked at the same time."""
+        return self._answers.setdefault(step, answer)
 
     def dropped_patches(self) -> list[str]:
         """The writes of the patches that were false for this task, and that the function has not asked for."""
@@ -279,12 +297,17 @@ class Replay:
 
     def is_past_history(self, retrying: Callable[[], Iterable[str]]) -> bool:
         """Whether no earlier run has come further than the function is now. `retrying` reads the steps that have begun and not finished."""
-        history, finished = self.history, bool(self._finished)
+        history, finished = self.history, self._has_finished
+        requeued = self._requeued
+        followers = () if requeued is None else requeued.followers()
+        if not all(self.has_reached(step) or step in history.unreached for step in followers):
+            return False
         if self._has_new_outcome:
             return True
         # Once an open call has ended, the outcomes are behind the function. Other branches may still have open calls.
         for step, outcome in () if finished else reversed(history.outcomes.items()):
-            if step in self._delivered:
+            # Not at any outcome that the function has got: that of an inserted step is stored after those that follow it.
+            if step == self._replayed:
                 break
             # An async function may have called those that it has not got yet.
             if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
@@ -294,7 +317,11 @@ class Replay:
         if stopped_at and self._asked.isdisjoint(stopped_at) and self.unregistered():
             return False
         waits = (step for step in self.waits() if not history.waits[step])
-        known = (*(() if finished else history.last_writes), *waits)
+        left_open = () if requeued is None else requeued.left_open(self._replayed)
+        known = (
+            *(() if finished else (*history.last_writes, *history.in_progress, *left_open)),
+            *waits,
+        )
         return all(map(self.has_reached, known)) and all(map(self.has_reached, retrying()))
 
     def earlier(self, name: str) -> Stored | None:
@@ -314,10 +341,27 @@ class Replay:
             self._finished[step] = kind
             if kind is not None:
                 self._seen_at[step] = len(self._calls)
-            if not self._has_new_outcome:
-                self._has_new_outcome = step not in self.history.waits and step not in self.history.attempts
+            self._has_finished, history = True, self.history
+            is_new = step not in history.waits and step not in history.attempts
+            self._has_new_outcome |= is_new
+            if kind in _RAISING or history.requeued_from is not None:
+                self._note_passing(step, kind, moves_on=is_new)
         elif kind == OutcomeKind.STEP_SPAWN:  # The step's next attempt may be in this run.
             self.history.step_spawns[step], self.history.child_params[step] = outcome, params
+
+    def _note_passing(self, step: str, kind: str | None, *, moves_on: bool) -> None:
+        """Note an outcome that is a failure, or belongs to a requeued task. `moves_on`: whether it shows where the function is."""
+        if has_failed := kind in _RAISING:
+            self._handlers = self._handlers or Handlers()
+            self._handlers.latest_failure = step
+        if self._requeued is not None:
+            self._requeued.note(
+                step, self._key_names.get(step, step), has_failed=has_failed, moves_on=moves_on
+            )
+
+    def handled_failures(self) -> dict[str, str]:
+        """See `Handlers.handled`."""
+        return {} if self._handlers is None else self._handlers.handled.copy()
 
     @property
     def finished(self) -> KeysView[str]:
@@ -332,6 +376,8 @@ class Replay:
     def note_spawned_before(self, step: str) -> None:
         """Note that a call has got the task that an earlier run has spawned."""
         self._delivered[step] = None
+        if step in self.history.outcomes:
+            self._replayed, self._has_finished, self._has_new_outcome = step, False, False
 
     def attempts(self, step: str) -> Attempts:
         """The counts of a step, by its first name."""
@@ -370,7 +416,7 @@ class Replay:
         unmade = self._asked.difference(made)
         calls = max((count for count, step in enumerate(self._calls, 1) if step not in unmade), default=0)
         return [
-            step for step in made[:-1] if kinds[step] in _FAILURES and self._seen_at.get(step, -1) >= calls
+            step for step in made[:-1] if kinds[step] in FAILED_CALLS and self._seen_at.get(step, -1) >= calls
         ]
 
     def replayed_after(self, failure: str) -> list[str]:
@@ -513,6 +559,12 @@ class Replay:
     def note_delivery(self, name: str) -> None:
         """Note that a call has returned what is stored."""
         self._delivered[name], self._seen_at[name] = None, len(self._calls)
+        history = self.history
+        if name in history.outcomes and name not in self._finished:
+            # If a step has finished before this one, it was inserted before the task's place.
+            self._replayed, self._has_finished, self._has_new_outcome = name, False, False
+            if (kind := history.outcomes[name].kind) in _RAISING or history.requeued_from is not None:
+                self._note_passing(name, kind, moves_on=True)
         if self.skipping is not None:
             self.skipping.in_a_row.clear()
 

@@ -284,18 +284,14 @@ class TaskRun:
             raise self.asked_in_step(name, "patch")
         with suppress(Stop):  # The function ends at its next step.
             self.allow(name, "patch")
-        try:
-            step, stored = self.replay.patch(name)
-        except InvalidValue:
-            self.misused = True
-            raise
+        step, stored = self.replay.patch(name)
         if stored is not None:
             return stored
         replay, answer = self.replay, False
         with suppress(Stop):
             answer = replay.is_past_history(tuple if self.stopped else self.store.retrying_steps)
             # The undo steps that a task owes show that it has come further too.
-            answer = answer and not (self.collects_undos and replay.unregistered())
+            answer = replay.note_answer(step, answer and not (self.collects_undos and replay.unregistered()))
             if not self.stopped:
                 keep_answer(self.store, self.definition, step, answer)
         return answer
@@ -709,6 +705,7 @@ class TaskRun:
             failed = [each.step for each in chain if isinstance(each, StepFailed)]
             handlers = self.replay.replayed_after(error.step) if isinstance(error, StepFailed) else ()
             facts |= failure_reasons.of_stored_failures(self.replay.unhandled_failures(), failed, handlers)
+            facts |= failure_reasons.of_handled(self.replay.handled_failures())
         return failure(task, error, facts, retryable=False, undone=undone and not self._has_unseen)
 
     def will_undo(self) -> bool:

@@ -34,7 +34,7 @@ _JSON: Final = frozenset({
     "dura_failed_calls.error", "dura_series.ran", "dura_series.took", "checkpoints.unused_params",
     "dura_discrepancies.unused",
     "step_attempts.result_form", "dura_messages.refused_by", "waits.payload_form", "runs.unfit_payload",
-    "tasks.kept_times", "tasks.earlier_calls", "checkpoints.failure_path",
+    "tasks.kept_times", "tasks.earlier_calls", "checkpoints.failure_path", "tasks.requeued_from",
 })  # fmt: skip
 
 _KEYS: Final = frozenset({

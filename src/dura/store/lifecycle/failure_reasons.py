@@ -7,7 +7,7 @@ the functions that read one accept that.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from dura.stored_json import jsontext
@@ -20,6 +20,7 @@ _CAUSE: Final = "cause"
 _UNHANDLED: Final = "unhandled"
 _RAISED_FROM: Final = "raised_from"
 _HANDLERS: Final = "handlers"
+_HANDLED: Final = "handled"
 
 _EXCEPTION: Final = "exception"
 """The class, attributes and arguments from which a replay rebuilds an exception."""
@@ -60,6 +61,11 @@ def of_stored_failures(
     return {key: list(steps) for key, steps in facts.items() if steps}
 
 
+def of_handled(handled: Mapping[str, str]) -> dict[str, Any]:
+    """The facts that name, for each call in an `except` or `finally` block, the call whose failure has led there."""
+    return {_HANDLED: dict(handled)} if handled else {}
+
+
 def of_failed_undoing(cause: Any) -> dict[str, Any]:
     """The facts of a run that could not undo its task's steps. `cause` is the reason for which they were to be undone."""
     return of_final() | {_CAUSE: cause}
@@ -90,6 +96,12 @@ def causes_in(reason: Any) -> tuple[str, ...]:
 def handlers_in(reason: Any) -> tuple[str, ...]:
     """See `of_stored_failures`."""
     return steps_under(reason, _HANDLERS)
+
+
+def handled_in(reason: Any) -> dict[str, str]:
+    """See `of_handled`."""
+    found = _fact(reason, _HANDLED)
+    return {call: of for call, of in found.items() if isinstance(of, str)} if isinstance(found, dict) else {}
 
 
 def steps_under(facts: Any, key: str) -> tuple[str, ...]:

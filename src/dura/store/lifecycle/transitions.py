@@ -96,7 +96,7 @@ class Claim(NamedTuple):
     reclaims: int
     deferrals: int
     fresh: bool
-    """Whether none of the task's steps has finished, has failed or waits, and it has published nothing."""
+    """Whether none of the task's steps has finished, has failed, waits or is recorded as begun, and it has published nothing."""
     deadline_at: str
     """When the task fails, whatever it does; empty: never."""
     ending: str

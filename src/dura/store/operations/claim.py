@@ -235,7 +235,8 @@ def seconds_until_due(connection: Connection, now: str) -> float | None:
 _CLAIM_COLUMNS: Final = f"""
     r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, max(r.claim_token, ?) + ?,
     r.queue, r.reclaims, r.deferrals,
-    t.has_items IS NULL AND NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
+    t.has_items IS NULL AND t.requeued_from IS NULL AND r.activity IS NULL
+    AND NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
     AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
     AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
     COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, COALESCE(t.meta, ''),

@@ -9,8 +9,9 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from dura.errors import LeaseLost, TaskNotFound
+from dura.errors import UNREADABLE, LeaseLost, TaskNotFound, raised_by_dura
 from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
+from dura.records.places import Place
 from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
@@ -28,7 +29,8 @@ from dura.stored_json.codec import decode
 def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     """Read the history of the task whose run the caller holds."""
     row = connection.execute(
-        "SELECT r.unreached, t.owed, t.has_items FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
+        "SELECT r.unreached, t.owed, t.has_items, r.activity, t.requeued_from FROM runs r "
+        "JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
         (run_id,),
     ).fetchone()
     if row is None:
@@ -36,6 +38,10 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     history = History(unreached=decode(row[0]) or (), owed=row[1] and Owed(**decode(row[1])))
     if row[2]:
         history.published = published_between_steps(connection, task_id)
+    if row[3]:
+        history.in_progress = steps_in_progress(row[3])
+    if row[4]:
+        history.requeued_from = place_in(row[4])
     outcomes = connection.execute(
         with_fragments("""
         SELECT checkpoint_name, state, kind, was, owner_run_id, patched_by, failure_path,
@@ -73,6 +79,27 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     )
     history.waits = {step: bool(unreached) for step, unreached in waits.fetchall()}
     return history
+
+
+def steps_in_progress(activity: str | None) -> list[str]:
+    """The first names of the steps in the column `runs.activity`, whichever claim has written it; none if it is damaged."""
+    try:
+        # The code between steps has no first name, nor has a step that an earlier release has recorded.
+        return [str(step["first_name"]) for step in decode(activity)["steps"] if "first_name" in step]
+    except raised_by_dura(*UNREADABLE):
+        return []
+
+
+def place_in(stored: str | None) -> Place | None:
+    """Parse the column `tasks.requeued_from`. Damage must not keep a task from being requeued."""
+    try:
+        begun, handled = Place(**decode(stored))
+        return Place(
+            {call: None if before is None else str(before) for call, before in begun.items()},
+            {call: str(of) for call, of in handled.items()},
+        )
+    except raised_by_dura(*UNREADABLE):
+        return None
 
 
 def append(

@@ -31,7 +31,7 @@ from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
-from dura.store.operations import attempts, doubts, failed_calls, messages, rates, streams
+from dura.store.operations import attempts, doubts, failed_calls, messages, rates, requeued_place, streams
 from dura.store.operations.cancelling import Seen, Task, find_task, other_claim, stop_cancelling
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import follow_replacements
@@ -133,6 +133,7 @@ def _rewind(tx: Transaction, task: Task, rewind: Rewind) -> str:
     task_id = task.run.task_id
     past = Past.read(tx.connection, task_id, task.run.run_id, takes_context=task.undoes)
     dropped = set(past.dropped(rewind))
+    requeued_place.note(tx, past, dropped, goes_back=rewind.goes_back)
     tx.executemany(
         "DELETE FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?",
         [(task_id, each.step) for each in dropped],

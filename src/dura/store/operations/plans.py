@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from dura.clock import moment_or_never
 from dura.errors import ActionRefused, DeadlineExceeded, EventTimeout, TaskFailed
+from dura.records.outcomes import FAILED_CALLS
 from dura.records.plans import Fate, Plan, TaskPlan
 from dura.records.steps import FINISHED
 from dura.states import TERMINAL, OutcomeKind, State
@@ -23,8 +24,6 @@ from dura.store.operations import families
 from dura.store.operations.cancelling import may_undo
 from dura.store.operations.families import FAILED_ENDS, Member
 from dura.store.operations.rewinding import Outcome, Past, Rewind, readable
-
-_FAILURES: Final = (OutcomeKind.FAILURE, *FAILED_ENDS)
 
 _KINDS_OF_ERROR: Final[dict[str, tuple[OutcomeKind, ...]]] = {
     TaskFailed.__name__: FAILED_ENDS,
@@ -185,12 +184,12 @@ def _resumed(task: Member, past: Past, dropped: Sequence[Outcome]) -> TaskPlan:
         kept=_names(kept, FINISHED),
         repeated=_names(dropped, (*FINISHED, OutcomeKind.STEP_SPAWN)),
         retried=_names(dropped, (OutcomeKind.FAILURE,)),
-        kept_failures=_names(kept, _FAILURES),
+        kept_failures=_names(kept, FAILED_CALLS),
     )
     # After an earlier requeue, the steps of a handler are older than the failure that it reacts to.
     replayed = set(handlers_in(past.reason))
     unhandled -= {step_in(past.reason)} if replayed else set()
-    first = next((each for each in dropped if each.kind in _FAILURES and each.step not in unhandled), None)
+    first = next((each for each in dropped if each.kind in FAILED_CALLS and each.step not in unhandled), None)
     # If earlier steps run again too, the task does not go on from that failure.
     if first is None or any(each.row < first.row and each.kind in FINISHED for each in dropped):
         return plan
@@ -214,7 +213,7 @@ def _remedy(
         return () if any(each not in gone for each in past.last_failures()) else None
     causes = causes_in(past.reason)
     suspects = [each for each in kept if each.kind == OutcomeKind.FAILURE and each.step in causes]
-    kinds = _KINDS_OF_ERROR.get(past.error, _FAILURES)
+    kinds = _KINDS_OF_ERROR.get(past.error, FAILED_CALLS)
     if not suspects and not any(each.kind in kinds for each in dropped):
         # Nothing that could have raised the task's error is retried.
         stay, unhandled = [each for each in kept if each.kind in kinds], past.unhandled()

@@ -112,7 +112,7 @@ BEGIN
             completed_at = CASE state WHEN 'running' THEN now END,
             result = results[array_position(done_runs, run_id)]
         WHERE run_id = ANY (done_runs || best)
-        RETURNING rowid, run_id, task_id, attempt, claim_token, reclaims, deferrals, state, completed_at, result
+        RETURNING rowid, run_id, task_id, attempt, claim_token, reclaims, deferrals, state, completed_at, result, activity
     ), changed_tasks AS (
         UPDATE tasks t SET
             state = r.state, first_started_at = COALESCE(first_started_at, now), terminal_at = r.completed_at, completed_payload = r.result
@@ -121,7 +121,7 @@ BEGIN
             r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, r.claim_token, t.queue, r.reclaims, r.deferrals,
             -- Not EXISTS, for which the planner may hash the whole table.
             COALESCE(0 * t.has_items, (SELECT 0 FROM checkpoints WHERE task_id = r.task_id LIMIT 1), (SELECT 0 FROM waits WHERE task_id = r.task_id LIMIT 1),
-                     (SELECT 0 FROM step_attempts WHERE task_id = r.task_id LIMIT 1), 1),
+                     (SELECT 0 FROM step_attempts WHERE task_id = r.task_id LIMIT 1), 0 * length(COALESCE(t.requeued_from, r.activity)), 1),
             COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''),
             CASE WHEN t.limit_key IS NOT NULL THEN 2 WHEN t.parent_id IS NOT NULL THEN 1 ELSE 0 END, t.undoes, t.by_name,
             COALESCE(t.meta, ''), COALESCE(t.has_refusals, 0)) END AS claim
