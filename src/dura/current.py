@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
-from enum import Enum, auto
+from enum import StrEnum, auto
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
@@ -98,7 +98,7 @@ class Listening(NamedTuple):
     """Any thread may call it."""
 
 
-class ClaimEnd(Enum):
+class ClaimEnd(StrEnum):
     """Why a claim has ended while its handler was executing."""
 
     PARKED = auto()
@@ -117,6 +117,7 @@ class CurrentClaim:
     __slots__ = (
         "abandon",
         "async_task",
+        "end_reason",
         "ended",
         "engine",
         "has_emitted",
@@ -143,8 +144,9 @@ class CurrentClaim:
         """The `Policy` of a run that is not a worker's."""
         self.run: Run | None = None
         """If the handler is a function of an application: while that executes, and until its final hooks have been called."""
-        self.ended: ClaimEnd | None = None
-        """Why the claim has ended before its handler, if it has. Only `end` sets it."""
+        self.ended = False
+        """Whether the claim has ended before its handler. Only `end` sets it."""
+        self.end_reason: ClaimEnd | None = None
         self.signalled = False
         """Whether `WorkflowSuspended` was raised."""
         self.has_emitted = False
@@ -161,7 +163,7 @@ class CurrentClaim:
 
     def end(self, why: ClaimEnd) -> None:
         """Note that the claim has ended, so that its worker does not settle the run. The first reason is kept."""
-        self.ended = self.ended or why
+        self.end_reason, self.ended = self.end_reason or why, True
 
     def enter(self, executing: set[CurrentClaim], began: float) -> None:
         """Join the claims whose handlers a pool is executing, on the calling thread."""

@@ -204,8 +204,8 @@ class OpenedStore:
         claim = current.get()
         return claim if claim is not None and claim.engine is self and claim.task.run_id == run_id else None
 
-    def _end_claim(self, run_id: str) -> None:
+    def _end_claim(self, run_id: str, why: ClaimEnd = ClaimEnd.SETTLED) -> None:
         """Note that the handler itself has ended the current claim, if that is committed."""
         claim = self._claim_on(run_id)
         if claim is not None and not self.database.in_transaction():
-            claim.end(ClaimEnd.SETTLED)
+            claim.end(why)

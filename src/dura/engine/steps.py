@@ -15,7 +15,7 @@ from dura.checks import (
     check_unreserved_name,
     check_wait_name,
 )
-from dura.current import current
+from dura.current import ClaimEnd, current
 from dura.engine.base import OpenedStore
 from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, WorkflowSuspended
 from dura.records.outcomes import Stored
@@ -274,7 +274,7 @@ class StepCalls(OpenedStore):
         )
         outcomes = self.database.write(lambda tx: events.wait_for_any(tx, [wanted]))
         if outcomes is None:
-            self._end_claim(run_id)
+            self._end_claim(run_id, ClaimEnd.PARKED)
             return None
         note_stored(self.database, claim_notes(run_id, token), (step_name,))
         return outcomes[0]

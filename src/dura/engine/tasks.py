@@ -18,7 +18,7 @@ from dura.checks import (
     check_seconds,
     check_text,
 )
-from dura.current import once
+from dura.current import ClaimEnd, once
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import (
     UNREADABLE,
@@ -375,7 +375,7 @@ class TaskCalls(OpenedStore):
         token = self._token(run_id, claim_token)
         check_optional_name(unfit, "unfit")
         delay = self.database.write(lambda tx: transitions.defer(tx, run_id, token, unfit))
-        self._end_claim(run_id)
+        self._end_claim(run_id, ClaimEnd.DEFERRED)
         return delay
 
     def get_task(self, task_id: str) -> TaskInfo:

@@ -232,7 +232,7 @@ def run_handler(
         return Settlement.of(task, encode(result, f"the result of run {task.run_id}"))
     except WorkflowSuspended:
         if claim.ended:
-            logger.debug("%s: task %s is parked", task.name, task.task_id)
+            logger.debug("%s: task %s is %s", task.name, task.task_id, claim.end_reason)
             return None
         message = "the handler raised WorkflowSuspended but its run was not parked"
         return _failure(task, {"type": "WorkflowSuspended", "message": message})
