@@ -12,6 +12,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
 from dura.app.definition import Definition
+from dura.checks import timeout_of
 from dura.forms.parts import HINTS
 from dura.redaction import Redaction
 from dura.values import Codec, codec_of, parameters
@@ -25,10 +26,11 @@ _LONGEST_DEFAULT: Final = 200
 
 
 def describe_task(task: Definition) -> dict[str, Any]:
-    """Its queue, its priority, the first line of its docstring, the form of its parameters, and its application."""
+    """Its queue, its priority, its deadline, the first line of its docstring, the form of its parameters, and its application."""
     return {
         "queue": task.queue,
         "priority": task.priority,
+        "deadline": timeout_of(task.deadline),
         "about": first_line(task.fn),
         "form": _form(task),
         "app": _import_name(task),
