@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dura.actions.request import By, Outcome, Request, Status, person
 from dura.actions.tasks import TaskRequest
 from dura.checks import check_integer, check_name, check_optional_name
-from dura.errors import InvalidValue
+from dura.errors import EngineError, InvalidValue
 from dura.records import RegisteredTask, TaskRef
 from dura.redaction import MARK, holds_mark
 from dura.text.display import number, plural
@@ -94,13 +95,17 @@ class Spawn(Request):
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """It is skipped if all their keys are taken."""
         refs = tuple(engine.spawn_many(self.tasks, actor=person(actor), reason=reason))
+        delays = (
+            task.get("available_after") for task, ref in zip(self.tasks, refs, strict=True) if ref.created
+        )
+        warning = _late_start(engine, self.target.name, max(filter(None, delays), default=None))
         if len(refs) == 1:
-            return _one(refs[0], f"spawned {self.target.name} {refs[0].task_id}")
+            return _one(refs[0], f"spawned {self.target.name} {refs[0].task_id}", warning)
         created = sum(ref.created for ref in refs)
         text = f"spawned {plural(created, 'task')} named {self.target.name}"
         if created < len(refs):
             text += f"; {number(len(refs) - created)} had a key that exists already"
-        return Outcome(text, Status.DONE if created else Status.SKIPPED, spawned=refs)
+        return Outcome(text, Status.DONE if created else Status.SKIPPED, warning=warning, spawned=refs)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,10 +123,12 @@ class Rerun(TaskRequest):
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """It is skipped if its key is taken."""
+        options = self.options.arguments()
         ref = engine.rerun_task(
-            self.task_id, edit=self._edited, actor=person(actor), reason=reason, **self.options.arguments()
+            self.task_id, edit=self._edited, actor=person(actor), reason=reason, **options
         )
-        return _one(ref, f"{self.target.title} runs again as task {ref.task_id}")
+        warning = _late_start(engine, self.target.name, options.get("available_after"))
+        return _one(ref, f"{self.target.title} runs again as task {ref.task_id}", warning)
 
     def _edited(self, stored: Any) -> Any:
         from dura.actions.parameters import fit_parameters, with_secrets
@@ -138,7 +145,21 @@ class Rerun(TaskRequest):
         return fit_parameters(self.form, params)
 
 
-def _one(ref: TaskRef, text: str) -> Outcome:
+def _late_start(engine: DurableEngine, name: str | None, delay: timedelta | None) -> str:
+    """The warning about a delay that reaches the task's registered deadline, or an empty string."""
+    # The monitor's first screen needs no engine.
+    from dura.engine.late_starts import late_start
+    from dura.store.operations.registered_deadlines import registered_deadlines
+
+    if name and delay:
+        with suppress(EngineError):  # The tasks are stored already.
+            deadline = engine.database.read(registered_deadlines).get(name)
+            return late_start(name, "delay", delay.total_seconds(), deadline)
+    return ""
+
+
+def _one(ref: TaskRef, text: str, warning: str) -> Outcome:
     if not ref.created:
-        text = f"task {ref.task_id} has this key already: nothing was spawned"
-    return Outcome(text, Status.DONE if ref.created else Status.SKIPPED, task=ref, spawned=(ref,))
+        text, warning = f"task {ref.task_id} has this key already: nothing was spawned", ""
+    status = Status.DONE if ref.created else Status.SKIPPED
+    return Outcome(text, status, warning=warning, task=ref, spawned=(ref,))

@@ -19,7 +19,8 @@ from dura.app.limit import Debounce, Limit, Rate
 from dura.app.retention import checked_retention
 from dura.app.retry_policy import GiveUpOn, check_policy
 from dura.app.steps import ATTEMPTS
-from dura.checks import check_integer, check_name
+from dura.checks import check_integer, check_name, timeout_of
+from dura.engine.late_starts import LateStarts
 from dura.errors import InvalidValue, shown
 from dura.retry import MOST_CRASHES, RetryStrategy
 from dura.text.durations import Duration
@@ -123,6 +124,9 @@ class Definition:
         if limit is not None or rate is not None:
             for other in others:
                 self._check_shared_keys(other)
+        self.late_starts = LateStarts()
+        if debounce is not None:
+            self.late_starts.check(self.name, "debounce", debounce.seconds()[0], timeout_of(deadline))
 
     def is_in(self, engine: DurableEngine) -> bool:
         """Whether its tasks are kept in this store, through whichever engine."""

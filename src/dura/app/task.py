@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial, update_wrapper
@@ -18,9 +19,10 @@ from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in, meta_of
 from dura.app.running.failure_path import with_handled
 from dura.app.running.run import TaskRun, run_in_context, scope_in_context
-from dura.checks import check_integer, check_name, seconds_of, time_or_seconds
+from dura.checks import check_integer, check_name, seconds_of, time_or_seconds, timeout_of
+from dura.clock import seconds_between
 from dura.engine.tasks import new_task
-from dura.errors import InvalidValue, shown
+from dura.errors import EngineError, InvalidValue, shown
 from dura.ids import new_ids
 from dura.retry import MOST_CRASHES
 from dura.store.lifecycle.spawn import NewTask, spawn
@@ -109,7 +111,8 @@ class Task(Generic[F, P, R]):
                 `spawn` creates nothing and returns the existing task's handle. A key makes a poor cache,
                 because cleanup keeps a task for as long as its parent may need it.
             delay: How long the task waits before it may start, as a duration, or when it may start, as a
-                `datetime` with a time zone.
+                `datetime` with a time zone. The deadline counts from the spawn, so dura logs one warning if the
+                delay or a debounce reaches it.
             priority: An integer that replaces the priority of `app.task`. Tasks with a higher priority start
                 first.
             queue: The queue into which the task is put, instead of the queue of `app.task`.
@@ -131,7 +134,12 @@ class Task(Generic[F, P, R]):
             raise InvalidValue(
                 f"{self.name} is debounced, so later spawns replace its arguments, which a key forbids. Leave out the key."
             )
-        return Task(self.definition, replace(self._options, **changes))
+        options = replace(self._options, **changes)
+        if (
+            deadline is not None
+        ):  # Otherwise the spawn checks, since a further call may lengthen the deadline.
+            _check_start(self.definition, options, is_spawn=False)
+        return Task(self.definition, options)
 
     def spawn(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Store a new task. A worker will call the function with these arguments.
@@ -260,6 +268,8 @@ class Task(Generic[F, P, R]):
         )
         if isinstance(delay, str):
             new = new._replace(not_before=delay)
+        if options.deadline is not None and (delay or self.definition.debounce is not None):
+            _check_start(self.definition, options, is_spawn=True)
         if options.meta:
             new = new._replace(meta=stored_meta(options.meta, {}))
         if (debounce := self.definition.debounce) is not None:
@@ -282,6 +292,19 @@ def as_task(given: Task[F, P, R], what: str) -> Task[F, P, R]:
             f"{what} needs a task, not {shown(given)}. Make one with @app.task, or in Django with @task, and pass it without calling it."
         )
     return task
+
+
+def _check_start(definition: Definition, options: TaskOptions, *, is_spawn: bool) -> None:
+    """Warn if a debounce or a delay reaches the deadline. Only a spawn knows how far off a `datetime` is."""
+    name, check, deadline = definition.name, definition.late_starts.check, timeout_of(options.deadline)
+    if definition.debounce is not None:
+        check(name, "debounce", definition.debounce.seconds()[0], deadline)
+    delay = 0.0 if options.delay is None else time_or_seconds(options.delay, "delay")
+    if not isinstance(delay, str):
+        check(name, "delay", delay, deadline)
+    elif is_spawn:
+        with suppress(EngineError):  # The spawn itself reports a store that is away.
+            check(name, "delay", seconds_between(definition.app.engine.database.now(), delay), deadline)
 
 
 def _timedelta(duration: Duration | None, what: str) -> timedelta | None:

@@ -20,6 +20,7 @@ from dura.checks import (
 )
 from dura.current import ClaimEnd, once
 from dura.engine.base import OpenedStore, actor_of
+from dura.engine.late_starts import check_delay_by_name
 from dura.errors import (
     UNREADABLE,
     CommitUnknown,
@@ -81,7 +82,7 @@ class TaskCalls(OpenedStore):
         - `queue` and `priority` are ignored. The task has the queue and the priority of this call.
         - `debounce` is ignored, so each call creates a task.
         - `limit` and `deadline` apply as soon as a worker that has the function first claims the task. The deadline still counts
-          from the spawn.
+          from the spawn. If a pool has registered a deadline that `available_after` reaches, the engine logs one warning.
         - `attempts`, `retry` and `crashes` apply, unless you override them with `max_attempts`, `retry` or `max_reclaims`.
         - `rate` and `give_up_on` apply as usual, and so do undo steps.
 
@@ -116,7 +117,10 @@ class TaskCalls(OpenedStore):
             new_ids(2), name=name, params=params, idempotency_key=idempotency_key, retry=retry, max_attempts=max_attempts,
             available_after=available_after, priority=priority, queue=queue, steps=steps, max_reclaims=max_reclaims,
         )  # fmt: skip
-        return self.database.write_together(spawn, once([task]))[0]
+        ref = self.database.write_together(spawn, once([task]))[0]
+        if task.delay_seconds:
+            check_delay_by_name(self.database, name, task.delay_seconds)
+        return ref
 
     def spawn_many(
         self, tasks: Iterable[Mapping[str, Any]], *, actor: str | None = None, reason: str | None = None
@@ -154,8 +158,13 @@ class TaskCalls(OpenedStore):
             except raised_by_dura(TypeError, InvalidValue) as error:
                 raise InvalidValue(f"task {number} of the list cannot be spawned: {error}") from error
         if actor is not None:
-            return self.database.write(partial(spawning.spawn_audited, tasks=once(new), by=by))
-        return self.database.write_together(spawn, once(new))
+            refs = self.database.write(partial(spawning.spawn_audited, tasks=once(new), by=by))
+        else:
+            refs = self.database.write_together(spawn, once(new))
+        for task in new:
+            if task.delay_seconds:
+                check_delay_by_name(self.database, task.task_name, task.delay_seconds)
+        return refs
 
     def claim_task(
         self,

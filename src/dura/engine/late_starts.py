@@ -1,0 +1,68 @@
+"""Warnings that a task would start only after its deadline, since the deadline counts from the spawn.
+
+They go to the log, because a filter of `warnings` could turn them into refusals.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from dura.clock import seconds_between
+from dura.errors import EngineError
+from dura.log import logger_of
+from dura.store.core.backend import Backend
+from dura.store.operations.registered_deadlines import registered_deadlines
+from dura.text.durations import duration
+
+logger = logger_of("dura")
+
+_CACHE_SECONDS: Final = 60.0
+
+
+class LateStarts:
+    """Logs one warning for each task name and setting, however many tasks are spawned."""
+
+    def __init__(self) -> None:
+        self._warned: set[tuple[str, str]] = set()
+
+    def check(self, name: str, setting: str, seconds: float, deadline: float | None) -> None:
+        """Log the warning of `late_start`, if there is one and it is new."""
+        if (name, setting) not in self._warned and (warning := late_start(name, setting, seconds, deadline)):
+            self._warned.add((name, setting))
+            logger.warning("%s", warning)
+
+
+def late_start(name: str, setting: str, seconds: float, deadline: float | None) -> str:
+    """The warning about a setting that postpones a task by so many seconds. It is empty if the task can start in time."""
+    if deadline is None or seconds < deadline:
+        return ""
+    return (
+        f"{name} has a {setting} of {duration(seconds)}, but its deadline of {duration(deadline)} counts from the spawn, so the "
+        f"task will fail without starting. Lengthen the deadline, or shorten the {setting}."
+    )
+
+
+def check_delay_by_name(database: Backend, name: str, seconds: float) -> None:
+    """Log a warning if a task that is spawned by its name is delayed beyond the deadline that pools have registered."""
+    cache = _caches.get(database) or _caches.setdefault(database, _Cache())
+    with suppress(EngineError):  # A warning must not make the spawn fail.
+        now = database.now()
+        if cache.read_at is None or abs(seconds_between(cache.read_at, now)) >= _CACHE_SECONDS:
+            cache.read_at = now
+            cache.deadlines = database.read(registered_deadlines)
+    cache.late_starts.check(name, "delay", seconds, cache.deadlines.get(name))
+
+
+@dataclass(slots=True)
+class _Cache:
+    """The deadlines in one store, so that many delayed spawns need only one read."""
+
+    read_at: str | None = None
+    deadlines: dict[str, float | None] = field(default_factory=dict)
+    late_starts: LateStarts = field(default_factory=LateStarts)
+
+
+_caches: Final[WeakKeyDictionary[Backend, _Cache]] = WeakKeyDictionary()
