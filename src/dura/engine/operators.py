@@ -19,6 +19,7 @@ from dura.checks import (
 from dura.clock import from_text
 from dura.current import once
 from dura.engine.base import OpenedStore, actor_of
+from dura.engine.late_starts import check_delay_by_name
 from dura.engine.tasks import new_task
 from dura.errors import InvalidValue, shown
 from dura.ids import new_ids
@@ -374,6 +375,8 @@ class OperatorCalls(OpenedStore):
             available_after=available_after, priority=old.priority if priority is None else priority,
             queue=old.queue if queue is None else queue,
         )  # fmt: skip
+        if new.delay_seconds:
+            check_delay_by_name(self.database, old.name, new.delay_seconds)
         [new], edited = once([new]), new.params != old.params
         return self.database.write(lambda tx: spawning.rerun(tx, task_id, old, new, by, edited=edited))
 

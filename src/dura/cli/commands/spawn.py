@@ -190,6 +190,8 @@ def _report(args: Namespace, outcome: Outcome, registered: RegisteredTask | None
         say_json(document(**fields, created=sum(ref.created for ref in outcome.spawned), tasks=tasks))
     else:
         say(printable(outcome.text))
+    if outcome.warning:
+        note(printable(f"warning: {outcome.warning}"))
     if outcome.done and registered is None:
         note(f"note: no pool has registered {fields['name']!r}, so its parameters were not checked")
     elif outcome.done and registered is not None and not registered.served:
