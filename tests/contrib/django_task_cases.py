@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,6 +25,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
 from django.template import Context
 from django.test import TestCase, TransactionTestCase
+from django.utils import timezone
 from sentry_sdk.integrations.dedupe import DedupeIntegration
 from sentry_sdk.integrations.logging import LoggingIntegration
 
@@ -313,6 +315,25 @@ def test_the_checks_report_options_that_no_task_gets(configure: Callable[..., No
     names = ["decline", "site_tests.declien", "site_tests.connected", "missing.tasks.bill"]
     configure(tasks={name: {} for name in names} | {"missing.other": {"retries": 1}})
     assert [each.id for each in checks.run_checks()] == ["dura.W010"] * 4 + ["dura.E010"]
+
+
+def test_the_checks_report_that_no_backend_is_duras(settings: Any) -> None:
+    ours = settings.TASKS["default"]
+    immediate = {"BACKEND": f"{signals.__package__}.backends.immediate.ImmediateBackend"}
+    settings.TASKS = {"default": immediate}
+    assert [(each.id, each.is_serious()) for each in checks.run_checks()] == [("dura.W004", False)]
+    settings.TASKS = {"default": immediate, "durable": ours}
+    assert checks.run_checks() == []
+
+
+def test_a_start_after_the_deadline_is_logged_once(
+    dura_sandbox: Sandbox, configure: Callable[..., None], caplog: pytest.LogCaptureFixture
+) -> None:
+    configure(defaults={"deadline": "10m"})
+    for _ in range(2):
+        decline.using(run_after=timezone.now() + timedelta(days=1)).enqueue()
+    [warning] = caplog.messages
+    assert "site_tests.decline has a delay of" in warning
 
 
 # --- Sentry ---------------------------------------------------------------------------------------------------------------

@@ -61,6 +61,7 @@ reads the tasks from that file, but Django's ORM still uses the database in `DAT
 | `dura.W001` | The SQLite database lacks `"transaction_mode": "IMMEDIATE"`. A transaction that reads before it writes then fails if a worker has written in between. |
 | `dura.W002` | SQLite is older than 3.51.3, and its automatic checkpoints are on. In those versions, they can lose the commits of other connections. |
 | `dura.W003` | The isolation level is not `READ COMMITTED`, so `enqueue` fails inside `atomic()`, and `ATOMIC_REQUESTS` is on. |
+| `dura.W004` | No entry of `TASKS` uses dura's backend, so dura stores no tasks. |
 | `dura.W010` | A name under `"tasks"` matches no task. |
 | `dura.I001` | The store is in another database than `default`, so a rollback on `default` keeps the task. |
 | `dura.I002` | The same as `dura.W003`, but `ATOMIC_REQUESTS` is off. |

@@ -65,7 +65,20 @@ def _is_replay(words: list[str]) -> bool:
 
 
 def _check_backends(**_kwargs: Any) -> list[Any]:
-    """Check the backends, unless Django does. The backport does so only if it is in `INSTALLED_APPS`."""
+    """Report that dura has no backend, or check its backends unless Django does.
+
+    The backport checks them only if it is in `INSTALLED_APPS`.
+    """
+    if not _backends():
+        return [
+            checks.Warning(
+                "No entry of the setting TASKS uses dura, so dura stores no tasks. By default, Django runs each task at once in "
+                "the caller.",
+                hint='Set TASKS = {"default": {"BACKEND": "dura.contrib.django.DuraBackend"}}. If these settings are meant to '
+                'work without dura, add "dura.W004" to SILENCED_SYSTEM_CHECKS.',
+                id="dura.W004",
+            )
+        ]
     if f"{base.__package__}.checks" in sys.modules:
         return []
     return [message for backend in _backends() for message in backend.check()]
