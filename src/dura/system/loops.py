@@ -6,6 +6,7 @@ import asyncio
 import sys
 import warnings
 from contextlib import suppress
+from typing import Any
 
 
 def loop_class() -> type[asyncio.BaseEventLoop]:
@@ -21,3 +22,17 @@ def loop_class() -> type[asyncio.BaseEventLoop]:
                 return asyncio.SelectorEventLoop
         return asyncio.ProactorEventLoop
     return asyncio.SelectorEventLoop
+
+
+def ensure_child_watcher() -> None:
+    """Let asyncio's own loop start programs under a policy that has no child watcher, such as uvloop's.
+
+    Before Python 3.14, that loop asks the policy for a watcher. Such a policy gets asyncio's default, which its own loops never use.
+    """
+    if sys.platform != "win32" and sys.version_info < (3, 14):
+        policy: Any = asyncio.get_event_loop_policy()
+        if (
+            getattr(policy.get_child_watcher, "__func__", None)
+            is asyncio.AbstractEventLoopPolicy.get_child_watcher
+        ):
+            policy.get_child_watcher = asyncio.DefaultEventLoopPolicy().get_child_watcher

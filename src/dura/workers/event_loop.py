@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import Any, Final, Protocol, cast
 
 from dura.clock import monotonic
-from dura.system.loops import loop_class
+from dura.system.loops import ensure_child_watcher, loop_class
 from dura.workers.hosting import Host
 from dura.workers.serving_hooks import ServingHooks
 
@@ -72,10 +72,12 @@ class ObservedLoop(asyncio.BaseEventLoop):
 
     async def subprocess_exec(self, *args: Any, **options: Any) -> Any:
         """Start a program."""
+        ensure_child_watcher()
         return _noted(await super().subprocess_exec(*args, **options))
 
     async def subprocess_shell(self, *args: Any, **options: Any) -> Any:
         """Start a shell."""
+        ensure_child_watcher()
         return _noted(await super().subprocess_shell(*args, **options))
 
     def call_soon(  # type: ignore[override]  # The base class has the types of the arguments.

@@ -113,6 +113,10 @@ def exposed() -> Iterator[None]:
 
 def cancel_step(task: asyncio.Task[Any], message: Any = None) -> None:
     """Interrupt the step that a task executes."""
-    if isinstance(task, Host) and task.guest is not None:
+    if not isinstance(task, Host):
+        task.cancel(message)
+        return
+    if task.guest is not None:
         task.guest.interruptions += 1
-    asyncio.Task.cancel(task, message)
+    # Not `asyncio.Task.cancel`, since nest_asyncio gives that name to another class.
+    super(Host, task).cancel(message)
