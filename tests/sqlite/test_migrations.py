@@ -153,6 +153,7 @@ def take_back(path: Path, version: int) -> None:
         if version < 17:
             store.execute("ALTER TABLE dura_pools DROP COLUMN fingerprints")
             store.execute("ALTER TABLE dura_pools DROP COLUMN draining_at")
+            store.execute("ALTER TABLE dura_pools DROP COLUMN stop_asked_at")
         if version < 5:
             store.execute("DROP INDEX runs_lost")
         if version < 6:

@@ -5,6 +5,7 @@ ALTER TABLE tasks ADD COLUMN requeued_from text COLLATE "C";
 ALTER TABLE checkpoints ADD COLUMN patched_by text COLLATE "C";
 ALTER TABLE dura_pools ADD COLUMN fingerprints text COLLATE "C";
 ALTER TABLE dura_pools ADD COLUMN draining_at text COLLATE "C";
+ALTER TABLE dura_pools ADD COLUMN stop_asked_at text COLLATE "C";
 
 CREATE TABLE dura_discrepancies (
     task_id   text COLLATE "C" NOT NULL,

@@ -11,6 +11,9 @@ ALTER TABLE checkpoints ADD COLUMN patched_by TEXT;
 ALTER TABLE dura_pools ADD COLUMN fingerprints TEXT;
 ALTER TABLE dura_pools ADD COLUMN draining_at TEXT;
 
+-- A process that is killed after it was asked to stop has not crashed.
+ALTER TABLE dura_pools ADD COLUMN stop_asked_at TEXT;
+
 CREATE TABLE dura_discrepancies (  -- a task has dropped or repeated work, or has got an outcome for other input
     task_id   TEXT NOT NULL,
     kind      TEXT NOT NULL,
