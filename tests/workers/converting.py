@@ -64,6 +64,27 @@ def checked_film(ctx: Context) -> None:
 
 
 @app.task
+def wrapped_film(ctx: Context) -> None:
+    def convert_in_a_shell() -> None:
+        try:
+            subprocess.check_call(["sh", "-c", '"$@"; exit $?', "sh", *HOLD])
+        except subprocess.CalledProcessError as error:
+            raise RuntimeError("the conversion has failed") from error
+
+    ctx.step(CONVERT, convert_in_a_shell)
+
+
+@app.task(attempts=1)
+def plain_checked_film() -> None:
+    subprocess.check_call(HOLD)
+
+
+@app.task
+async def async_checked_film(ctx: AsyncContext) -> None:
+    await ctx.step(CONVERT, subprocess.check_call, HOLD)
+
+
+@app.task
 def film_once(ctx: Context) -> None:
     ctx.step(Step("convert", once=True, give_up_on=(Exception,)), convert)
 

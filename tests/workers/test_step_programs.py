@@ -109,6 +109,21 @@ def test_steps_that_fail_of_the_stop_signal_are_handed_back(
     )
 
 
+@pytest.mark.posix(reason="Windows has no SIGKILL")
+def test_a_program_that_is_killed_during_a_stop_fails_its_step(
+    films: DurableEngine, start: Start, ledger: Ledger
+) -> None:
+    tasks = spawn(films, "checked_film", "wrapped_film", "plain_checked_film", "async_checked_film")
+    pool = start(CONVERTING, "1")
+    ledger.wait_for("program", 4)
+    pool.process.terminate()
+    pool.wait_for("draining, ")
+    for program in ledger.pids("program"):
+        kill(program)
+    assert pool.end() == 0
+    assert [films.get_task(task).state for task in tasks] == ["failed"] * 4, pool.log
+
+
 def test_workers_in_a_block_hand_back_a_step_whose_program_died_of_ctrl_c(
     films: DurableEngine, start: Start, ledger: Ledger
 ) -> None:

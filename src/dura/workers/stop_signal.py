@@ -3,6 +3,9 @@
 Ctrl-C in a terminal and a service manager's SIGTERM also reach the programs of steps. Python code does not notice the signal, so only a
 process with programs can fail of it. What a step then raises is up to the program and the step, and proves nothing. In doubt, the signal
 is blamed: that costs one more call, whereas a wrong failure may be final.
+
+A program that died of a SIGKILL which dura did not send is no such doubt. It has usually run out of memory, and a service manager may answer
+that by stopping the pool, so the step would be repeated for ever.
 """
 
 from __future__ import annotations
@@ -26,6 +29,9 @@ _NOTICE_SECONDS: Final = 10.0
 
 _HOST_SECONDS: Final = 3.0
 """How long after a signal an application that handles it, such as a web server, may take to stop its pool."""
+
+_KILLED_CODES: Final = (-9, 137)
+"""The exit codes of a program that SIGKILL has ended, as Python and as a shell report them."""
 
 
 class _Seen:
@@ -73,7 +79,10 @@ def is_due_to_stop(claim: CurrentClaim, error: BaseException) -> bool:
         return False
     if _Seen.has_killed_programs:
         return True
-    is_named = _names_signal(error)
+    codes = _exit_codes(error)
+    if not codes.isdisjoint(_KILLED_CODES):
+        return False
+    is_named = not codes.isdisjoint(STOPPED_CODES)
     if _Seen.usage is None:
         return is_named and _comes_true(pool.is_stopping, time.monotonic() + _HOST_SECONDS)
     (has_programs, has_zombies), usage = programs.children(), programs.usage()
@@ -98,13 +107,12 @@ def _is_verdict(error: BaseException) -> bool:
     return isinstance(error, EngineError | RetryAfter)
 
 
-def _names_signal(error: BaseException) -> bool:
-    """Whether an exception, or one behind it, has the exit code of a program that was told to stop."""
+def _exit_codes(error: BaseException) -> set[int]:
+    """The exit codes of programs in an exception, and in those behind it."""
     from subprocess import CalledProcessError  # Only here, since every pool imports this module.
 
-    return any(
-        isinstance(each, CalledProcessError) and each.returncode in STOPPED_CODES for each in chain_of(error)
-    )
+    failed = [each for each in chain_of(error) if isinstance(each, CalledProcessError)]
+    return {each.returncode for each in failed if isinstance(each.returncode, int)}
 
 
 def _comes_true(condition: Callable[[], bool], deadline: float) -> bool:
