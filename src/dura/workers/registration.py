@@ -20,6 +20,7 @@ from dura.clock import seconds_between
 from dura.errors import EngineError, StoreBusy
 from dura.ids import new_id
 from dura.log import logger_of
+from dura.store.core.backend import Backend
 from dura.store.operations import pools
 from dura.store.operations.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.workers.takeover import PATIENCE, prune_pools
@@ -43,6 +44,7 @@ class Registration:
     def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
         self._database = database = options.engine.database
         self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
+        self._is_supervised = options.supervision is not None
         handlers, queues = options.handlers, options.queues
         definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
         self._facts = PoolFacts(
@@ -75,7 +77,9 @@ class Registration:
         """Write what is due; call it about once a second. `blocked`: what blocks the pool's event loop, as JSON."""
         facts = self._facts._replace(blocked=blocked, schedules=json.dumps(sorted(self._schedules)))
         if facts.draining_at is None and self._is_draining():
-            facts = facts._replace(draining_at=self._database.now())
+            now = self._database.now()
+            # A supervised process also drains when it is replaced, so its supervisor records a stop.
+            facts = facts._replace(draining_at=now, stop_asked_at=None if self._is_supervised else now)
         if facts != self._facts:
             self._facts, self._seen_at = facts, None
         with suppress(EngineError):
@@ -135,6 +139,17 @@ class Registration:
         self._facts = self._facts._replace(started_at=self._facts.started_at or now)
         self._database.write(partial(pools.register, pool=self._facts, stopped=stopped), patience=patience)
         self._seen_at = now
+
+
+def register_stop(database: Backend, pids: Sequence[int]) -> bool:
+    """Record that a supervisor has asked these processes to stop. Returns False if the store could not be written at once.
+
+    They cannot be relied on to do that themselves, since a step may keep the interpreter lock.
+    """
+    with suppress(EngineError), database.reconnecting_until(lambda: True):
+        database.write(partial(pools.note_stop, host=socket.gethostname(), pids=pids), patience=PATIENCE)
+        return True
+    return False
 
 
 def first_line(function: object) -> str:

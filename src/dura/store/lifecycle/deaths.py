@@ -1,4 +1,6 @@
-"""What is known about the deaths of the processes that have held a run, to tell a task that kills them from its neighbours.
+"""Decides who pays when a run loses its process: nobody, all tasks of the process, or one that is blamed.
+
+A process that was asked to stop, as its row in `dura_pools` records, has not crashed. Every other loss is a crash.
 
 A run is a suspect once it has lost its process twice without storing an outcome in between. Pools keep suspects apart
 (`app/running/suspects.py`). So a death is blamed on a run that had begun as a suspect, or that was the only one in its process.
@@ -20,11 +22,29 @@ from dura.store.lifecycle.transitions import require_held
 SUSPICIOUS: Final = 2
 """Deaths in a row that make a run a suspect."""
 
+MOST_EXCUSED: Final = 10
+"""How many kills during stops are excused in a row. The task may be why its process is stopped, as by a watchdog for memory."""
+
 _DEATHS: Final = """
     SELECT r.deaths, r.claim_token, r.shared_claim, t.restarts,
            (SELECT count(*) FROM checkpoints c WHERE c.task_id = r.task_id)
     FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?
 """
+
+_WAS_STOPPING: Final = """
+    SELECT stop_asked_at <= ? FROM dura_pools WHERE instr(workers, ?) > 0 ORDER BY rowid DESC LIMIT 1
+"""
+"""Whether a worker's pool was asked to stop before a lease ended. It returns no text, so a damaged row does no harm."""
+
+
+class ExpiredLease(NamedTuple):
+    """The lease of a running run that is about to be taken back."""
+
+    run_id: str
+    worker_id: str
+    ended_at: str
+    reclaims: int
+    """How often the run was taken back before."""
 
 
 class Deaths(NamedTuple):
@@ -37,6 +57,9 @@ class Deaths(NamedTuple):
     """How far the task has come: its round, and the number of its outcomes."""
     trial: int | None = None
     """The token of the present claim, if that has begun as a suspect and not come further."""
+    excused: int = 0
+    """Kills during stops, which are in none of the counts above."""
+    excused_in_a_row: int = 0
 
 
 def deaths_of(connection: Connection, run_id: str) -> Deaths:
@@ -50,13 +73,20 @@ def note_trial(tx: Transaction, run_id: str, token: int) -> None:
     _write(tx, run_id, _read(tx.connection, run_id)[0]._replace(trial=token))
 
 
-def note_deaths(tx: Transaction, run_ids: Sequence[str]) -> None:
-    """Count a death for each of these running runs, whose leases have expired."""
-    _note_neighbours(tx, run_ids)
-    for run_id in run_ids:
-        before, had_neighbours = _read(tx.connection, run_id)
-        is_blamed = before.trial is not None or not had_neighbours
-        _write(tx, run_id, Deaths(before.in_a_row + 1, before.blamed + is_blamed, before.position))
+def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, int]:
+    """Record what each of these losses costs. Returns the runs for which it is a crash, and how many crashes each has now had."""
+    _note_neighbours(tx, [lease.run_id for lease in leases])
+    crashes = {}
+    for lease in leases:
+        before, had_neighbours = _read(tx.connection, lease.run_id)
+        if before.excused_in_a_row < MOST_EXCUSED and _was_stopping(tx.connection, lease):
+            after = before._replace(excused=before.excused + 1, excused_in_a_row=before.excused_in_a_row + 1)
+        else:
+            is_blamed = before.trial is not None or not had_neighbours
+            after = before._replace(in_a_row=before.in_a_row + 1, blamed=before.blamed + is_blamed)
+            crashes[lease.run_id] = lease.reclaims + 1 - before.excused
+        _write(tx, lease.run_id, after._replace(trial=None))
+    return crashes
 
 
 def note_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
@@ -84,17 +114,25 @@ def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
         note_shared(tx, unmarked)
 
 
+def _was_stopping(connection: Connection, lease: ExpiredLease) -> bool:
+    found = connection.execute(_WAS_STOPPING, (lease.ended_at, json.dumps(lease.worker_id))).fetchone()
+    return bool(found and found[0])
+
+
 def _read(connection: Connection, run_id: str) -> tuple[Deaths, bool]:
     """The deaths of a run, and whether its present claim is known to share its process."""
     stored, token, shared, *position = connection.execute(_DEATHS, (run_id,)).fetchone() or (None, 0, None)
     try:
         found = json.loads(stored or "{}")
-        in_a_row, blamed = int(found.get("in_a_row", 0)), int(found.get("blamed", 0))
+        counts = {
+            key: int(found.get(key, 0)) for key in ("in_a_row", "blamed", "excused", "excused_in_a_row")
+        }
     except raised_by_dura(ValueError, TypeError, AttributeError, OverflowError, RecursionError):
-        found, in_a_row, blamed = {}, 0, 0  # A damaged count must not keep the run from being taken back.
+        found, counts = {}, {}  # A damaged count must not keep the run from being taken back.
+    deaths = Deaths(position=position, trial=token if found.get("trial") == token else None, **counts)
     if found.get("position") != position:
-        return Deaths(0, blamed, position), shared == token
-    return Deaths(in_a_row, blamed, position, token if found.get("trial") == token else None), shared == token
+        deaths = deaths._replace(in_a_row=0, excused_in_a_row=0, trial=None)
+    return deaths, shared == token
 
 
 def _write(tx: Transaction, run_id: str, deaths: Deaths) -> None:

@@ -1,6 +1,6 @@
 """Making runs due: those whose leases have expired, and sleeping ones whose time has come, become pending.
 
-A run whose lease has expired keeps its attempt. If that has happened more than `max_reclaims` times, it fails.
+A run whose lease has expired keeps its attempt. It fails after more than `max_reclaims` crashes (`lifecycle/deaths.py`).
 
 While there is pending work, this is done every 50 ms only. A sleeping run of a higher priority may start so much later.
 """
@@ -17,7 +17,7 @@ from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.deaths import note_deaths
+from dura.store.lifecycle.deaths import ExpiredLease, note_deaths
 from dura.store.lifecycle.transitions import fail
 from dura.store.lifecycle.waking import LIMITED, RUN_COLUMNS, Run, make_pending
 from dura.store.operations.cancelling import continue_cancelling
@@ -85,7 +85,7 @@ def reclaim_expired(tx: Transaction) -> int:
     expired = tx.locked_rows(
         with_fragments(
             f"""
-        SELECT {RUN_COLUMNS}, r.reclaims, r.claimed_by, t.max_reclaims
+        SELECT {RUN_COLUMNS}, r.claimed_by, r.claim_expires_at, r.reclaims, t.max_reclaims
         FROM runs r INDEXED BY runs_running @join_to_lock tasks t ON t.task_id = r.task_id
         WHERE r.state = 'running' AND r.claim_expires_at <= ? ORDER BY r.claim_expires_at, r.rowid LIMIT ? @skip_locked
         """  # noqa: S608 - constants
@@ -95,14 +95,14 @@ def reclaim_expired(tx: Transaction) -> int:
         skip=True,
     )
     tx.invalidates_claims |= bool(expired)
-    if expired:
-        note_deaths(tx, [run_id for run_id, *_ in expired])
+    leases = [ExpiredLease(run_id, worker, end, reclaims) for run_id, *_, worker, end, reclaims, _ in expired]
+    crashes = note_deaths(tx, leases) if leases else {}
     left = 0
-    for *facts, reclaims, worker, max_reclaims in expired:
+    for *facts, worker, _, _, max_reclaims in expired:
         run = Run(*facts)
         run.check_types()
-        if max_reclaims is not None and reclaims >= max_reclaims:
-            reason = _poison_reason(reclaims + 1, max_reclaims, worker)
+        if max_reclaims is not None and crashes.get(run.run_id, 0) > max_reclaims:
+            reason = _poison_reason(crashes[run.run_id], max_reclaims, worker)
             left += not tx.unless_locked(partial(_fail_expired, tx, run, reason))
         else:
             count_reclaim(tx, run)

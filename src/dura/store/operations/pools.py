@@ -1,7 +1,7 @@
 """The table `dura_pools`: what each pool says about itself, and when the rows of ended pools go.
 
-Only the monitor, a warning of the cleaner and rolling deploys with patches depend on these rows. A pool that lives writes its row again if
-it is missing, so a copy leaves them out, and a check does not read them.
+Only the monitor, a warning of the cleaner, rolling deploys with patches and the excuse for a kill during a stop depend on these rows. A pool
+that lives writes its row again if it is missing, so a copy leaves them out, and a check does not read them.
 """
 
 from __future__ import annotations
@@ -54,6 +54,7 @@ class PoolFacts(NamedTuple):
     blocked: str | None = None
     fingerprints: str | None = None
     draining_at: str | None = None
+    stop_asked_at: str | None = None
 
 
 class Trace(NamedTuple):
@@ -80,6 +81,14 @@ _REGISTER: Final = f"""
     ON CONFLICT (pool_id) DO NOTHING
 """  # noqa: S608 - constants
 
+_REMOVE: Final = """
+    DELETE FROM dura_pools WHERE pool_id = ? AND (stop_asked_at IS NULL OR NOT EXISTS (
+        SELECT 1 FROM runs INDEXED BY runs_running
+        WHERE state = 'running' AND claim_expires_at > '' AND claimed_by IN (SELECT value FROM json_each(workers))
+    ))
+"""
+"""The row of a pool that was asked to stop stays until its runs are taken back, since it proves that they have not crashed."""
+
 
 def file_name(path: str) -> str:
     """A store's file as the column `file` names it, whatever the link or the letter case by which it was opened."""
@@ -90,10 +99,29 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
     """Note that a pool lives, or has stopped. Inserts its row if that is missing."""
     stopped_at = tx.now if stopped else None
     if not tx.changes(
-        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, draining_at = ? WHERE pool_id = ?",
-        (tx.now, stopped_at, pool.blocked, pool.schedules, pool.draining_at, pool.pool_id),
+        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, draining_at = ?, "
+        "stop_asked_at = COALESCE(stop_asked_at, ?) WHERE pool_id = ?",
+        (
+            tx.now,
+            stopped_at,
+            pool.blocked,
+            pool.schedules,
+            pool.draining_at,
+            pool.stop_asked_at,
+            pool.pool_id,
+        ),
     ):
         tx.execute(_REGISTER, (*pool, tx.now, stopped_at))
+
+
+def note_stop(tx: Transaction, host: str, pids: Sequence[int]) -> None:
+    """Note that the pools in these supervised processes were asked to stop."""
+    tx.lock_name("dura_pools")
+    tx.executemany(
+        "UPDATE dura_pools SET stop_asked_at = ? WHERE stop_asked_at IS NULL "
+        "AND rowid = (SELECT max(rowid) FROM dura_pools WHERE host = ? AND pid = ?)",
+        [(tx.now, host, pid) for pid in pids],
+    )
 
 
 def add_stopped(tx: Transaction, pool: PoolFacts, stopped_at: str) -> None:
@@ -190,7 +218,7 @@ def prune(tx: Transaction, missed: Sequence[str], removed: Sequence[str]) -> Non
     tx.executemany(
         "UPDATE dura_pools SET missed_at = ? WHERE pool_id = ?", [(tx.now, each) for each in missed]
     )
-    tx.executemany("DELETE FROM dura_pools WHERE pool_id = ?", [(each,) for each in removed])
+    tx.executemany(_REMOVE, [(each,) for each in removed])
 
 
 def heartbeat_ended(connection: Connection, workers: Collection[str | None], now: str) -> dict[str, bool]:
