@@ -52,6 +52,7 @@ from dura.workers.executor import Handler
 from dura.workers.exiting import begin_exit
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.log_setup import LogSetup
+from dura.workers.registration import register_stop
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.stop_signal import end_own_programs
 from dura.workers.supervision import Abandoned, NextTimeout, Supervision
@@ -397,7 +398,10 @@ class _Parent:
         for slot in running:
             slot.send(message)
         deadline = time.monotonic() + patience
+        asked = [slot.pid for slot in running if slot.ready and slot not in self._replaced]
         while self._running() and time.monotonic() < deadline:
+            if asked and register_stop(self._options.engine.database, asked):
+                asked = []
             if message == DRAIN and self._signals.count > 1:
                 raise SystemExit(128 + self._signals.latest)
             self._watch()
