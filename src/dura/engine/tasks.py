@@ -103,7 +103,7 @@ class TaskCalls(OpenedStore):
             queue: Only workers that serve this queue claim the task.
             steps: The names of the handler's steps, in order. Monitors use them to show progress, and they have no other effect.
             max_reclaims: How many times the lease of one run may expire. If it expires once more, the task fails with `PoisonRun`.
-                By default there is no limit.
+                By default there is no limit. A kill of a pool that was asked to stop does not count.
 
         Returns:
             The new task, or with `created=False` the one that has the idempotency key.
