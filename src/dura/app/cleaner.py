@@ -9,13 +9,18 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
+from inspect import signature
 from typing import Final
 
+from dura.app.retention import LONGEST
 from dura.clock import add_seconds
 from dura.engine import DurableEngine
-from dura.engine.cleaning import clean_up
+from dura.engine.cleaning import PoolCleanup, clean_up, pool_cleanup
+from dura.engine.maintenance import MaintenanceCalls
+from dura.errors import StoreError
 from dura.log import logger_of
 from dura.states import State
 from dura.store.core.audit import Actor
@@ -85,7 +90,34 @@ class Cleaner:
 
     def clean(self, stopped: Callable[[], bool] | None = None) -> int:
         """Clean up without a lease. Returns how many tasks were removed."""
-        return clean_up(self._engine.database, self._cutoffs(), Actor(), stopped=stopped)
+        database, cutoffs = self._engine.database, self._cutoffs()
+        if getattr(self._engine.cleanup, "__func__", None) is MaintenanceCalls.cleanup:
+            return clean_up(database, cutoffs, Actor(), stopped=stopped)
+        cleanup = PoolCleanup(path=database.path, cutoffs=cutoffs, stopped=stopped or bool)
+        before = pool_cleanup.set(cleanup)
+        try:
+            self._call_override(cleanup.stopped)
+        except StoreError:
+            raise
+        except (Exception, SystemExit):
+            # The pool must not remove the tasks itself: the override may have failed to archive them.
+            logger.exception(
+                "the cleanup of %s has failed, and will be tried again", type(self._engine).__name__
+            )
+        finally:
+            pool_cleanup.reset(before)
+        return cleanup.removed
+
+    def _call_override(self, stopped: Callable[[], bool]) -> None:
+        """Call the engine's `cleanup` with the arguments that it takes."""
+        cleanup, ttl = self._engine.cleanup, self._ttl or LONGEST
+        calls = [
+            partial(cleanup, ttl, stopped=stopped),
+            partial(cleanup, ttl=ttl, stopped=stopped),
+            partial(cleanup, ttl),
+            partial(cleanup, ttl=ttl),
+        ]
+        next(filter(_fits, calls), cleanup)()
 
     def _warn_of_other_applications(self) -> None:
         rules = self._engine.database.read(stored_rules)
@@ -131,3 +163,10 @@ class Cleaner:
             database.write(partial(retention.lease, seen=held, seconds=0), patience=PATIENCE)
         if removed:
             logger.info("removed %d tasks that have outlived their retention", removed)
+
+
+def _fits(call: partial[int]) -> bool:
+    with suppress(TypeError, ValueError):
+        signature(call.func).bind(*call.args, **call.keywords)
+        return True
+    return False

@@ -13,7 +13,7 @@ from dura.text.durations import Duration
 _LEAST_BARE_SECONDS: Final = 3600
 """A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
 
-_LONGEST: Final = timedelta(days=365_000)
+LONGEST: Final = timedelta(days=365_000)
 
 
 def checked_retention(retention: Duration | None, what: str, without: str) -> timedelta | None:
@@ -31,4 +31,4 @@ def checked_retention(retention: Duration | None, what: str, without: str) -> ti
             f"{what}={shown(retention)} would keep tasks for only {seconds:g} seconds. Give it a unit: "
             f"'{seconds:g}d' for days, or '{seconds:g}s'."
         )
-    return timedelta(seconds=min(seconds, _LONGEST.total_seconds()))
+    return timedelta(seconds=min(seconds, LONGEST.total_seconds()))

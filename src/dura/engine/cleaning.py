@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
 from time import sleep
+from typing import Final
 
 from dura.errors import DamagedValue
 from dura.ids import new_id
@@ -16,6 +19,36 @@ from dura.store.core.counts import remove_zeros
 from dura.store.core.transaction import Transaction
 from dura.store.upkeep import erasure, retention
 from dura.store.upkeep.retention_rules import Cutoffs
+
+
+@dataclass(kw_only=True, slots=True)
+class PoolCleanup:
+    """The cleanup for which a pool calls an overridden `cleanup`. No `ttl` can express it, and an override may drop its arguments."""
+
+    path: str
+    """The store. An override may also clean up another one."""
+    cutoffs: Cutoffs
+    stopped: Callable[[], bool]
+    removed: int = 0
+
+    def run(
+        self,
+        database: Backend,
+        by: audit.Actor,
+        progress: Callable[[int], object] | None,
+        stopped: Callable[[], bool] | None,
+    ) -> int:
+        """Clean up until the pool or the override says to stop. Returns how many tasks were removed."""
+
+        def is_stopped() -> bool:
+            return self.stopped() or (stopped is not None and stopped())
+
+        removed = clean_up(database, self.cutoffs, by, progress=progress, stopped=is_stopped)
+        self.removed += removed
+        return removed
+
+
+pool_cleanup: Final[ContextVar[PoolCleanup | None]] = ContextVar("dura_pool_cleanup", default=None)
 
 
 def clean_up(

@@ -9,7 +9,7 @@ from typing import Final
 from dura.checks import check_optional_function, check_optional_time
 from dura.clock import add_seconds, to_text
 from dura.engine.base import OpenedStore, actor_of
-from dura.engine.cleaning import clean_up
+from dura.engine.cleaning import clean_up, pool_cleanup
 from dura.errors import InvalidValue, shown
 from dura.records import Finding
 from dura.store.core.counts import rebuild
@@ -41,6 +41,10 @@ class MaintenanceCalls(OpenedStore):
         count for a rate limit. State is never removed. The work is done in short transactions with pauses,
         so that other writers hardly notice. If it is stopped, the next call continues.
 
+        If a subclass overrides this method, pools call it with `ttl` and `stopped` whenever a retention is over. `ttl` is then the
+        application's `retention`, or 1,000 years if it has none. Inside that call, `super().cleanup()` ignores `ttl` and `before`, and
+        removes exactly the tasks that have outlived their retentions. If the override raises, the pool logs that and tries again later.
+
         Args:
             ttl: How long a task is kept after its end; 30 days by default.
             before: A time in the past, which is used instead of `ttl`. The tasks that ended before this time are removed.
@@ -60,6 +64,8 @@ class MaintenanceCalls(OpenedStore):
         check_optional_function(progress, "progress")
         check_optional_function(stopped, "stopped")
         by, rules = actor_of(actor, reason), self.database.read(stored_rules)
+        if (of_pool := pool_cleanup.get()) is not None and of_pool.path == self.database.path:
+            return of_pool.run(self.database, by, progress, stopped)
         cutoffs = Cutoffs.on_request(rules, self.database.now(), cutoff)
         return clean_up(self.database, cutoffs, by, progress=progress, stopped=stopped)
 
