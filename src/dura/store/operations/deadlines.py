@@ -6,15 +6,18 @@ Such a task fails as it would on a worker. If it may owe undo steps, which only 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from dura.clock import add_seconds
 from dura.errors import UNREADABLE, DeadlineExceeded, raised_by_dura
 from dura.records.outcomes import Owed
 from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind, State
+from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import failure_reasons
@@ -22,6 +25,7 @@ from dura.store.lifecycle.transitions import fail, undo_first
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.cancelling import Task, find_task
 from dura.store.operations.due import reclaim_expired
+from dura.store.operations.pools import SILENT_SECONDS
 from dura.stored_json.codec import decode
 
 BATCH: Final = 100
@@ -31,11 +35,16 @@ _CAN_MISS: Final = "t.deadline_at IS NOT NULL AND t.terminal_at IS NULL AND t.en
 """The condition of the index `tasks_deadline`."""
 
 _MISSED: Final = f"""
-    SELECT t.task_id, t.last_attempt_run FROM tasks t INDEXED BY tasks_deadline
+    SELECT t.task_id, t.last_attempt_run, t.task_name FROM tasks t INDEXED BY tasks_deadline
     WHERE {_CAN_MISS} AND t.deadline_at <= :until
+      AND (t.deadline_at <= :overdue OR t.task_name NOT IN (SELECT value FROM json_each(:left)))
       AND (SELECT r.state != 'running' OR r.claim_expires_at <= :until FROM runs r WHERE r.run_id = t.last_attempt_run)
     ORDER BY t.deadline_at LIMIT {BATCH}
 """  # noqa: S608 - constants
+
+_POOLS: Final = (
+    "SELECT lock_number, seen_at, tasks FROM dura_pools WHERE stopped_at IS NULL AND missed_at IS NULL"
+)
 
 _IS_LATE: Final = """
     SELECT 1 FROM tasks WHERE task_id = ? AND deadline_at <= ? AND ending IS NULL AND state || '' IN ('pending', 'sleeping')
@@ -65,20 +74,40 @@ class Late(NamedTuple):
 
     task_id: str
     run_id: str
+    name: str
 
 
 class Ended(NamedTuple):
     """A task that can no longer succeed."""
 
     task_id: str
+    run_id: str
     name: str
     message: str
     undoes_first: bool
 
 
-def missed(connection: Connection, until: str) -> list[Late]:
-    """Some of the tasks whose deadlines were at or before a time, and that no worker holds; the earliest first."""
-    return [Late(*row) for row in connection.execute(_MISSED, {"until": until}).fetchall()]
+def missed(connection: Connection, until: str, left: Collection[str] = (), overdue: str = "") -> list[Late]:
+    """Some of the tasks whose deadlines were at or before `until`, and that no worker holds; the earliest first.
+
+    Tasks with a name in `left` only count if their deadlines were also at or before `overdue`.
+    """
+    values = {"until": until, "left": json.dumps(sorted(left)), "overdue": overdue}
+    return [Late(*row) for row in connection.execute(_MISSED, values).fetchall()]
+
+
+def names_of_living_pools(database: Backend) -> set[str]:
+    """The names of the tasks whose code a living pool has."""
+    pools = database.read(lambda connection: fetch(connection, _POOLS))
+    locks = database.living({number for number, _, _ in pools if number is not None})
+    silent_since, names = add_seconds(database.now(), -SILENT_SECONDS), set[str]()
+    for number, seen_at, tasks in pools:
+        try:
+            if seen_at >= silent_since if number is None else locks.get(number, True):
+                names.update(name for name in json.loads(tasks) if isinstance(name, str))
+        except raised_by_dura(*UNREADABLE, TypeError):
+            continue  # The row is damaged.
+    return names
 
 
 def next_deadline(connection: Connection, after: str) -> str | None:
@@ -96,7 +125,7 @@ def end_missed(tx: Transaction, late: Sequence[Late]) -> list[Ended]:
     reclaim_expired(tx)  # Otherwise only a claim does this, and all workers may be busy.
     locked = tx.lock_free_runs([each.run_id for each in late])
     ended = []
-    for task_id, run_id in late:
+    for task_id, run_id, _ in late:
         if run_id in locked or tx.execute(_IS_LATE, (task_id, tx.now)).fetchone() is None:
             continue
         task = find_task(tx, task_id)
@@ -107,7 +136,7 @@ def end_missed(tx: Transaction, late: Sequence[Late]) -> list[Ended]:
         message = message_for(task.deadline_at or "")
         undoes_first = task.undoes and _may_owe(tx, task_id)
         if tx.unless_locked(partial(_end, tx, task, _reason(message), undoes_first=undoes_first)):
-            ended.append(Ended(task_id, task.run.name, message, undoes_first))
+            ended.append(Ended(task_id, run_id, task.run.name, message, undoes_first))
     return ended
 
 

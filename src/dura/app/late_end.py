@@ -1,0 +1,50 @@
+"""Calls the `ended` hooks of a task that a pool has ended at its deadline, without a worker."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, NoReturn, cast
+
+from dura.app.context import Context
+from dura.app.definition import Definition
+from dura.app.replay.state import Stop
+from dura.app.running.run import TaskRun
+from dura.current import ClaimEnd, CurrentClaim
+from dura.engine import DurableEngine
+from dura.errors import DeadlineExceeded
+from dura.records import ClaimedTask, FullTaskInfo
+from dura.store.operations.claim import ClaimNotes
+from dura.store.operations.deadlines import Ended
+
+
+def report_late(definition: Definition, engine: DurableEngine, late: Ended, info: FullTaskInfo) -> None:
+    """Call the hooks with the context of a run that has ended. No claim has its token, so it can change nothing."""
+    task = ClaimedTask(
+        run_id=late.run_id,
+        task_id=late.task_id,
+        attempt=info.attempts,
+        name=late.name,
+        params=info.params,
+        claim_token=0,
+        queue=info.queue,
+    )
+    claim = CurrentClaim(engine, task)
+    claim.notes = ClaimNotes(fresh=True, meta=json.dumps(info.meta))
+    claim.end(ClaimEnd.SETTLED)
+    run = TaskRun(definition, engine, claim)
+    run.stop()
+    run.error, run.is_released = DeadlineExceeded(late.message), True
+    if definition.is_async:
+        from dura.app.async_context import AsyncContext  # It loads asyncio, which takes long.
+
+        run.context = AsyncContext(run, cast("Any", _NoCalls()))
+    else:
+        run.context = Context(run)
+    run.report_end(info)
+
+
+class _NoCalls:
+    """Stands for the calls of an async run, which need an event loop. As in any run that has ended, each call raises `Stop`."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise Stop
