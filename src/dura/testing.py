@@ -383,7 +383,8 @@ class Sandbox:
         if task is None and seconds_to_deadline(engine) is not None:
             for each in apps:
                 each.register_rules()  # A task that misses its deadline here causes a notice too.
-        while task is None and end_late_tasks(engine, engine.database.now()):
+        handlers = {} if task else {name: one for each in apps for name, one in each.handlers().items()}
+        while task is None and end_late_tasks(engine, engine.database.now(), handlers):
             task = engine.claim_task(worker_id="test")
         if task is None:
             return False

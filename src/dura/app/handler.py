@@ -29,9 +29,10 @@ from dura.checks import timeout_of
 from dura.current import ClaimEnd, CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, NotStorable, StepFailed, Unfit
-from dura.records import ClaimedTask
+from dura.records import ClaimedTask, FullTaskInfo
 from dura.retry import MOST_CRASHES
 from dura.store.core.settlement import Settlement
+from dura.store.operations.deadlines import Ended
 from dura.store.operations.definitions import Rules
 from dura.store.operations.streams import BETWEEN_STEPS
 
@@ -76,6 +77,17 @@ class Handler:
     def func(self) -> Callable[..., Any]:
         """The application's function, named as in a `partial`."""
         return self.definition.fn
+
+    @property
+    def has_ended_hooks(self) -> bool:
+        """Whether `report_late` has anything to call."""
+        return bool(self.definition.app.hooks.ended)
+
+    def report_late(self, engine: DurableEngine, late: Ended, info: FullTaskInfo) -> None:
+        """Call the `ended` hooks of a task that has missed its deadline while no worker held it."""
+        from dura.app.late_end import report_late
+
+        report_late(self.definition, engine, late, info)
 
     def describe_task(self, name: str) -> dict[str, Any] | None:
         """What a pool registers for one of the task's names; None for its former one."""

@@ -105,10 +105,11 @@ class Hooks:
         return nullcontext()
 
     def ended(self, ctx: Any, info: FullTaskInfo, error: BaseException | None, /) -> None:
-        """React to the end of a task, after a worker has committed it. The undo steps have run by then.
+        """React to the end of a task, after that has been committed. The undo steps have run by then.
 
-        A crash can lose this call, and a task that ends without a worker gets no call. For a message that
-        must arrive, use `app.on_failure`.
+        If a task misses its deadline while no worker has it, a pool that has its code calls the hook on
+        another thread, and waits 3 seconds for that when it shuts down. Other tasks that end without a worker
+        get no call, and a crash can lose the call. For a message that must arrive, use `app.on_failure`.
 
         A task can end twice, and the hook is called each time. That happens after a requeue. It also happens
         when a hung step finally returns and the task is then undone.

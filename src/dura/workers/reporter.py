@@ -36,7 +36,7 @@ class Reporter:
         self._async_runs = async_runs
         self._recorder = Recorder(options.engine)
         self._offering = Offering(options.engine, frozenset(options.runnable_names))
-        self._deadlines = DeadlineWatch(options.engine)
+        self._deadlines = DeadlineWatch(options.engine, options.handlers)
         self._slots = SlotKeeper(options)
 
     def report(self) -> None:

@@ -47,6 +47,7 @@ from dura.errors import (
 )
 from dura.locks import Lock
 from dura.log import logger_of
+from dura.records import FullTaskInfo
 from dura.records.outcomes import Stored
 from dura.states import State
 from dura.store.core.settlement import Settlement
@@ -727,13 +728,13 @@ class TaskRun:
         )
         return None
 
-    def report_end(self) -> None:
-        """Call the `ended` hooks, if the task has ended with this claim, and they have not been called."""
+    def report_end(self, info: FullTaskInfo | None = None) -> None:
+        """Call the `ended` hooks, if the task has ended with this claim, or as `info` says, and they have not been called."""
         hooks, task = self.definition.app.hooks.ended, self.claim.task
         if not hooks or self.is_reported:
             return
         try:
-            info = self.store.ended_task()
+            info = info or self.store.ended_task()
         except EngineError as unreadable:
             logger.warning(
                 "%s: the hooks for the end of task %s are not called: %s", task.name, task.task_id, unreadable

@@ -104,7 +104,7 @@ dura adds no page to Django's admin. For a page of your own, list the tasks with
 | --- | --- |
 | `task_enqueued` | When `enqueue` has made a new task. The transaction may still be rolled back afterwards. |
 | `task_started` | Each time the task's function starts, so also when the task resumes. An exception in a receiver uses up an attempt of the task. `dura replay` sends neither this signal nor `task_finished`. |
-| `task_finished` | After a worker has committed the end of the task. A crash can lose this signal, and it is not sent for a task that ends without a worker. |
+| `task_finished` | After a worker has committed the end of the task. A crash can lose this signal, and it is not sent for a task that ends without a worker, except at a deadline. |
 
 **Your own decorators**
 

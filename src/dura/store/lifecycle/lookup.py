@@ -103,11 +103,12 @@ def ended(connection: Connection, task_ids: Sequence[str], path: str) -> dict[st
 
 
 def has_ended_in(connection: Connection, run_id: str, token: int | None) -> bool:
-    """Whether a task has ended, and this claim was its last one."""
+    """Whether a task has ended, and this claim was its last one. That is not so if a pool has failed it while no worker held it."""
     found = connection.execute(
         """
         SELECT t.terminal_at FROM runs r JOIN tasks t ON t.task_id = r.task_id
         WHERE r.run_id = ? AND r.claim_token = ? AND t.last_attempt_run = r.run_id
+          AND (r.claimed_by IS NOT NULL OR r.state != 'failed')
         """,
         (run_id, token),
     ).fetchone()
