@@ -64,7 +64,7 @@ def test_a_parent_is_woken_at_the_deadline_of_a_child_that_no_worker_takes(
     assert (kind, cause, took.total_seconds()) == ("DeadlineExceeded", DeadlineExceeded, 60)
 
 
-def test_it_fails_as_on_a_worker_with_a_notice_but_without_hooks(
+def test_it_fails_as_on_a_worker_with_a_notice_and_hooks(
     sandbox: Sandbox, app: Dura, done: list[object]
 ) -> None:
     class Hooks:
@@ -86,8 +86,7 @@ def test_it_fails_as_on_a_worker_with_a_notice_but_without_hooks(
     sandbox.advance(60)
     assert paused.info().failure_reason == served.info().failure_reason
     assert done == [(each.task_id, "DeadlineExceeded") for each in (served, paused)]
-    assert served.task_id in ended
-    assert paused.task_id not in ended
+    assert (ended.count(served.task_id), ended.count(paused.task_id)) == (1, 1)
     for command in (["status"], ["tasks"], ["task", paused.task_id], ["why", paused.task_id]):
         assert main([command[0], app.engine.db_path, *command[1:]]) == 0
     app.engine.resume_queue("paused")

@@ -247,3 +247,26 @@ def test_tasks_run_if_sentry_is_not_set_up(sandbox: Sandbox, caplog: pytest.LogC
     handle = app.task(attempts=1)(charge).spawn()
     sandbox.drain()
     assert (handle.status(), len(caplog.records)) == ("failed", 1)
+
+
+@both_kinds
+@pytest.mark.parametrize("undoes", [False, True])
+def test_a_task_that_misses_its_deadline_in_a_paused_queue_sends_one_event(
+    sandbox: Sandbox, app: Dura, events: list[Any], kind: str, undoes: bool
+) -> None:
+    @task_of(app, kind, deadline=60)
+    async def order(ctx: AsyncContext) -> None:
+        if undoes:
+            ctx.on_failure("refund", int)
+        await ctx.wait_for_event("never")
+
+    handle = order.options(meta={"tenant": "acme"}).spawn()
+    sandbox.drain()
+    app.engine.pause_queue("default")
+    sandbox.advance(60)
+    assert len(events) == (not undoes)
+    app.engine.resume_queue("default")
+    sandbox.drain()
+    [event] = events
+    assert summary(event)[0] == "DeadlineExceeded"
+    assert (event["tags"]["dura.task.id"], event["tags"]["tenant"]) == (handle.task_id, "acme")
