@@ -23,13 +23,15 @@ class Unreached:
     def update(self, replay: Replay) -> None:
         """Look at what the function has done since the last update. In a task that is undone, registering a step reaches it."""
         with self._lock:
-            calls, first_names, delivered = replay.calls, replay.first_names, replay.delivered
-            seen, self._seen = self._seen, (len(calls), len(first_names), len(delivered))
-            for name in (*_added(first_names, seen[1]), *_added(delivered, seen[2])):
+            self._strike_out(replay)
+
+    def _strike_out(self, replay: Replay) -> None:
+        calls, first_names, delivered = replay.calls, replay.first_names, replay.delivered
+        seen, self._seen = self._seen, (len(calls), len(first_names), len(delivered))
+        self.names.difference_update(_added(first_names, seen[1]), _added(delivered, seen[2]))
+        for name in self.names.intersection(calls[seen[0] :]):
+            if replay.has_asked(name) and (replay.ending is not None or replay.has_reached(name)):
                 self.names.discard(name)
-            for name in self.names.intersection(calls[seen[0] :]):
-                if replay.has_asked(name) and (replay.ending is not None or replay.has_reached(name)):
-                    self.names.discard(name)
 
 
 def _added(names: KeysView[str] | ValuesView[str], seen: int) -> list[str]:
