@@ -9,6 +9,8 @@ import threading
 import pytest
 
 from dura import Context, Dura
+from dura.monitor import Monitor, Want
+from dura.records import Cause
 from dura.store.lifecycle.deaths import MOST_EXCUSED, deaths_of
 from dura.store.operations import pools
 from dura.workers.registration import Registration, register_stop
@@ -146,3 +148,16 @@ def test_a_task_survives_a_deploy_that_kills_its_draining_process(store, start_p
     start_pool()
     wait_until(lambda: store.get_task(task).state in ("completed", "failed"))
     assert store.get_task(task).state == "completed"
+
+
+def test_the_monitor_counts_no_kill_during_a_stop_as_a_crash(engine, clock, path):
+    task_id = spawn(engine, max_reclaims=1)
+    for _ in range(3):
+        kill_during_stop(engine, clock)
+    Pool(engine)
+    with Monitor(path, clock=clock) as monitor:
+        snapshot = monitor.snapshot(Want(leases=1, task_id=task_id))
+    [lease] = snapshot.leases
+    assert (lease.reclaims, lease.excused, lease.fails_at_expiry) == (3, 3, False)
+    assert snapshot.task.attempts[-1].excused == 3
+    assert Cause.CRASHES not in [reason.cause for reason in snapshot.task.why]

@@ -148,7 +148,8 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
 def _worker_died(detail: TaskDetail, now: datetime) -> Cell:
     expires_at = detail.task.due_at
     when = f"within {countdown(expires_at, now)}" if expires_at is not None and expires_at > now else "now"
-    fails = detail.max_reclaims is not None and detail.attempts[-1].reclaims >= detail.max_reclaims
+    crashes = sum(each.reclaims - each.excused for each in detail.attempts[-1:])
+    fails = detail.max_reclaims is not None and crashes >= detail.max_reclaims
     return (
         ("its worker has died", "bold yellow"),
         (f": {'the task fails' if fails else 'another can take over'} {when}", ""),

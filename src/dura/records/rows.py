@@ -159,6 +159,8 @@ class AttemptRow:
     """The round that the run belongs to, from 1. Each `ctx.restart` begins a new round."""
     attempt_in_round: int = 1
     """The run's number within its round, from 1."""
+    excused: int = 0
+    """How many of the `reclaims` were kills during a stop, which are no crashes."""
 
     @property
     def interrupted(self) -> bool:
@@ -388,11 +390,13 @@ class Lease:
     """The same as `TaskRow.params`. It is None in the leases of a `WorkerRow`."""
     round: int = 1
     """The task's current round, from 1."""
+    excused: int = 0
+    """How many of the `reclaims` were kills during a stop, which are no crashes."""
 
     @property
     def fails_at_expiry(self) -> bool:
         """True if the task fails when this lease expires. Otherwise the run becomes pending again."""
-        return self.max_reclaims is not None and self.reclaims >= self.max_reclaims
+        return self.max_reclaims is not None and self.reclaims - self.excused >= self.max_reclaims
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

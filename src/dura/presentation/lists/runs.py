@@ -49,7 +49,8 @@ def _task(lease: Lease, context: CellContext) -> Cell:
 
 
 def _reclaims(lease: Lease, _: CellContext) -> Cell:
-    return cell(of_limit(lease.reclaims, lease.max_reclaims), "yellow" if lease.reclaims else FAINT)
+    crashes = lease.reclaims - lease.excused
+    return cell(of_limit(crashes, lease.max_reclaims), "yellow" if crashes else FAINT)
 
 
 def _holder(lease: Lease, context: CellContext) -> Cell:

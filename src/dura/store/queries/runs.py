@@ -54,7 +54,7 @@ def _leases(
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, t.max_attempts, r.reclaims, t.max_reclaims,
                r.claim_token, COALESCE(r.claimed_by, '') AS worker_id, r.started_at, r.claim_expires_at AS expires_at,
                r.deferrals, r.progress, r.activity, MAX(r.started_at, MIN(r.available_at, :now)) AS held_since, t.rowid AS seq,
-               t.restarts + 1 AS round
+               t.restarts + 1 AS round, r.deaths
         FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'running' AND {matching} ORDER BY r.claim_expires_at LIMIT :limit
         """,  # noqa: S608 - the conditions bind their values
@@ -66,6 +66,7 @@ def _leases(
             Lease,
             row,
             held_exact=_is_first_claim(row),
+            excused=excused_kills(row),
             progress=progress_of(row["progress"]),
             in_progress=steps_in_progress(row["activity"], row["claim_token"]),
             params=text,
@@ -224,6 +225,12 @@ def lost_runs(tx: ReadTransaction, since: str, limit: int) -> tuple[LostRun, ...
         (f'{{"at":"{since}', limit),
     )
     return tuple(record(LostRun, row, loss=loss) for row in rows if (loss := loss_of(row)) is not None)
+
+
+def excused_kills(row: Row) -> int:
+    """Return how many of a run's reclaims were no crashes."""
+    deaths = json_of(row["deaths"])
+    return count if isinstance(deaths, dict) and type(count := deaths.get("excused")) is int else 0
 
 
 def loss_of(row: Row) -> Loss | None:

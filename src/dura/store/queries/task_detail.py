@@ -46,7 +46,7 @@ from dura.store.queries.read_transaction import (
     record,
     shortened,
 )
-from dura.store.queries.runs import awaited_event, loss_of
+from dura.store.queries.runs import awaited_event, excused_kills, loss_of
 from dura.store.queries.steps import abandoned_steps, result_forms, retries_of, unfit_payload
 from dura.store.queries.tasks import StepTotals, chosen_tasks, task_rows
 
@@ -170,7 +170,7 @@ def _attempts(tx: ReadTransaction, task: TaskRow) -> tuple[AttemptRow, ...]:
         """
         SELECT run_id, attempt, state, claimed_by AS worker_id, available_at, started_at, completed_at, failed_at,
                claim_expires_at, claim_token, reclaims, deferrals, sleep_cause, wake_event, failure_reason, unfit, unreached,
-               lost, progress, CASE WHEN attempt > ? THEN log END AS log
+               lost, deaths, progress, CASE WHEN attempt > ? THEN log END AS log
         FROM runs WHERE task_id = ? ORDER BY attempt DESC LIMIT ?
         """,
         (task.attempts - _MOST_LOGS, task.task_id, _MOST_ATTEMPTS),
@@ -186,6 +186,7 @@ def _attempts(tx: ReadTransaction, task: TaskRow) -> tuple[AttemptRow, ...]:
             progress=progress_of(row["progress"]),
             log=_whole_lines(row["log"]),
             loss=loss_of(row),
+            excused=excused_kills(row),
         )
         for row in reversed(rows)
     )

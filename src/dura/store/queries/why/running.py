@@ -62,7 +62,7 @@ class RunningTasks:
         self._pool_of = {worker: pool for pool in reversed(pools) for worker in pool.worker_ids}
         self._present = presences(tx, {lease.worker_id for lease in leases})
         self._task_ids = {lease.task_id for lease in leases}
-        self._most_crashes = max((lease.reclaims for lease in leases), default=0)
+        self._most_crashes = max((lease.reclaims - lease.excused for lease in leases), default=0)
         self._completed: dict[str, list[tuple[str, datetime | None, datetime | None]]] | None = None
         self._ran: dict[str, float] = {}
         self._times: dict[str, dict[str, list[float]]] = {}
@@ -85,8 +85,9 @@ class RunningTasks:
         if self._age(lease.expires_at) >= LATE_SECONDS:
             return Wait(replace(reason, cause=Cause.LEASE_EXPIRED, since=lease.expires_at))
         # The other runs of a process die with the one that kills it, but less often.
-        if lease.reclaims == self._most_crashes >= MANY_CRASHES and self._age(reason.since) < SLOW_SECONDS:
-            return Wait(replace(reason, cause=Cause.CRASHES, count=lease.reclaims))
+        crashes = lease.reclaims - lease.excused
+        if crashes == self._most_crashes >= MANY_CRASHES and self._age(reason.since) < SLOW_SECONDS:
+            return Wait(replace(reason, cause=Cause.CRASHES, count=crashes))
         if self._present.get(lease.worker_id) == "gone":
             return Wait(replace(reason, cause=Cause.WORKER_DIED, until=lease.expires_at))
         if pool is not None and lease.name in pool.async_names and self.is_blocked(pool):
