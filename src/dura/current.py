@@ -26,6 +26,7 @@ class Supervised(Protocol):
 
     seconds_to_end: float
     is_too_large: bool
+    overtime_until: float
     begun: Counter[str]
 
     def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
