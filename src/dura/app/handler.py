@@ -97,6 +97,11 @@ class Handler:
         """What a pool registers of the task's code; None if it can have no patches."""
         return self.definition.fingerprint(known) if self.definition.takes_context else None
 
+    @property
+    def hook_names(self) -> list[str]:
+        """The classes of the application's hooks, which a supervisor compares with those of its processes."""
+        return [type(hooks).__qualname__ for hooks, _ in self.definition.app.hooks.added]
+
     def __reduce__(self) -> tuple[Any, ...]:
         """A process of the pool imports the task's modules instead of unpickling a function."""
         return self.definition.app.importer(self.definition.name)
