@@ -15,6 +15,7 @@ from dura.cli.command import Group, command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.importing import find_app, locate_app
 from dura.cli.output import note
+from dura.system.first_process import fork_if_first_process
 from dura.text.display import plural
 
 
@@ -74,6 +75,8 @@ def _worker_arguments(parser: ArgumentParser) -> None:
 )
 def worker(args: Namespace) -> Exit:
     """Run workers for the tasks of an application, until Ctrl-C or SIGTERM."""
+    if args.ends_process:
+        fork_if_first_process()
     module_name, variable = locate_app(args.app)
     if args.reload:
         return _reload(args, module_name)
