@@ -30,6 +30,12 @@ _MARK: Final = 0x4455_5241 << 32
 _END_SECONDS: Final = 2.0
 """How long to wait for killed programs. One that hangs in the kernel executes none of its own code any more."""
 
+_CLEANER: Final = b"resource_tracker import main"
+"""Part of the command line of a cleaner. joblib and multiprocessing start one, which removes shared memory when its users have ended."""
+
+_CLEAN_SECONDS: Final = 2.0
+"""How long a cleaner may take for that, before it is killed too."""
+
 _LOOK_SECONDS: Final = 0.02
 """How often a guard looks for the end of its process. It cannot use `os.pidfd_open`, which conda-forge's Python lacks."""
 
@@ -68,7 +74,7 @@ class Programs:
     def end(self) -> int:
         """Kill them and wait for their end, after the process has ended or was killed. Returns how many there were."""
         killed = _kill_marked(self._process, os.getsid(0))
-        for program in killed:
+        for program in killed | _end_cleaners(self._process, os.getsid(0)):
             with suppress(ChildProcessError):
                 os.waitpid(program, os.WNOHANG)  # The first process of a container inherits orphans.
         if (guard := self._guard) is not None:
@@ -86,7 +92,7 @@ def mark_programs() -> None:
 
 
 def end_own_programs() -> None:
-    """Kill the programs of this process."""
+    """Kill the programs of this process, except its cleaners, whose work begins when it has ended."""
     _kill_marked(os.getpid(), os.getsid(0))
 
 
@@ -117,12 +123,12 @@ def _parent_of(pid: int) -> int | None:
     return None
 
 
-def _kill_marked(process: int, session: int) -> set[int]:
+def _kill_marked(process: int, session: int, *, with_cleaners: bool = False) -> set[int]:
     """Kill the programs of a process until none runs, since they may be starting others. Returns their ids."""
     killed: set[int] = set()
     deadline = time.monotonic() + _END_SECONDS
     while True:
-        found = _marked(process, session)
+        found = [pid for pid in _marked(process, session) if with_cleaners or not _is_cleaner(pid)]
         is_over = killed.issuperset(found) and not any(map(_is_running, found))
         if is_over or time.monotonic() > deadline:
             return killed
@@ -131,6 +137,21 @@ def _kill_marked(process: int, session: int) -> set[int]:
                 os.kill(program, signal.SIGKILL)
         killed.update(found)
         time.sleep(0.002)
+
+
+def _end_cleaners(process: int, session: int) -> set[int]:
+    """Wait for the cleaners of a process whose other programs have ended, and kill those that take too long. Returns their ids."""
+    cleaners = set(filter(_is_cleaner, _marked(process, session)))
+    deadline = time.monotonic() + _CLEAN_SECONDS
+    while any(map(_is_running, cleaners)) and time.monotonic() < deadline:
+        time.sleep(0.002)
+    return cleaners | _kill_marked(process, session, with_cleaners=True)
+
+
+def _is_cleaner(pid: int) -> bool:
+    with suppress(OSError):
+        return _CLEANER in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return False
 
 
 def _marked(process: int, session: int) -> list[int]:
@@ -165,6 +186,7 @@ def _guard(process: int, session: int, started: int) -> None:
     while _start_of(process) == started:
         time.sleep(_LOOK_SECONDS)
     _kill_marked(process, session)
+    _end_cleaners(process, session)
 
 
 if __name__ == "__main__":
