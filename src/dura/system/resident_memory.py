@@ -16,14 +16,18 @@ _PS_SECONDS: Final = 5.0
 
 
 def resident_bytes(pid: int) -> int | None:
-    """Return how much memory a process occupies, without that of its children; None if that cannot be found out."""
+    """Return how much memory a process occupies, without that of its children; None if that cannot be found out.
+
+    Mapped files and shared memory are left out, except on macOS, whose `ps` does not tell them apart.
+    """
     if sys.platform == "win32":
         from dura.system.windows_jobs import working_set
 
         return working_set(pid)
     with suppress(OSError, ValueError, IndexError, subprocess.SubprocessError):
         if sys.platform == "linux":
-            return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+            resident, shared = map(int, Path(f"/proc/{pid}/statm").read_bytes().split()[1:3])
+            return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
         return 1024 * int(
             subprocess.check_output(["/bin/ps", "-o", "rss=", "-p", str(pid)], timeout=_PS_SECONDS)
         )

@@ -87,7 +87,9 @@ class _MemoryCounters(ctypes.Structure):
         ("faults", DWORD),
         ("peak", c_size_t),
         ("now", c_size_t),
-        ("rest", c_size_t * 6),
+        ("pools", c_size_t * 4),
+        ("private", c_size_t),
+        ("private_peak", c_size_t),
     )
 
 
@@ -205,7 +207,9 @@ def _started_at(pid: int) -> int:
 
 
 def working_set(pid: int) -> int | None:
-    """How many bytes of a process are in memory; None if that cannot be found out."""
+    """How many bytes of a process are in memory, up to what it has allocated for itself; None if that cannot be found out."""
     counters = _MemoryCounters()
     with _opened(pid, _MAY_QUERY) as process:
-        return counters.now if process and _memory(process, byref(counters), sizeof(counters)) else None
+        if not (process and _memory(process, byref(counters), sizeof(counters))):
+            return None
+    return int(min(counters.now, counters.private or counters.now))
