@@ -7,10 +7,12 @@ import ctypes
 import os
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
 from dura import AsyncContext, Context, Dura, Limit, RetryStrategy, Step
+from dura.system.resident_memory import resident_bytes
 from workers.appending import append
 from workers.program import exists
 
@@ -70,9 +72,16 @@ def report(ctx: Context) -> None:
     ctx.step("send", note, "sent")
 
 
+def keep_growing() -> None:
+    leak()
+    for _ in range(600):
+        leaked.append(b"x" * 2**20)
+        time.sleep(0.05)
+
+
 @app.task(crashes=1)
 def huge(ctx: Context) -> None:
-    ctx.step("load", lambda: (leak(), wait_to_go()))
+    ctx.step("load", keep_growing)
 
 
 async def convert_async() -> None:
@@ -104,7 +113,28 @@ def frozen(ctx: Context) -> None:
 
 @app.task
 def spill() -> None:
-    leak()
+    threading.Thread(target=keep_growing, daemon=True).start()
+
+
+@app.task
+def fill() -> None:
+    """Leak until the process is just above 110M, so that it does not grow after the supervisor has noticed."""
+    while (resident_bytes(os.getpid()) or 0) < 112 * 2**20:
+        leaked.append(b"x" * 2**20)
+
+
+@app.task(crashes=1)
+def export(ctx: Context) -> None:
+    ctx.step("write", lambda: (note("exports"), wait_to_go()))
+
+
+@app.task(crashes=1)
+async def export_async(ctx: AsyncContext) -> None:
+    async def write() -> None:
+        note("exports")
+        await asyncio.to_thread(wait_to_go)
+
+    await ctx.step("write", write)
 
 
 @app.task(crashes=1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import mmap
 import os
 import sys
 import threading
@@ -15,6 +16,7 @@ from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step,
 from dura.cli.program import main
 from dura.store.operations import attempts
 from dura.store.operations.checkpoints import Holder
+from dura.system.resident_memory import resident_bytes
 from dura.text.sizes import memory_size, parse_size
 from dura.workers.pool import prepare_pool
 from dura.workers.supervision import Supervision
@@ -22,8 +24,10 @@ from support.pools import hurry
 from support.stores import rows
 from support.waiting import (
     ask_to_stop,
+    kill,
     wait_until,
 )
+from workers.program import exists
 
 pytestmark = pytest.mark.slow
 
@@ -139,6 +143,55 @@ def test_a_task_is_not_blamed_for_the_leak_of_one_that_has_ended_beside_it(worke
     wait_until(lambda: store.get_task(task).state in ("completed", "failed"))
     stop(program)
     assert store.get_task(task).state == "completed"
+
+
+def outgrow_during(name, program, store, ledger, times=1):
+    """Begin a long task, and then have its process replaced for the leak of another one. Returns the long task."""
+    task = store.spawn_task(name=name, params={}).task_id
+    ledger.wait_for("exports", times)
+    store.spawn_task(name="fill", params={})
+    program.wait_for("hands back its tasks", times)
+    return task
+
+
+@not_on_macos
+@pytest.mark.sqlite
+def test_the_older_of_two_large_processes_finishes_its_step_and_the_younger_makes_room(worker, store, ledger):
+    program = worker("--max-memory=110M", "--grace=0")
+    older = outgrow_during("export_async", program, store, ledger)
+    younger = outgrow_during("export", program, store, ledger, times=2)
+    program.wait_for("cannot wait any longer for its steps: a successor waits to start")
+    ledger.wait_for("exports", 3)
+    ledger.go()
+    wait_until(lambda: {store.get_task(task).state for task in (older, younger)} == {"completed"})
+    stop(program)
+    assert f"for which that is a crash: export {younger}" in program.log
+    assert ledger.lines() == ["exports"] * 3
+
+
+@not_on_macos
+@pytest.mark.sqlite
+@pytest.mark.parametrize("end", [ask_to_stop, kill])
+def test_a_large_process_gives_back_its_runs_at_no_cost_when_its_pool_ends(worker, store, ledger, path, end):
+    program = worker("--max-memory=110M", "--grace=0")
+    task = outgrow_during("export", program, store, ledger)
+    end(program.process.pid)
+    program.end()
+    wait_until(lambda: not exists(ledger.pids("exports")[0]))
+    assert rows(path, f"SELECT state, attempt, reclaims FROM runs WHERE task_id = '{task}'") == [
+        ("pending", 1, 0)
+    ]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="macOS counts mapped files, and Wine is no proof")
+def test_a_mapped_file_is_not_counted_as_memory(tmp_path):
+    size = 64 * 2**20
+    with (tmp_path / "large").open("w+b") as file:
+        file.truncate(size)
+        before = resident_bytes(os.getpid())
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            assert not any(data[:: mmap.PAGESIZE])
+            assert resident_bytes(os.getpid()) < before + size / 2
 
 
 @pytest.mark.sqlite

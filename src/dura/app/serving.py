@@ -128,7 +128,8 @@ class Serving(ABC):
             supervise: If true, even a single process gets a supervisor. The supervisor replaces the process
                 if it dies, or if a step still executes a grace period after its timeout.
             max_memory: A number of bytes, or a size such as `"500M"`. The supervisor replaces a process whose
-                resident memory exceeds it. This implies `supervise`. By default, there is no limit.
+                resident memory, without mapped files, exceeds it. Its running steps get up to an hour to
+                finish while it does not grow. This implies `supervise`. By default, there is no limit.
             lease: How long a worker that can no longer be reached keeps its tasks. The default is 120
                 seconds.
             heartbeat: A `Heartbeat` on which the workers record their signs of life, for your health check.

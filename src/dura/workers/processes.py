@@ -4,12 +4,13 @@ A handler that computes holds the interpreter lock, and each call of another thr
 workers are divided among processes, each of which runs its share on threads. The parent runs no handlers: it starts the processes,
 replaces those that end, and stops them all. A pipe connects it to each one:
 
-    parent ──▶ child    DRAIN; `Replaced`: drain too; or a signal's number: give back the runs and exit, as after a second signal
-    child ──▶ parent    READY when its engine is open, then BEAT while its workers are alive, and the list of its `Abandoned`
-                        and its `NextTimeout` whenever they change; other text, or an `InvalidValue`: why it cannot start
+    parent ──▶ child    DRAIN; `Replaced`: drain too; `OvertimeOver`; or a signal's number: give back the runs and exit, as after
+                        a second signal
+    child ──▶ parent    its `HookNames`; READY when its engine is open, then BEAT while its workers are alive, and the list of its
+                        `Abandoned` and its `NextTimeout` whenever they change; other text, or an `InvalidValue`: why it cannot start
 
 The parent also replaces a process that has gone bad (`supervision.py`). It judges from outside, since such a process may not run
-Python any more. The successor starts while the old process drains.
+Python any more. The successor starts while the old process drains, which may take longer than the grace (`overtime.py`).
 
 Only the parent counts signals, since Ctrl-C reaches every process of a terminal, and a service manager's SIGTERM every process
 of the service. A child whose parent is gone drains by itself.
@@ -52,6 +53,8 @@ from dura.workers.executor import Handler
 from dura.workers.exiting import begin_exit
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.log_setup import LogSetup
+from dura.workers.lost_hooks import HookNames, hook_names, warn_of_lost_hooks
+from dura.workers.overtime import LONGEST_SECONDS, Overtime, OvertimeOver
 from dura.workers.registration import register_stop
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.stop_signal import end_own_programs
@@ -82,6 +85,9 @@ _EXIT_SECONDS: Final = 5.0
 
 _SHORTEST_LIFE: Final = 1.0
 """Seconds for which a process works before it can be replaced for its memory, so that a tight limit does not only start processes."""
+
+_ROOM_SECONDS: Final = 2.0
+"""How long a successor waits for a predecessor to end by itself, before one loses its overtime. An idle process needs a moment too."""
 
 _CHECK_SECONDS: Final = 0.2
 """How often the parent checks for signals, and whether its processes are running."""
@@ -265,15 +271,21 @@ class _Parent:
 
     def _start_missing(self) -> None:
         for slot in self._slots if self._any_was_ready else self._slots[:1]:
-            # Processes that go bad faster than they drain must not pile up.
-            has_room = sum(each.number == slot.number for each in self._replaced) < 2
-            if slot.process is None and has_room and time.monotonic() >= slot.due:
+            if slot.process is None and self._has_room(slot) and time.monotonic() >= slot.due:
                 try:
                     # Only the first one refuses the limit. A pool that works must not fail because of a later one.
                     slot.start(None if self._any_was_ready else self._max_memory)
                     logger.info("%s starts", slot)
                 except OSError as error:
                     self._clear(slot, f"cannot be started: {error}")
+
+    def _predecessors(self, slot: ProcessSlot) -> list[ProcessSlot]:
+        """The processes that have left this slot and still drain, the oldest first."""
+        return [each for each in self._replaced if each.number == slot.number]
+
+    def _has_room(self, slot: ProcessSlot) -> bool:
+        """Whether a process may start in the slot. Processes that go bad faster than they drain must not pile up."""
+        return len(self._predecessors(slot)) < 2
 
     def _watch(self) -> None:
         """Wait for messages for a moment, and handle them and the processes that have ended."""
@@ -288,6 +300,9 @@ class _Parent:
                     slot.abandoned = message
                 elif isinstance(message, NextTimeout):
                     slot.timed = message.call
+                elif isinstance(message, HookNames):
+                    if not self._any_was_ready:
+                        warn_of_lost_hooks(self._options.handlers, message)
                 elif isinstance(message, InvalidValue):
                     self._failure = message
                 elif message == READY:
@@ -317,21 +332,48 @@ class _Parent:
         now = time.monotonic()
         if measures := now >= self._measure_at:
             self._measure_at = now + resident_memory.CHECK_SECONDS
+            self._limit_overtime(now)
         for slot in [each for each in self._slots if each.ready]:
             excess = self._excess(slot) if measures and now >= slot.ready_at + _SHORTEST_LIFE else None
-            if excess is not None:
-                why = excess
-            elif slot.abandoned and now >= slot.abandoned[0].since + self._grace:
-                why = f"{slot.abandoned[0]} has overrun its time, and still executes after the grace of {self._grace:g} s"
-            elif slot.timed is not None and now >= slot.timed.since + self._grace:
-                why = f"{slot.timed} has overrun its time, and the process has not reacted within the grace of {self._grace:g} s"
-            else:
+            if (why := excess or self._overrun(slot, now)) is None:
                 continue
             logger.warning("%s is replaced: %s", slot, why)
             slot.send(Replaced(is_too_large=excess is not None))
-            slot.kill_at = now + self._grace + _EXIT_SECONDS
+            slot.replaced_at, slot.kill_at = now, now + self._grace + _EXIT_SECONDS
+            if excess is not None and self._max_memory is not None:
+                slot.overtime = Overtime(now + self._grace, self._max_memory)
+                slot.kill_at = max(slot.kill_at, now + LONGEST_SECONDS + _EXIT_SECONDS)
             self._replaced.append(slot)
             self._slots[slot.number] = slot.successor()
+
+    def _limit_overtime(self, now: float) -> None:
+        """End the overtime of the processes that grow, have an overrun call, or keep a successor from starting."""
+        # The youngest goes first, so that the least work is lost, and the steps of the oldest finish in the end.
+        for slot in reversed(self._replaced):
+            if slot.overtime is None or now < slot.overtime.begins:
+                continue
+            others = self._predecessors(slot)
+            if is_too_large := slot.overtime.has_grown(resident_memory.resident_bytes(slot.pid) or 0):
+                why: str | None = "its memory still grows"
+            elif is_too_large := (
+                not self._has_room(slot)
+                and now >= others[-1].replaced_at + _ROOM_SECONDS
+                and all(each.kill_at > now + _EXIT_SECONDS for each in others)
+            ):
+                why = "a successor waits to start"
+            elif (why := self._overrun(slot, now)) is None:
+                continue
+            logger.warning("%s, which was replaced, cannot wait any longer for its steps: %s", slot, why)
+            slot.send(OvertimeOver(is_too_large=is_too_large))
+            slot.overtime, slot.kill_at = None, now + _EXIT_SECONDS
+
+    def _overrun(self, slot: ProcessSlot, now: float) -> str | None:
+        """Which call of a process has overrun its time by more than the grace, in words; None if none has."""
+        if slot.abandoned and now >= slot.abandoned[0].since + self._grace:
+            return f"{slot.abandoned[0]} has overrun its time, and still executes after the grace of {self._grace:g} s"
+        if slot.timed is not None and now >= slot.timed.since + self._grace:
+            return f"{slot.timed} has overrun its time, and the process has not reacted within the grace of {self._grace:g} s"
+        return None
 
     def _excess(self, slot: ProcessSlot) -> str | None:
         """By how much a process is too large, in words; None if it is not."""
@@ -424,8 +466,10 @@ class ProcessSlot:
         self.ready = False
         self.pid = 0
         self.ready_at = 0.0
+        self.replaced_at = 0.0
         self.kill_at = math.inf
-        """When a process that is replaced has to have ended. Both times are by `time.monotonic`."""
+        """When a process that is replaced has to have ended. These times are by `time.monotonic`."""
+        self.overtime: Overtime | None = None
         self.abandoned: list[Abandoned] = []
         self.timed: Abandoned | None = None
         self.problem = ""
@@ -474,13 +518,13 @@ class ProcessSlot:
         finally:
             theirs.close()
 
-    def send(self, message: int | Replaced) -> None:
+    def send(self, message: int | Replaced | OvertimeOver) -> None:
         """Send the process a message, if it is still there."""
         if self.connection is not None:
             with suppress(OSError):
                 self.connection.send(message)
 
-    def receive(self) -> list[str | list[Abandoned] | NextTimeout | InvalidValue]:
+    def receive(self) -> list[str | list[Abandoned] | NextTimeout | HookNames | InvalidValue]:
         """Return the messages that have arrived since the last call."""
         messages = []
         try:
@@ -569,6 +613,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         _report(connection, refusal)
         engine.close()
         raise SystemExit(1)
+    _report(connection, hook_names(own.handlers))
     options = WorkerOptions(
         engine=engine,
         handlers=own.handlers,
@@ -586,7 +631,9 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
     )
     lock, signals = engine.database.pool_lock(), SignalCounter()
     workers = workers_of_pool(options, lock, own.priorities)
-    threading.Thread(target=_obey, args=(connection, parent, options, signals), daemon=True).start()
+    threading.Thread(
+        target=_obey, args=(connection, parent, options, signals, own.grace), daemon=True
+    ).start()
     try:
         run_threads(options, workers, lock, signals, own.grace)
     finally:
@@ -618,9 +665,12 @@ def _report(connection: Connection, message: object) -> None:
         connection.send(message)
 
 
-def _obey(connection: Connection, parent: int, options: WorkerOptions, signals: SignalCounter) -> None:
+def _obey(
+    connection: Connection, parent: int, options: WorkerOptions, signals: SignalCounter, grace: float
+) -> None:
     """Follow the parent's messages, and report to it that the workers are alive."""
-    reported = time.monotonic()
+    reported, own = time.monotonic(), options.supervision
+    assert own is not None
     try:
         _report(connection, READY)
         # A program that the parent has forked may keep its end of the pipe open, so this also checks the parent's id.
@@ -629,7 +679,11 @@ def _obey(connection: Connection, parent: int, options: WorkerOptions, signals: 
                 message = connection.recv()
                 if isinstance(message, Replaced):
                     _note_replacement(options, message)
-                elif message != DRAIN:
+                elif isinstance(message, OvertimeOver):
+                    own.is_too_large, own.overtime_until = message.is_too_large, 0.0
+                elif message == DRAIN:
+                    _note_stop(own, grace)
+                else:
                     signals.note(message)
                     signals.note(message)
                 options.stop_event.set()
@@ -641,15 +695,23 @@ def _obey(connection: Connection, parent: int, options: WorkerOptions, signals: 
                 _report(connection, BEAT)
     except (EOFError, OSError):
         pass
+    _note_stop(own, grace)
     if not options.stop_event.is_set():
         logger.warning("the pool's parent process %d is gone; this one drains by itself", parent)
         options.stop_event.set()
+
+
+def _note_stop(own: Supervision, grace: float) -> None:
+    """Give a process that is too large the same end as the others of its pool: the grace, and then no crash for its runs."""
+    own.is_too_large, own.overtime_until = False, min(own.overtime_until, time.monotonic() + grace)
 
 
 def _note_replacement(options: WorkerOptions, message: Replaced) -> None:
     """Log which tasks this process has run, since one of them is why it has gone bad."""
     assert options.supervision is not None
     options.supervision.is_too_large = message.is_too_large
+    if message.is_too_large:
+        options.supervision.overtime_until = time.monotonic() + LONGEST_SECONDS
     begun = ", ".join(f"{name} ({count})" for name, count in options.supervision.begun.copy().most_common())
     logger.warning(
         "process %d hands back its tasks after their current steps, and ends. Runs since its start: %s. Running now: %s",

@@ -59,6 +59,8 @@ class Supervision:
         self.seconds_to_end = seconds_to_end
         self.is_too_large = False
         """Whether the process is being replaced because of its memory."""
+        self.overtime_until = 0.0
+        """Until when its steps may go on although the grace is over, by `time.monotonic`. See `overtime.py`."""
         self.begun: Counter[str] = Counter()
         """How many runs have begun in it, by the names of their tasks."""
         self.abandoned: dict[Hashable, Abandoned] = {}

@@ -192,13 +192,10 @@ def _drain(
     ):
         now = time.monotonic()
         tasks = _held_by(workers)
-        if signals.count > 1 or now >= deadline:
-            if (
-                tasks
-                and signals.count < 2
-                and (own := workers[0].supervision) is not None
-                and own.is_too_large
-            ):
+        own = workers[0].supervision if workers else None
+        end = deadline if own is None else max(deadline, own.overtime_until)
+        if signals.count > 1 or now >= end:
+            if tasks and signals.count < 2 and own is not None and own.is_too_large:
                 _die(workers, has_had_others=own.begun.total() > 1)
             why = "a second signal came" if signals.count > 1 else f"the grace of {grace:g} s is over"
             unfinished = "1 unfinished run is" if len(tasks) == 1 else f"{len(tasks)} unfinished runs are"
@@ -210,7 +207,7 @@ def _drain(
             with suppress(StoreError):
                 look()
         if now >= next_report:
-            logger.info("draining, %.0f s left; unfinished runs: %s", deadline - now, names_of_runs(workers))
+            logger.info("draining, %.0f s left; unfinished runs: %s", end - now, names_of_runs(workers))
             next_report = now + _REPORT_SECONDS
         if tasks and now >= next_write:
             report()

@@ -1,0 +1,36 @@
+"""Warns of hooks that a supervisor has and its processes lack, since they import the program but do not run its main block."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from dura.log import logger_of
+from dura.workers.executor import Handler
+
+logger = logger_of("dura.workers")
+
+
+class HookNames(NamedTuple):
+    """How many hooks of each class a process has."""
+
+    counts: Counter[str]
+
+
+def hook_names(handlers: Mapping[str, Handler]) -> HookNames:
+    """The hooks of the handlers in this process. Only the handlers of an application have any."""
+    counts: Counter[str] = Counter()
+    for handler in handlers.values():
+        counts |= Counter(getattr(handler, "hook_names", ()))
+    return HookNames(counts)
+
+
+def warn_of_lost_hooks(handlers: Mapping[str, Handler], theirs: HookNames) -> None:
+    """Compare the hooks of the supervisor's handlers with those that a process has reported."""
+    for name in hook_names(handlers).counts - theirs.counts:
+        logger.warning(
+            "the hook %s is not called for the tasks of this pool, because its supervised processes do not have it. Call app.hook at "
+            'the top level of the module that makes the application, not in a function or below `if __name__ == "__main__":`.',
+            name,
+        )
