@@ -125,7 +125,7 @@ def fill() -> None:
 
 @app.task(crashes=1)
 def export(ctx: Context) -> None:
-    ctx.step("write", lambda: (note("exports"), wait_to_go()))
+    ctx.step("write", lambda: [note("exports"), wait_to_go()])
 
 
 @app.task(crashes=1)
