@@ -27,6 +27,7 @@ from dura.system.children import wait_for_messages
 from dura.workers import processes
 from dura.workers.processes import BEAT, READY, ProcessSlot, _obey, partition, run_child
 from dura.workers.signals import SignalCounter
+from dura.workers.supervision import Supervision
 from support.stores import Address, plain, rows
 from support.waiting import (
     kill,
@@ -300,11 +301,13 @@ def test_a_process_whose_workers_hang_reports_no_beat(
 ) -> None:
     monkeypatch.setattr(processes, "_BEAT_SECONDS", 0.02)
     ours, theirs = Pipe()
-    options = dataclasses.replace(options_of(store), heartbeat=Heartbeat())
+    options = dataclasses.replace(
+        options_of(store), heartbeat=Heartbeat(), supervision=Supervision(30, print)
+    )
     parent = (
         0 if sys.platform == "win32" else os.getppid()
     )  # Windows relies on the pipe, and Wine lacks the call.
-    child = threading.Thread(target=_obey, args=(theirs, parent, options, SignalCounter()))
+    child = threading.Thread(target=_obey, args=(theirs, parent, options, SignalCounter(), 1.0))
     child.start()
     assert options.heartbeat is not None
     assert ours.recv() == READY
