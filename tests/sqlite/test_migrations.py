@@ -154,6 +154,8 @@ def take_back(path: Path, version: int) -> None:
             store.execute("ALTER TABLE dura_pools DROP COLUMN fingerprints")
             store.execute("ALTER TABLE dura_pools DROP COLUMN draining_at")
             store.execute("ALTER TABLE dura_pools DROP COLUMN stop_asked_at")
+            store.execute("ALTER TABLE dura_pools DROP COLUMN serving_failure")
+            store.execute("DROP INDEX tasks_undoing")
         if version < 5:
             store.execute("DROP INDEX runs_lost")
         if version < 6:

@@ -55,6 +55,7 @@ class PoolFacts(NamedTuple):
     fingerprints: str | None = None
     draining_at: str | None = None
     stop_asked_at: str | None = None
+    serving_failure: str | None = None
 
 
 class Trace(NamedTuple):
@@ -100,7 +101,7 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
     stopped_at = tx.now if stopped else None
     if not tx.changes(
         "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, draining_at = ?, "
-        "stop_asked_at = COALESCE(stop_asked_at, ?) WHERE pool_id = ?",
+        "stop_asked_at = COALESCE(stop_asked_at, ?), serving_failure = ? WHERE pool_id = ?",
         (
             tx.now,
             stopped_at,
@@ -108,6 +109,7 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
             pool.schedules,
             pool.draining_at,
             pool.stop_asked_at,
+            pool.serving_failure,
             pool.pool_id,
         ),
     ):

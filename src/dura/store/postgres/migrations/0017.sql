@@ -6,6 +6,8 @@ ALTER TABLE checkpoints ADD COLUMN patched_by text COLLATE "C";
 ALTER TABLE dura_pools ADD COLUMN fingerprints text COLLATE "C";
 ALTER TABLE dura_pools ADD COLUMN draining_at text COLLATE "C";
 ALTER TABLE dura_pools ADD COLUMN stop_asked_at text COLLATE "C";
+ALTER TABLE dura_pools ADD COLUMN serving_failure text COLLATE "C";
+CREATE INDEX tasks_undoing ON tasks (task_name) WHERE ending IS NOT NULL AND terminal_at IS NULL;
 
 CREATE TABLE dura_discrepancies (
     task_id   text COLLATE "C" NOT NULL,

@@ -14,6 +14,10 @@ ALTER TABLE dura_pools ADD COLUMN draining_at TEXT;
 -- A process that is killed after it was asked to stop has not crashed.
 ALTER TABLE dura_pools ADD COLUMN stop_asked_at TEXT;
 
+-- JSON: why a `serving` hook of the pool cannot open. Such a pool still looks for the tasks that have to undo their steps.
+ALTER TABLE dura_pools ADD COLUMN serving_failure TEXT;
+CREATE INDEX tasks_undoing ON tasks (task_name) WHERE ending IS NOT NULL AND terminal_at IS NULL;
+
 CREATE TABLE dura_discrepancies (  -- a task has dropped or repeated work, or has got an outcome for other input
     task_id   TEXT NOT NULL,
     kind      TEXT NOT NULL,
