@@ -186,7 +186,7 @@ class InvalidFilter(InvalidValue):
 class PoolFailed(EngineError):
     """A process of a pool cannot start, or a `serving` hook cannot open.
 
-    The first case ends the pool. The second case fails an attempt of each task that is waiting for the hook.
+    The first case ends the pool. In the second case, the tasks that need the hook wait until it opens.
     """
 
 

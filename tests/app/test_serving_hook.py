@@ -10,24 +10,20 @@ import pytest
 
 from dura import AsyncContext, Dura, InvalidValue, RetryStrategy, Step, TaskFailed
 from dura.testing import Sandbox, check_deploy
-from dura.workers import serving_hooks
 from support.pools import hurry
 from support.stores import Address
 from support.waiting import wait_until
 
 
 class Clients:
-    """Notes what happens to it. Its first `failures` openings fail."""
+    """Notes what happens to it."""
 
-    def __init__(self, events: list[str] | None = None, name: str = "", failures: int = 0) -> None:
+    def __init__(self, events: list[str] | None = None, name: str = "") -> None:
         self.events = [] if events is None else events
-        self.name, self.failures = name, failures
+        self.name = name
 
     async def serving(self) -> AsyncIterator[None]:
         await asyncio.sleep(0)
-        if self.failures:
-            self.failures -= 1
-            raise ConnectionError("the database is away")
         self.loop = asyncio.get_running_loop()
         self.events.append(f"open{self.name}")
         async with asyncio.TaskGroup():
@@ -75,31 +71,6 @@ def test_runs_that_begin_together_share_one_opening(shop: Dura) -> None:
     with shop.workers():
         assert all(handle.result(60) for handle in handles)
     assert clients.events == ["open", *["use"] * 10, "close"]
-
-
-@pytest.mark.parametrize("kind", [0, 1])
-def test_failure_to_open_costs_an_attempt_and_the_next_run_tries_again(shop: Dura, kind: int) -> None:
-    task = tasks_of(shop, shop.hook(Clients(failures=1)))[kind]
-    with shop.workers():
-        with pytest.raises(
-            TaskFailed, match=r"Clients\.serving has failed to open: ConnectionError: the data"
-        ):
-            task.spawn().result(60)
-        assert task.spawn().result(60) is True
-
-
-def test_hook_that_hangs_fails_the_run_and_lets_the_pool_stop(
-    shop: Dura, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    class Hanging(Clients):
-        async def serving(self) -> AsyncIterator[None]:
-            await asyncio.Event().wait()
-            yield
-
-    monkeypatch.setattr(serving_hooks, "OPEN_SECONDS", 0.01)
-    stepping, _ = tasks_of(shop, shop.hook(Hanging()))
-    with shop.workers(), pytest.raises(TaskFailed, match="has not reached its `yield`"):
-        stepping.spawn().result(60)
 
 
 def test_run_that_waits_for_the_hook_is_given_back_when_the_pool_stops(shop: Dura) -> None:

@@ -15,7 +15,7 @@ from dura.app.replay.failures import decisive
 from dura.app.replay.state import Stop
 from dura.app.running.async_run import AsyncRun
 from dura.app.running.attempt import exhaust
-from dura.app.running.opening import open_serving
+from dura.app.running.opening import open_for_undoing, open_or_leave
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun, in_function
 from dura.app.running.undoing import Undoing, begin_again
@@ -61,10 +61,9 @@ class AsyncHandler(Handler):
             )
             function = self._bind(context, run, *arguments)
             if not run.collects_undos:
-                run.may_expire = True
                 return await self._work_on(loop, function)
             if hooks.serving:
-                await open_serving(run)
+                await open_for_undoing(run)
             with self._hooks(run):
                 while begin_again(run, raised := await _replay(loop, function)):
                     loop = AsyncRun(run, call)
@@ -86,7 +85,13 @@ class AsyncHandler(Handler):
         run, task = loop.run, loop.run.claim.task
         try:
             if self.definition.app.hooks.serving:
-                await open_serving(run)
+                if (left := await open_or_leave(run)) is not None:
+                    # Not through the end of the run, which would record that the function has registered no undo steps.
+                    run.stop()
+                    return left
+                if run.claim.notes.deadline_at:
+                    run.check_deadline()
+            run.may_expire = True
             with self._hooks(run):
                 result = await loop.execute(partial(_call, run, function))
                 result = (

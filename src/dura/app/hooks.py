@@ -134,9 +134,14 @@ class Hooks:
         opens the hook for itself, except for a process that only supervises the others. A `Sandbox` opens the
         hook once, and closes it when the sandbox ends.
 
-        If the hook fails before its `yield`, or takes more than 60 seconds to reach it, each task that is
-        waiting for the hook fails an attempt with `PoolFailed`. The next task tries to open the hook again.
-        It does so too if the hook has failed after its `yield` and the pool still runs.
+        If the hook fails before its `yield`, or takes more than 60 seconds to reach it, the pool leaves the
+        tasks that need the hook to other pools. They lose no attempt, but their deadlines still apply. The pool
+        goes on with ordinary tasks and undo steps, and tries the hook again after a pause that doubles from 1
+        to 30 seconds. An ordinary task that has returned a coroutine is put back too, and its function is called
+        again later. If the hook fails after its `yield` and the pool still runs, the next task opens it again.
+
+        A `Sandbox` tries five times at once, and then at each `drain` and as its clock moves. Meanwhile,
+        `handle.result()` raises `EventTimeout`, with a `PoolFailed` as its cause.
         """
         return nullcontext()
 

@@ -110,6 +110,7 @@ class AsyncRuns:
         with self._lock:
             if self._loop is None:
                 loop = new_loop()
+                loop.hooks.outage = self._options.outage
                 self._thread = threading.Thread(
                     target=self._run_loop, args=(loop,), name="dura-loop", daemon=True
                 )
@@ -197,7 +198,7 @@ class AsyncRuns:
     def _request_for(self, worker: Worker) -> ClaimRequest | None:
         """What the slot of a finished run claims, on behalf of the worker that has filled it. None: the slot goes back to the workers."""
         backoff, request = self._options.backoff, worker.request
-        if worker.is_stopping() or (backoff is not None and backoff.is_busy):
+        if worker.is_stopping() or (backoff is not None and backoff.is_busy) or self._options.outage.error:
             return None
         if request.worker_id not in self._requests:
             self._requests[request.worker_id] = replace(request, names=self._options.async_names)

@@ -1,20 +1,25 @@
 """The `serving` hooks of one event loop: each opens before the first run that needs it, and closes before the loop ends.
 
 A hook has an asyncio task of its own from its start to its end, since task groups and cancel scopes must be left where they were entered.
+
+If a hook fails on the loop of a pool, an outage begins (`hook_outage`). The loop then tries again by itself, so no run has to wait for that.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import Context
 from inspect import isasyncgenfunction
+from itertools import count
 from typing import Any, Final
 
 from dura.errors import InvalidValue, PoolFailed, shown
 from dura.log import logger_of
+from dura.retry import deferral_seconds
 from dura.workers.executor import message_of
+from dura.workers.hook_outage import HookOutage
 
 logger = logger_of("dura.workers")
 
@@ -31,7 +36,11 @@ class ServingHooks:
     def __init__(self) -> None:
         self.are_skipped = False
         """Whether `open` does nothing, because they are open on another loop."""
+        self.outage: HookOutage | None = None
+        """That of the loop's pool; None if the loop has no pool."""
         self._hooks: dict[Callable[..., Any], _Hook] = {}
+        self._retrying: asyncio.Task[None] | None = None
+        self._is_closing = False
 
     def __bool__(self) -> bool:
         return bool(self._hooks)
@@ -47,16 +56,48 @@ class ServingHooks:
             if hook is None or hook.task.done():
                 hook = self._hooks[method] = _Hook(method)
             if (error := await asyncio.shield(hook.opened)) is not None:
-                raise PoolFailed(
+                message = (
                     f"the hook {hook.name} has failed to open: {type(error).__name__}: {message_of(error)}"
-                ) from error
+                )
+                self._note_failure(methods, message, error)
+                raise PoolFailed(message) from error
+        if self.outage is not None and self.outage.error is not None:
+            logger.info("the serving hooks have opened, so this pool takes all its tasks again")
+            self.outage.end()
 
     async def close(self) -> None:
         """Close the hooks, the innermost first. Their errors are logged."""
         deadline = asyncio.get_running_loop().time() + CLOSE_SECONDS
+        self._is_closing = True
+        if self._retrying is not None:
+            self._retrying.cancel()
         while self._hooks:
             _, hook = self._hooks.popitem()
             await hook.close(deadline - asyncio.get_running_loop().time())
+
+    def _note_failure(
+        self, methods: Sequence[Callable[..., Any]], message: str, error: BaseException
+    ) -> None:
+        if (outage := self.outage) is None or self._is_closing:
+            return
+        if outage.error != message:
+            logger.error(
+                "%s. This pool leaves the tasks that need it to other workers, and tries again.",
+                message,
+                exc_info=error,
+            )
+        if outage.error is None:
+            if self._retrying is not None:
+                self._retrying.cancel()  # An undo run has ended the last outage before it.
+            self._retrying = Context().run(asyncio.create_task, self._retry(methods))
+        outage.note_failure(message)
+
+    async def _retry(self, methods: Sequence[Callable[..., Any]]) -> None:
+        for failures in count():
+            await asyncio.sleep(deferral_seconds(failures))
+            with suppress(PoolFailed):
+                await self.open(methods)
+                return
 
 
 class _Hook:

@@ -9,6 +9,7 @@ from contextvars import ContextVar, copy_context
 from typing import Any, Final, TypeVar, cast
 
 from dura.workers.event_loop import ObservedLoop, new_loop
+from dura.workers.left_runs import LeftRuns
 
 R = TypeVar("R")
 
@@ -17,6 +18,7 @@ class SpareLoop:
     """Runs one coroutine after the other, each on a new loop. It keeps a loop on which a `serving` hook has opened, until `close`."""
 
     def __init__(self, *, skips_hooks: bool = False) -> None:
+        self.left_runs = LeftRuns()
         self._skips_hooks = skips_hooks
         self._runner: asyncio.Runner | None = None
 

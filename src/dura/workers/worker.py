@@ -45,6 +45,7 @@ from dura.workers.executor import (
     run_handler,
 )
 from dura.workers.gil_backoff import GilBackoff
+from dura.workers.hook_outage import HookOutage
 from dura.workers.slots import Slots
 from dura.workers.stacks import packages_of
 from dura.workers.supervision import Supervision
@@ -123,6 +124,8 @@ class WorkerOptions:
     """Those that are working."""
     moved: list[StoreMoved] = field(default_factory=list)
     """Why the pool has stopped, if its store has moved."""
+    outage: HookOutage = field(init=False)
+    """Whether a `serving` hook cannot open."""
 
     def __post_init__(self) -> None:
         check_handlers(self.handlers, "handlers")
@@ -137,6 +140,10 @@ class WorkerOptions:
         object.__setattr__(self, "queues", check_one_or_more_names(self.queues, "queues"))
         if self.concurrency is not None:
             check_integer(self.concurrency, "concurrency", least=1)
+        outage = HookOutage(
+            self.engine.database, self.runnable_names, self.async_names, self.signal, self.stop_event.is_set
+        )
+        object.__setattr__(self, "outage", outage)
 
     @cached_property
     def runnable_names(self) -> list[str]:
@@ -362,7 +369,8 @@ class Worker:
             if self._claim_unknown:
                 self.engine.database.write(partial(give_back_unreceived, worker_id=self.worker_id))
                 self._claim_unknown = False
-            request = self._request_within_room() if claims and self._options.async_names else self.request
+            may_narrow = self._options.async_names or self._options.outage.error
+            request = self._request_within_room() if claims and may_narrow else self.request
             if settling is None:
                 self.task = self.engine.claim_next(request) if claims else None
                 # This worker was idle and found a run, so there may be more. After a first async one it looks again itself.
@@ -391,9 +399,12 @@ class Worker:
         return claims
 
     def _request_within_room(self) -> ClaimRequest:
-        """Reserve a slot, in case the best run is async. If none is free, ask for an ordinary run."""
+        """Reserve a slot, in case the best run is async. If none is free, ask for an ordinary run. See also `hook_outage`."""
         if self.async_runs is None:
             return self.request
+        if self._options.outage.error:
+            self._has_slot = self.async_runs.slots.reserve(waits=False)
+            return self._options.outage.narrowed(self.request, has_slot=self._has_slot)
         self._has_slot = self.async_runs.slots.reserve(waits=self._settling is None)
         return self.request if self._has_slot else self.async_runs.slots.narrowed(self.request)
 

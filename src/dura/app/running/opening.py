@@ -7,12 +7,14 @@ from collections.abc import Awaitable
 from inspect import iscoroutine
 from typing import Any, cast
 
-from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
 from dura.current import is_dry_run
 from dura.errors import PoolFailed
 from dura.log import logger_of
+from dura.store.core.settlement import Settlement
 from dura.workers.event_loop import ObservedLoop
+from dura.workers.serving_hooks import ServingHooks
+from dura.workers.spare_loop import shared_loop
 
 logger = logger_of("dura.app")
 
@@ -20,7 +22,8 @@ logger = logger_of("dura.app")
 async def after_opening(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
     """Await what an ordinary function has returned, once the `serving` hooks are open."""
     try:
-        await open_serving(run)
+        if (left := await open_or_leave(run)) is not None:
+            raise run.stop(left)
     except BaseException:
         if iscoroutine(awaitable):
             awaitable.close()
@@ -28,19 +31,44 @@ async def after_opening(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
     return await awaitable
 
 
-async def open_serving(run: TaskRun) -> None:
-    """Open the `serving` hooks on the running loop. Like other hooks, they must not keep a task from undoing its steps.
+async def open_or_leave(run: TaskRun) -> Settlement | None:
+    """Open the `serving` hooks on the running loop. If one fails, returns the outcome that puts the run back with its attempt.
 
     Raises:
-        Stop: The run has ended meanwhile.
+        PoolFailed: One fails, and there is neither a pool nor a sandbox that would try again, as in `process_task`.
     """
+    if is_dry_run():
+        return None
+    hooks, task, delay = _hooks(), run.claim.task, None
+    # During an outage, the run does not wait for a try that may take a minute.
+    if hooks.outage is None or hooks.outage.error is None:
+        try:
+            await hooks.open(run.definition.app.hooks.serving)
+        except PoolFailed as error:
+            if hooks.outage is None:
+                if (sandbox := shared_loop.get()) is None:
+                    raise
+                run.note_failure(None, error)
+                if (delay := sandbox.left_runs.add(run.engine, task)) is not None:
+                    logger.warning(
+                        "%s: task %s waits, and keeps its attempt: %s", task.name, task.task_id, error
+                    )
+        else:
+            return None
+    if hooks.outage is not None and hooks.outage.error is not None:
+        hooks.outage.leave(task.name)
+    return Settlement.of(task, interrupted=True, delay=delay)
+
+
+async def open_for_undoing(run: TaskRun) -> None:
+    """Open the `serving` hooks if that is possible. Like other hooks, they must not keep a task from undoing its steps."""
     if is_dry_run():
         return
     try:
-        await cast("ObservedLoop", asyncio.get_running_loop()).hooks.open(run.definition.app.hooks.serving)
+        await _hooks().open(run.definition.app.hooks.serving)
     except PoolFailed:
-        if not run.collects_undos:
-            raise
         logger.exception("a hook has failed before the undo steps of a task, which run all the same")
-    if run.stopped and run.loop is not None:
-        raise Stop
+
+
+def _hooks() -> ServingHooks:
+    return cast("ObservedLoop", asyncio.get_running_loop()).hooks

@@ -1,0 +1,61 @@
+"""The runs that a sandbox has put back because a `serving` hook cannot open.
+
+A sandbox has no other pool to leave them to, and no real time in which to try the hook again. So the runs try it: a few times at once, then
+at each `drain`, and after pauses that double, so that a test can move the clock by years.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dura.clock import seconds_between
+from dura.engine import DurableEngine
+from dura.errors import TaskNotFound
+from dura.records import ClaimedTask
+from dura.states import State
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.waking import make_pending
+from dura.store.operations.cancelling import find_task
+
+_TRIES_AT_ONCE: Final = 5
+
+_SHORTEST_PAUSE: Final = 1.0
+_LONGEST_PAUSE: Final = 7 * 86_400.0
+
+
+class LeftRuns:
+    """Those of one sandbox."""
+
+    def __init__(self) -> None:
+        self._failures: dict[str, tuple[int, str]] = {}
+        """By run: how often the hook has failed for it, and when it first did."""
+        self._sleeping: list[tuple[DurableEngine, ClaimedTask]] = []
+
+    def add(self, engine: DurableEngine, task: ClaimedTask) -> float | None:
+        """Note a run that is being put back. Returns for how many seconds; None if it is due at once."""
+        now = engine.database.now()
+        failures, since = self._failures.get(task.run_id, (0, now))
+        self._failures[task.run_id] = failures + 1, since
+        if failures + 1 < _TRIES_AT_ONCE:
+            return None
+        self._sleeping.append((engine, task))
+        return min(max(seconds_between(since, now), _SHORTEST_PAUSE), _LONGEST_PAUSE)
+
+    def wake(self) -> None:
+        """Make the runs due, since the test may have repaired the hook."""
+        sleeping, self._sleeping = self._sleeping, []
+        for engine, task in sleeping:
+            with suppress(TaskNotFound):
+                engine.database.write(partial(_wake, claimed=task))
+
+
+def _wake(tx: Transaction, claimed: ClaimedTask) -> None:
+    task = find_task(tx, claimed.task_id)
+    if (task.state, task.run.run_id, task.claim_token) == (
+        State.SLEEPING,
+        claimed.run_id,
+        claimed.claim_token,
+    ):
+        make_pending(tx, task.run, State.SLEEPING, available_at=tx.now)
