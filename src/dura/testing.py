@@ -277,6 +277,7 @@ class Sandbox:
         runs = 0
         with postponing():
             self._spawn_scheduled()
+            self._loop.left_runs.wake()
             while any(self._run_one(apps) for apps in list(self._apps.values())):
                 runs += 1
                 if runs > _MOST_RUNS:

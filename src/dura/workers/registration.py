@@ -45,6 +45,7 @@ class Registration:
         self._database = database = options.engine.database
         self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
         self._is_supervised = options.supervision is not None
+        self._outage = options.outage
         handlers, queues = options.handlers, options.queues
         definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
         self._facts = PoolFacts(
@@ -76,6 +77,7 @@ class Registration:
     def renew(self, blocked: str | None = None) -> None:
         """Write what is due; call it about once a second. `blocked`: what blocks the pool's event loop, as JSON."""
         facts = self._facts._replace(blocked=blocked, schedules=json.dumps(sorted(self._schedules)))
+        facts = facts._replace(serving_failure=self._outage.stored())
         if facts.draining_at is None and self._is_draining():
             now = self._database.now()
             # A supervised process also drains when it is replaced, so its supervisor records a stop.
