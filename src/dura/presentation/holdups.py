@@ -35,6 +35,8 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A problem for each holdup that an operator should know of. A line is only a notice; whether it is too long is a symptom."""
     lines = 0
     for holdup in sorted(snapshot.holdups, key=lambda each: -each.tasks - each.waiting):
+        if holdup.end.cause is Cause.SERVING_FAILED:
+            continue  # It is part of the line about the pool.
         if holdup.end.cause in _WEIGHTS:
             yield _trouble(holdup, snapshot, now)
         elif holdup.chain[0].cause is Cause.KEY:

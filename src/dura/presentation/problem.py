@@ -36,6 +36,7 @@ class Kind(StrEnum):
     NO_POOL = "no_pool"
     NOT_TAKEN = "not_taken"
     CANNOT_RUN = "cannot_run"
+    SERVING_FAILED = "serving_failed"
     PAUSED = "paused"
     KEY_BACKLOG = "key_backlog"
     BACKLOG = "backlog"

@@ -19,6 +19,7 @@ from dura.presentation.headline import has_no_worker
 from dura.presentation.holdups import blocked_loop, fate, holdup_problems
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.schedule_problems import schedule_problems
+from dura.presentation.serving_problems import serving_problems
 from dura.presentation.steps import tasks_waiting
 from dura.presentation.symptoms import MANY_RETRIES, with_symptoms
 from dura.presentation.takeovers import takeovers
@@ -92,6 +93,7 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
         *_pauses(snapshot, now),
         *schedule_problems(snapshot, now),
         *_pools(snapshot, now),
+        *serving_problems(snapshot, now),
         *_retries(snapshot),
         *_questions(snapshot, now),
         *discrepancy_problems(snapshot, now),

@@ -19,6 +19,8 @@ from dura.text.display import number, plural, printable, short_id
 from dura.text.durations import duration
 from dura.text.shell import quoted, quoted_path
 
+SERVING_ADVICE: Final = "correct the cause; the worker tries the hook again by itself"
+
 _MOST_LINKS: Final = 8
 """Of a longer chain, the middle is left out."""
 
@@ -38,6 +40,7 @@ _ADVICE: Final = {
     Cause.NO_POOL: "start a worker that serves its queue",
     Cause.NOT_TAKEN: "restart the workers; check their lanes, and who holds the write lock",
     Cause.CANNOT_RUN: "start a worker with code that fits, or cancel the tasks",
+    Cause.SERVING_FAILED: SERVING_ADVICE,
     Cause.PAUSED: "resume the queue",
     Cause.QUESTION: "answer the question",
     Cause.EVENT: "emit the event",
@@ -159,7 +162,7 @@ def predicate(reason: Reason, now: datetime) -> Cell:
     subject, process = printable(reason.subject), printable(worker_process(reason.subject))
     since = f" for {ago(reason.since, now)}" if reason.since else ""
     left = countdown(reason.until, now) if reason.until and reason.until > now else ""
-    at_most, note = f", for at most {left} more" if left else "", _one_line(reason.note)
+    at_most, note = f", for at most {left} more" if left else "", one_line(reason.note)
     match reason.cause:
         case Cause.RUNNING | Cause.HUNG:
             return _working(reason, now)
@@ -210,6 +213,8 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             return cell(f"has been due{since}: {not_taken(reason)}", "bold red")
         case Cause.CANNOT_RUN:
             return cell(f"cannot be run by any worker: {cannot_run(reason)}", "bold red")
+        case Cause.SERVING_FAILED:
+            return cell(f"is due, but worker {subject} cannot run it: {note}", "bold red")
         case Cause.DEADLOCK:
             return cell(f"a deadlock{f', until a timeout in {left}' if left else ''}", "bold red")
         case Cause.KEY if reason.note:
@@ -262,10 +267,11 @@ def not_taken(reason: Reason) -> str:
 
 def cannot_run(reason: Reason) -> str:
     """Why no worker can run a task."""
-    return _one_line(reason.note).replace(f"{reason.name} has", "it has", 1) or "none knows this name"
+    return one_line(reason.note).replace(f"{reason.name} has", "it has", 1) or "none knows this name"
 
 
-def _one_line(text: str) -> str:
+def one_line(text: str) -> str:
+    """A note on one line, of bounded length."""
     line = " ".join(text.split())
     return printable(line if len(line) <= _LONGEST_NOTE else f"{line[:_LONGEST_NOTE]}…")
 

@@ -88,6 +88,12 @@ class PoolRow:
     """When the pool stopped cleanly."""
     blocked: BlockedLoop | None = None
     """While its event loop is blocked, a `BlockedLoop`. Otherwise None."""
+    serving_error: str | None = None
+    """While one of its `serving` hooks cannot open, the error of the latest try. Otherwise None."""
+    serving_failed_at: datetime | None = None
+    """Since when the hook has failed."""
+    left_names: tuple[str, ...] = ()
+    """The names of the tasks that it leaves to other pools until the hook opens."""
 
     def serves(self, queue: str) -> bool:
         """Whether it takes the tasks of a queue."""

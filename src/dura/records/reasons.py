@@ -26,9 +26,9 @@ class Cause(StrEnum):
     `key`, `children`, `task`, `queue_limit`, `workers_busy` and `loop` lead to another task, whose reason comes next in the chain.
     The other causes end a chain.
 
-    `paused`, `hung`, `blocked_loop`, `crashes`, `worker_died`, `lease_expired`, `no_pool`, `not_taken`, `cannot_run` and `deadlock`
-    mean that the task has the problem of that kind in docs/reference/problems.md. It needs an operator, unless another worker takes
-    over.
+    `paused`, `hung`, `blocked_loop`, `crashes`, `worker_died`, `lease_expired`, `no_pool`, `not_taken`, `cannot_run`,
+    `serving_failed` and `deadlock` mean that the task has the problem of that kind in docs/reference/problems.md. It needs an operator,
+    unless another worker takes over.
     """
 
     # These lead to another task.
@@ -79,6 +79,7 @@ class Cause(StrEnum):
     NOT_TAKEN = "not_taken"
     CANNOT_RUN = "cannot_run"
     DEADLOCK = "deadlock"
+    SERVING_FAILED = "serving_failed"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

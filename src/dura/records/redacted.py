@@ -20,7 +20,7 @@ from dura.records.discrepancies import Discrepancy
 from dura.records.health import FailingTasks
 from dura.records.numbers import FailureGroup
 from dura.records.other_arguments import OtherArguments
-from dura.records.pools import RegisteredTask, StackFrame
+from dura.records.pools import PoolRow, RegisteredTask, StackFrame
 from dura.records.progress import Progress
 from dura.records.queues import PausedQueue, ScheduleRow
 from dura.records.reasons import OpenFailures, Reason
@@ -193,6 +193,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     OtherArguments: {"used": _json, "unused": _json},
     Passage: {"value": _json},
     PausedQueue: {"reason": _text},
+    PoolRow: {"serving_error": _text},
     Reason: {"note": _text},
     RegisteredTask: {"form": lambda rules, _, form: hide_in_form(rules, form), "about": _text},
     ResultForm: {"form": lambda rules, _, form: hide_in_form(rules, form)},

@@ -31,7 +31,7 @@ def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
     rows = tx.rows(
         """
         SELECT pool_id, host, pid, version, lock_number, file, workers, concurrency, queues, tasks, schedules, started_at,
-               seen_at, stopped_at, missed_at, blocked
+               seen_at, stopped_at, missed_at, blocked, serving_failure
         FROM dura_pools ORDER BY rowid DESC
         """
     )
@@ -100,6 +100,8 @@ def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
 
 def _pool(row: Row, presence: str) -> PoolRow:
     tasks, blocked = _object(json_of(row["tasks"])), _object(json_of(row["blocked"]))
+    lives = presence in ("alive", "unknown")
+    failure = _object(json_of(row["serving_failure"])) if lives else {}
     return record(
         PoolRow,
         row,
@@ -109,7 +111,10 @@ def _pool(row: Row, presence: str) -> PoolRow:
         task_names=tuple(tasks),
         async_names=tuple(name for name, is_async in tasks.items() if is_async),
         schedules=_names(row["schedules"]),
-        blocked=_blocked(blocked) if blocked and presence in ("alive", "unknown") else None,
+        blocked=_blocked(blocked) if blocked and lives else None,
+        serving_error=str(failure.get("error")) if failure else None,
+        serving_failed_at=moment_of(failure.get("since")),
+        left_names=tuple(map(str, _list(failure.get("tasks")))),
     )
 
 

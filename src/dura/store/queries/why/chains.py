@@ -27,7 +27,7 @@ _CAN_COME: Final = (
 )
 TROUBLE: Final = (
     Cause.WORKER_DIED, Cause.PAUSED, Cause.LEASE_EXPIRED, Cause.CRASHES, Cause.HUNG, Cause.BLOCKED_LOOP, Cause.NOT_TAKEN,
-    Cause.CANNOT_RUN, Cause.NO_POOL, Cause.DEADLOCK,
+    Cause.SERVING_FAILED, Cause.CANNOT_RUN, Cause.NO_POOL, Cause.DEADLOCK,
 )  # fmt: skip
 """The ends that need an operator."""
 

@@ -170,6 +170,7 @@ def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
         Cause.NOT_TAKEN,
         Cause.PAUSED,
         Cause.CANNOT_RUN,
+        Cause.SERVING_FAILED,
     )
     first, end = reasons[0], reasons[-1]
     return first.cause in in_line or (end.cause is Cause.NO_POOL and first.queue == end.queue)

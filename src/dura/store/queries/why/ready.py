@@ -104,6 +104,11 @@ class ReadyTasks:
                 replace(reason, cause=Cause.QUEUE_LIMIT, count=row.concurrency), self._by_queue[queue]
             )
         pools = [each for each in self._living if each.serves(queue) and name in ("", *each.task_names)]
+        failing = [each for each in pools if name in each.left_names]
+        pools = [each for each in pools if name not in each.left_names]
+        if failing and not (pools or self._strangers):
+            process, error = f"{failing[-1].host}:{failing[-1].pid}", failing[-1].serving_error or ""
+            return Wait(replace(reason, cause=Cause.SERVING_FAILED, subject=process, note=error))
         rooms = [self._room(pool, name) for pool in pools]
         rooms += [(1, self._by_worker[worker.worker_id]) for worker in self._strangers]
         idle = sum(max(slots - len(taken), 0) for slots, taken in rooms)
