@@ -81,7 +81,13 @@ ADDED = {
         ("checkpoints", "slept_until"),
         ("tasks", "earlier_calls"),
     ),
-    17: (("checkpoints", "failure_path"), ("checkpoints", "patched_by"), ("tasks", "requeued_from")),
+    17: (
+        ("checkpoints", "failure_path"),
+        ("checkpoints", "patched_by"),
+        ("tasks", "requeued_from"),
+        ("waits", "line_queue"),
+        ("waits", "line_priority"),
+    ),
 }
 """Columns by the version that has added them."""
 
@@ -138,6 +144,7 @@ def take_back(path: Path, version: int) -> None:
     with plain(path) as store:
         if version < 17:
             store.execute("DROP TABLE dura_discrepancies")
+            store.execute("DROP INDEX waits_for_places")
         if version < 15:
             store.execute("DROP INDEX tasks_deadline")
             store.execute("DROP INDEX tasks_spared")

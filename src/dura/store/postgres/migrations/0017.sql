@@ -43,3 +43,11 @@ BEGIN
         END LOOP;
     END LOOP;
 END $$;
+
+ALTER TABLE waits ADD COLUMN line_queue text COLLATE "C";
+ALTER TABLE waits ADD COLUMN line_priority bigint;
+UPDATE waits SET (line_queue, line_priority) = (
+    SELECT CASE WHEN t.limit_only_running = 1 THEN t.queue ELSE '' END, CASE WHEN t.limit_only_running = 1 THEN r.priority ELSE 0 END
+    FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = waits.task_id
+) WHERE step_name = 'dura.limit';
+CREATE INDEX waits_for_places ON waits (event_name, line_queue, line_priority DESC, rowid) WHERE line_queue IS NOT NULL;

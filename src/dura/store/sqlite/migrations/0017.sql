@@ -32,3 +32,12 @@ CREATE TABLE dura_discrepancies (  -- a task has dropped or repeated work, or ha
 
 -- Which tasks had a discrepancy lately?
 CREATE INDEX dura_discrepancies_noted ON dura_discrepancies (noted_at);
+
+-- Under a limit with only_running, priorities and paused queues decide which task gets the next slot.
+ALTER TABLE waits ADD COLUMN line_queue TEXT;
+ALTER TABLE waits ADD COLUMN line_priority INTEGER;
+UPDATE waits SET (line_queue, line_priority) = (
+    SELECT CASE WHEN t.limit_only_running = 1 THEN t.queue ELSE '' END, CASE WHEN t.limit_only_running = 1 THEN r.priority ELSE 0 END
+    FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = waits.task_id
+) WHERE step_name = 'dura.limit';
+CREATE INDEX waits_for_places ON waits (event_name, line_queue, line_priority DESC) WHERE line_queue IS NOT NULL;
