@@ -55,7 +55,7 @@ class AsyncHandler(Handler):
         try:
             begins_again = not (self.definition.takes_context or claim.notes.fresh)
             writes = self._lacks_rules(claim) or self.definition.rate is not None or begins_again
-            writes = writes or bool(run.replay.history.patched_by)
+            writes = writes or bool(run.replay.history.patched_by) or self.definition.limit is not None
             arguments = (
                 await call(self._prepare, run) if writes or claim.task.reclaims else self._prepare(run)
             )
