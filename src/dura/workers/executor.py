@@ -44,7 +44,6 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import failure_reasons, held_slots, transitions
 from dura.store.lifecycle.lookup import is_cancelled
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
-from dura.store.lifecycle.waking import LIMITED
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS, claim_notes
 from dura.store.operations.insisting import LastingError, Tries, is_final, is_outage, may_last
 from dura.store.operations.task_info import is_last_attempt
@@ -134,7 +133,7 @@ class Settling:
         engine, task = cast("DurableEngine", self.claim.engine), self.claim.task
         lost = engine.settle(self.settlement)
         # A run that has overrun its time is settled while its thread still executes.
-        if lost is not None and task.linked == LIMITED and not self.claim.thread:
+        if lost is not None and not self.claim.thread:
             engine.database.write(partial(held_slots.note_return, run_id=task.run_id, token=task.claim_token))
         if lost is not None:
             report_lost(task, lost)

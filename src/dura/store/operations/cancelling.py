@@ -28,7 +28,7 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import held_slots, kept_times
 from dura.store.lifecycle.transitions import cancel as cancel_run
 from dura.store.lifecycle.transitions import undo_first
-from dura.store.lifecycle.waking import LIMITED, RUN_COLUMNS, Run
+from dura.store.lifecycle.waking import RUN_COLUMNS, Run
 
 _BATCH: Final = 200
 """Tasks that one transaction cancels with their parent."""
@@ -136,7 +136,7 @@ def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool
     )
     kept_times.note_cancellation(tx, task.run.task_id, task.sleep_cause, task.wake_event)
     if not undo or not (task.undoes and may_undo(tx.connection, task.run.task_id)):
-        if task.state == State.RUNNING and task.run.linked == LIMITED:
+        if task.state == State.RUNNING:
             held_slots.hold(tx, task.run.run_id)
         cancel_run(tx, task.run, task.state)
         return "cancelled"
