@@ -7,13 +7,15 @@ import json
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import pytest
 
-from dura import Context, Dura, DurableEngine, Limit, process_task
+from dura import Context, Dura, DurableEngine, Every, Limit, process_task
 from dura.cli.program import main
 from dura.store.lifecycle import held_slots
+from dura.store.operations import schedules
 from dura.workers.pool import prepare_pool
 from dura.workers.registration import Registration
 from dura.workers.slot_keeper import SlotKeeper
@@ -37,7 +39,7 @@ def app(engine: DurableEngine, path: Any, monkeypatch: pytest.MonkeyPatch) -> Du
 class Site:
     """Publishes versions. The first call hangs until it is let go. The clock stands still, so only the test ends the ten seconds."""
 
-    def __init__(self, app: Dura, kind: str = "ordinary") -> None:
+    def __init__(self, app: Dura, kind: str = "ordinary", **options: Any) -> None:
         self.events: list[str] = []
         self.go = threading.Event()
         self._app, self.stop = app, threading.Event()
@@ -56,7 +58,7 @@ class Site:
                 await published
 
         function = {"ordinary": ordinary, "context": with_context, "async": cleaning_up}[kind]
-        self.publish: Any = app.task(limit=SITE)(function)
+        self.publish: Any = app.task(**(options or {"limit": SITE}))(function)
 
     def _publish(self, version: int) -> None:
         self.events.append(f"begin {version}")
@@ -67,18 +69,24 @@ class Site:
     @contextmanager
     def cancelled(self, supervision: Supervision | None = None) -> Iterator[Any]:
         """Run a pool, and cancel the first version while it hangs there. Yields its handle."""
+        old = self.publish.spawn(1)
+        with self.hanging(supervision):
+            self._app.engine.cancel_task(old.task_id, undo=False)
+            yield old
+
+    @contextmanager
+    def hanging(self, supervision: Supervision | None = None) -> Iterator[None]:
+        """Run a pool, in which the first call hangs."""
         options = self._app._options(
             stop_event=self.stop, poll_interval=0.02, concurrency=5, supervision=supervision
         )
         pool = threading.Thread(
             target=prepare_pool(options, 2, handle_signals=False, shutdown_grace_secs=600)
         )
-        old = self.publish.spawn(1)
         pool.start()
         try:
             wait_until(lambda: self.events and self._is_registered())
-            self._app.engine.cancel_task(old.task_id, undo=False)
-            yield old
+            yield
         finally:
             self.go.set()
             self.stop.set()
@@ -207,3 +215,65 @@ def test_a_supervised_process_keeps_the_slot_and_asks_to_be_replaced_once_that_i
         site.go.set()
         new.result(60)
         wait_until(lambda: not supervision.abandoned)
+
+
+class Sync:
+    """A schedule that skips, whose first task hangs."""
+
+    def __init__(self, app: Dura, clock: ManualClock, kind: str = "ordinary") -> None:
+        self._app, self._clock = app, clock
+        self.site = Site(app, kind, deadline=60)
+        app.add_schedule("sync", Every(1, overlap="skip"), self.site.publish, 1)
+        (self.first,) = self.tasks_after(1)
+
+    def tasks_after(self, seconds: int) -> list[str]:
+        """Let time pass, serve the schedule, and return its tasks."""
+        self._clock.advance(seconds)
+        database = self._app.engine.database
+        database.write(partial(schedules.spawn_due, name="sync"))
+        schedule = database.read(partial(schedules.read, name="sync"))
+        assert schedule is not None
+        return [each["task_id"] for each in schedule.recent]
+
+    def end_first(self, how: str) -> None:
+        if how == "deadline":
+            self._clock.advance(60)
+        else:
+            self._app.engine.cancel_task(self.first, undo=False)
+        wait_until(lambda: self.site.publish.handle(self.first).status() in ("failed", "cancelled"))
+
+
+@pytest.mark.parametrize(
+    ("how", "kind"),
+    [("deadline", "ordinary"), ("cancel", "ordinary"), ("cancel", "async")],
+)
+def test_a_schedule_skips_until_the_function_of_its_ended_task_returns(
+    app: Dura, clock: ManualClock, how: str, kind: str
+) -> None:
+    sync = Sync(app, clock, kind)
+    with sync.site.hanging():
+        sync.end_first(how)
+        assert sync.tasks_after(9) == [sync.first]
+        sync.site.go.set()
+        wait_until(lambda: not held(app))
+        assert len(sync.tasks_after(1)) == 2
+
+
+def test_a_function_that_hangs_stops_its_schedule_for_ten_seconds(app: Dura, clock: ManualClock) -> None:
+    sync = Sync(app, clock)
+    with sync.site.hanging():
+        sync.end_first("deadline")
+        assert len(sync.tasks_after(10)) == 2
+
+
+@pytest.mark.parametrize("how", ["deadline", "cancel"])
+def test_a_schedule_waits_for_a_supervised_process_which_asks_to_be_replaced(
+    app: Dura, clock: ManualClock, how: str
+) -> None:
+    sync, supervision = Sync(app, clock), Supervision(30, lambda _: None)
+    with sync.site.hanging(supervision):
+        sync.end_first(how)
+        for _ in range(3):
+            assert sync.tasks_after(6) == [sync.first]
+            wait_until(lambda: [each.renewed_at for each in held(app)] == [app.engine.database.now()])
+        wait_until(lambda: supervision.abandoned)

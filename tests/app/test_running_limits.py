@@ -8,8 +8,20 @@ from typing import Any
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, DurableEngine, InvalidValue, Limit, Rate, RetryAfter, TaskFailed
+from dura import (
+    AsyncContext,
+    Context,
+    Dura,
+    DurableEngine,
+    InvalidValue,
+    Limit,
+    Monitor,
+    Rate,
+    RetryAfter,
+    TaskFailed,
+)
 from dura.app.running import async_work, staying
+from dura.records import Want
 from dura.testing import Sandbox
 from dura.workers import worker
 from support.claims import claim
@@ -68,7 +80,7 @@ def test_a_parked_task_gives_up_its_place_and_needs_one_to_go_on(
         }[how]()
         done.append("job")
 
-    @app.task(limit=ONE)
+    @app.task(limit=Limit("one"))
     def other() -> None: ...
 
     began = sandbox.now
@@ -117,8 +129,11 @@ def test_undo_steps_wait_for_a_place_and_a_requeued_task_keeps_its_kind_of_limit
         ctx.on_failure("refund", done.append, "refund")
         ctx.wait_for_event("never")
 
+    @app.task(limit=Limit("one"), queue="paused")
+    def other() -> None: ...
+
     app.engine.pause_queue("paused")
-    owing, holder = order.options(deadline=60).spawn(), order.options(queue="paused").spawn()
+    owing, holder = order.options(deadline=60).spawn(), other.spawn()
     not_begun = order.options(deadline=60).spawn()
     sandbox.drain()
     if why == "cancel":
@@ -248,3 +263,65 @@ def test_two_pools_never_run_more_tasks_of_a_key_than_its_limit(engine: DurableE
     with app.workers(3), app.workers(3):
         tree.spawn(2).result(60)
     assert (len(seen), max(seen) <= 2) == (26, True)
+
+
+def test_the_next_slot_goes_to_the_highest_priority_of_all_queues(
+    sandbox: Sandbox, app: Dura, done: list[object]
+) -> None:
+    @app.task(limit=ONE)
+    def mail(name: str) -> None:
+        done.append(name)
+
+    line = [("first", "a", 0), ("low", "a", -1), ("old", "b", 0), ("new", "a", 0), ("urgent", "b", 5)]
+    handles = [mail.options(queue=queue, priority=priority).spawn(name) for name, queue, priority in line]
+    with Monitor(app.engine.db_path) as monitor:
+        details = [monitor.snapshot(Want(task_id=each.task_id)).task for each in handles[1:]]
+    assert [each and each.limit and each.limit.ahead for each in details] == [3, 1, 2, 0]
+    sandbox.drain()
+    assert done == ["first", "urgent", "old", "new", "low"]
+
+
+@pytest.mark.parametrize("when", ["before the spawns", "before the other task", "last"])
+def test_a_paused_queue_leaves_its_slots_to_others_and_goes_on_when_it_is_resumed(
+    sandbox: Sandbox, app: Dura, done: list[object], when: str
+) -> None:
+    @app.task(limit=Limit("two", 2, only_running=True))
+    def job(name: str) -> None:
+        done.append(name)
+
+    def pause_if(now: str) -> None:
+        if now == when:
+            app.engine.pause_queue("bulk")
+
+    pause_if("before the spawns")
+    for _ in range(3):
+        job.options(queue="bulk", priority=9).spawn("export")
+    pause_if("before the other task")
+    job.spawn("reset")
+    pause_if("last")
+    assert app.engine.check() == ()
+    sandbox.drain()
+    assert done == ["reset"]
+    app.engine.resume_queue("bulk")
+    sandbox.drain()
+    assert done == ["reset", *["export"] * 3]
+
+
+def test_a_task_that_crashes_in_a_paused_queue_leaves_its_slot(
+    sandbox: Sandbox, app: Dura, done: list[object]
+) -> None:
+    @app.task(limit=ONE)
+    def job(name: str) -> None:
+        done.append(name)
+
+    job.options(queue="bulk").spawn("export")
+    claim(app.engine)
+    job.spawn("reset")
+    app.engine.pause_queue("bulk")
+    sandbox.drain()
+    assert done == []
+    sandbox.advance("1h")
+    assert done == ["reset"]
+    app.engine.resume_queue("bulk")
+    sandbox.drain()
+    assert done == ["reset", "export"]

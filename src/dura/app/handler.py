@@ -14,6 +14,7 @@ from dura.app.definition import Definition
 from dura.app.description import describe_task
 from dura.app.emitting import dump_result
 from dura.app.hooks import Around
+from dura.app.limit import Limit
 from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import exhaust
@@ -21,7 +22,7 @@ from dura.app.running.discrepancies import note_start
 from dura.app.running.patching import leave_to_newer
 from dura.app.running.rate_limiting import admit_task
 from dura.app.running.retrying import function_failed
-from dura.app.running.run import TaskRun, context_of_run, in_function
+from dura.app.running.run import TaskRun, context_of_run, in_function, logger
 from dura.app.running.suspects import admit_suspect, dismiss
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.undo_variables import variables_of
@@ -33,7 +34,7 @@ from dura.records import ClaimedTask, FullTaskInfo
 from dura.retry import MOST_CRASHES
 from dura.store.core.settlement import Settlement
 from dura.store.operations.deadlines import Ended
-from dura.store.operations.definitions import Rules
+from dura.store.operations.definitions import Rules, apply_limit, lacks_limit
 from dura.store.operations.streams import BETWEEN_STEPS
 
 if TYPE_CHECKING:
@@ -134,6 +135,8 @@ class Handler:
     def _release(self, run: TaskRun) -> None:
         """Note that the function has ended. The claim only keeps the run for the final hooks."""
         run.may_expire, run.is_released = False, True
+        if run.holds_schedule:
+            run.free_schedule()
         if run.claim.task.reclaims:
             dismiss(run)
         run.claim.run = run if self.definition.app.hooks.ended else None
@@ -216,6 +219,8 @@ class Handler:
                 raise run.stop()
         if notes.deadline_at and not run.collects_undos:
             run.check_deadline()
+        if task.limit is not None and not (run.collects_undos or run.replay.has_begun()):
+            _follow_limit(run, task.limit, args, kwargs)
         if demand is not None and not run.collects_undos:
             admit_task(run, demand)
         if not (task.takes_context or notes.fresh):
@@ -251,6 +256,30 @@ class Handler:
             if run.policy is not None:
                 run.policy.note_missing(missing)
             raise missing from None
+
+
+def _follow_limit(run: TaskRun, limit: Limit, args: list[Any], kwargs: dict[str, Any]) -> None:
+    """Apply a limit that was added or lowered after the task was spawned.
+
+    Raises:
+        Stop: The task has to take its turn.
+    """
+    if run.policy is not None and run.policy.is_dry:
+        return
+    try:
+        key = run.definition.key_of(limit, args, kwargs)
+    except InvalidValue as error:
+        # No worker could run the task if it were left to others.
+        logger.warning(
+            "%s: task %s keeps the limit of its spawn: %s", run.claim.task.name, run.task_id, error
+        )
+        return
+    store = run.store
+    if store.read(partial(lacks_limit, task_id=run.task_id, key=key, count=limit.count)) and store.write(
+        partial(apply_limit, holder=store.holder, key=key, count=limit.count, only_running=limit.only_running)
+    ):
+        run.claim.end(ClaimEnd.PARKED)
+        raise run.stop()
 
 
 def _call(run: TaskRun, function: Callable[[], Any]) -> Any:

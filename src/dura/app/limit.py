@@ -33,8 +33,11 @@ class Limit:
     ```
 
     The limit applies across all pools and processes of a store. Each task that counts holds one slot. Tasks
-    get slots in the order in which they became due, whatever their priority. A task keeps the limit that it
-    was spawned with, so a changed limit applies only to new tasks.
+    get slots in the order in which they became due, whatever their priority, unless the limit has
+    `only_running`.
+
+    If you add a limit or lower its count, that also applies to the tasks that have not begun. Any other change
+    applies only to new tasks.
 
     `app.task` refuses a key that names an unknown parameter. It also refuses two limits that have the same
     key and different counts.
@@ -45,7 +48,8 @@ class Limit:
             differ. The monitor shows keys, so they should contain no secrets.
         count: How many of those tasks may be under way. Tasks that sleep or wait count too.
         only_running: If true, a suspended task does not count. It gives up its slot, and gets in line for
-            another slot when it is due.
+            another slot when it is due. Tasks of a higher priority are first in that line, and a task in a
+            paused queue leaves its slot to the others.
     """
 
     key: str

@@ -1,7 +1,8 @@
-"""Lets a pool look after the slots that the functions of cancelled tasks hold (`store/lifecycle/held_slots.py`).
+"""Lets a pool look after the slots that the functions of ended tasks hold (`store/lifecycle/held_slots.py`).
 
 It frees those whose time is over or whose process has ended. A supervised process renews its own instead, for as long as their functions
-execute. Once a task waits for such a slot, the function counts as abandoned, so the supervisor replaces the process after the grace.
+execute. Once a task or a schedule waits for such a slot, the function counts as abandoned, so the supervisor replaces the process after
+the grace.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ from dura.records import FullTaskInfo
 from dura.records.outcomes import Stored
 from dura.states import State
 from dura.store.core.settlement import Settlement
-from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle import failure_reasons, held_slots
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.children import BATCH
 from dura.store.operations.deadlines import message_for
@@ -135,7 +135,7 @@ class TaskRun:
 
     __slots__ = (
         "__weakref__", "_failure_path", "_failure_watcher", "_has_unseen", "_hung", "_process", "_settlement", "_spawns", "_unfit", "claim",
-        "committing", "context", "definition", "engine", "error", "exits", "former_names", "guess", "has_causes", "is_left", "is_released", "is_reported",
+        "committing", "context", "definition", "engine", "error", "exits", "former_names", "guess", "has_causes", "holds_schedule", "is_left", "is_released", "is_reported",
         "locals", "loop", "may_expire", "misused", "offers", "policy", "replay", "store", "task_id", "threads", "unfit_values", "unwinding",
     )  # fmt: skip
 
@@ -167,6 +167,8 @@ class TaskRun:
         """Whether the function and the hooks around it have ended."""
         self.may_expire = False
         """Whether its deadline ends it, whatever it is doing."""
+        self.holds_schedule = False
+        """Whether its deadline has ended it, and its schedule waits for the function (see `held_slots`)."""
         self.unwinding: dict[str, BaseException] = {}
         """The steps that this run has begun while the function was handling an exception."""
         self._failure_path: list[FailurePath] = []
@@ -656,11 +658,24 @@ class TaskRun:
             django_connections.close()
             self.engine.close()
 
+    def free_schedule(self) -> None:
+        """Let the task's schedule go on, since the function has returned. If that cannot be written, the pools do it later."""
+        task = self.claim.task
+        with suppress(StoreError):
+            self.engine.database.write(
+                partial(held_slots.note_return, run_id=task.run_id, token=task.claim_token)
+            )
+
     def _expire(self) -> None:
         self.fail_late(in_step=bool(self.threads.busy))
         for thread, attempt in self.threads.busy.copy().items():
             if attempt.abandon(keeps_result=True):
                 self.threads.leave(thread)
+        with suppress(StoreError):
+            hold = partial(held_slots.hold, run_id=self.claim.task.run_id, of_limit=False)
+            self.holds_schedule = self.engine.database.write(hold)
+        if self.holds_schedule and self.is_released:
+            self.free_schedule()
 
     def _late(self) -> DeadlineExceeded:
         return DeadlineExceeded(message_for(self.claim.notes.deadline_at))

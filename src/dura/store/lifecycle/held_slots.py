@@ -1,7 +1,8 @@
-"""The slots of tasks that were cancelled while their functions executed.
+"""The slots of tasks that were cancelled, or have missed their deadlines, while their functions executed.
 
-Nothing can stop a thread. So if such a task has a slot of a limit, a row in the state namespace `dura.slots` goes on holding that slot
-(see `limits`). The row belongs to the function's call and not to the task, which may be requeued or removed meanwhile.
+Nothing can stop a thread. So if a cancelled task has a slot of a limit, a row in the state namespace `dura.slots` goes on holding that
+slot (see `limits`). The task of a schedule gets such a row too, also at its deadline, which makes a schedule with `overlap="skip"` skip.
+The row belongs to the function's call and not to the task, which may be requeued or removed meanwhile.
 
 The worker frees the slot when the function has returned. Any pool frees it when the worker's process has ended, or when the row is ten
 seconds old. A supervised process renews its rows, since it can be replaced (`workers/slot_keeper.py`).
@@ -12,7 +13,7 @@ Only the workers of pools hold slots in this way. A program that claims runs its
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
@@ -37,24 +38,32 @@ class HeldSlot(NamedTuple):
     limit_key: str = ""
     worker: str = ""
     token: int = 0
+    task_id: str = ""
+    has_skipped: bool = False
+    """Whether a schedule has skipped a due time because of it."""
 
     def is_older(self, seconds: float, now: str) -> bool:
         """Whether it was renewed at least so long ago, or the clock was set back that far since."""
         return not add_seconds(now, -seconds) < self.renewed_at < add_seconds(now, seconds)
 
 
-def hold(tx: Transaction, run_id: str) -> None:
-    """Keep the slot of a running run that is about to be cancelled, if it has one."""
+def hold(tx: Transaction, run_id: str, *, of_limit: bool = True) -> bool:
+    """Keep the slot of a running run that is about to end: that of its schedule, and that `of_limit`. Returns whether it has one."""
     row = tx.execute(
         """
-        SELECT t.limit_key, t.task_id, r.claimed_by, r.claim_token FROM runs r JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.run_id = ? AND t.has_place + 0 = 1 AND r.claim_expires_at > ?
+        SELECT CASE WHEN t.has_place = 1 THEN t.limit_key END, t.scheduled_for, r.claimed_by, r.claim_token, t.task_id
+        FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ? AND r.claim_expires_at > ?
         """,
         (run_id, tx.now),
     ).fetchone()
-    if row is not None and _is_of_pool(tx.connection, row[2]):
-        value = dict(zip(("limit_key", "task_id", "worker", "token"), row, strict=True))
-        state.put(tx, StateNamespace.SLOTS, [(run_id, json.dumps(value, ensure_ascii=False))])
+    if row is None:
+        return False
+    limit_key, scheduled_for, worker, token, task_id = row
+    key = (of_limit and limit_key) or ""
+    if not (key or scheduled_for) or not _is_of_pool(tx.connection, worker):
+        return False
+    state.put(tx, StateNamespace.SLOTS, [(run_id, _value(HeldSlot(run_id, "", key, worker, token, task_id)))])
+    return True
 
 
 def held(connection: Connection) -> list[HeldSlot]:
@@ -66,11 +75,23 @@ def held(connection: Connection) -> list[HeldSlot]:
 
 
 def is_wanted(connection: Connection, slot: HeldSlot) -> bool:
-    """Whether a task waits for a slot of this key."""
+    """Whether a task waits for a slot of this key, or a schedule for this function."""
     found = connection.execute(
         "SELECT 1 FROM waits WHERE event_name = ? LIMIT 1", (f"{LIMIT_EVENT}{slot.limit_key}",)
     )
-    return bool(found.fetchall())
+    return bool(found.fetchall()) or slot.has_skipped
+
+
+def make_skip(tx: Transaction, task_ids: Collection[str]) -> str | None:
+    """One of a schedule's ended tasks whose function still executes, if there is one. Notes that the schedule waits for it."""
+    for slot in held(tx.connection):
+        if slot.task_id in task_ids and not slot.is_older(HELD_SECONDS, tx.now):
+            tx.execute(
+                "UPDATE state SET value = ? WHERE namespace = ? AND key = ?",
+                (_value(slot._replace(has_skipped=True)), StateNamespace.SLOTS, slot.run_id),
+            )
+            return slot.task_id
+    return None
 
 
 def renew(tx: Transaction, slots: Sequence[HeldSlot]) -> None:
@@ -82,14 +103,14 @@ def renew(tx: Transaction, slots: Sequence[HeldSlot]) -> None:
 
 
 def free(tx: Transaction, slot: HeldSlot) -> None:
-    """Pass a slot on to the task that has waited longest."""
+    """Pass a slot on to the first task in its line."""
     tx.lock_name(f"{LIMIT_EVENT}{slot.limit_key}")
     if state.delete(tx, StateNamespace.SLOTS, slot.run_id):
         fill_places(tx, slot.limit_key)
 
 
 def note_return(tx: Transaction, run_id: str, token: int | None) -> None:
-    """Free the slot of a cancelled run whose function has returned. The holder of an earlier claim changes nothing."""
+    """Free the slot of a run whose function has returned. The holder of an earlier claim changes nothing."""
     value = state.get(tx.connection, StateNamespace.SLOTS, run_id)
     if value is not None and (slot := _slot(run_id, "", value)).token == token:
         free(tx, slot)
@@ -105,11 +126,22 @@ def _is_of_pool(connection: Connection, worker: str) -> bool:
     return bool(found.fetchall())
 
 
+def _value(slot: HeldSlot) -> str:
+    stored = ("limit_key", "task_id", "worker", "token", "has_skipped")
+    return json.dumps({name: getattr(slot, name) for name in stored}, ensure_ascii=False)
+
+
 def _slot(run_id: str, renewed_at: str, value: str) -> HeldSlot:
     try:
         found = json.loads(value)
         return HeldSlot(
-            run_id, str(renewed_at), str(found["limit_key"]), str(found["worker"]), int(found["token"])
+            run_id,
+            str(renewed_at),
+            str(found["limit_key"]),
+            str(found["worker"]),
+            int(found["token"]),
+            str(found["task_id"]),
+            bool(found.get("has_skipped")),
         )
     except raised_by_dura(*UNREADABLE):
         return HeldSlot(run_id)

@@ -8,7 +8,10 @@ A task whose deadline has passed needs no place. Its next run only fails it.
 
 A task with `limit_only_running` has a place only while it is pending or running. It gives the place up when it is parked and after each
 attempt, and goes to the end of the line when it is due again. It needs a place after its deadline too, since it may have steps to undo;
-`deadlines` ends it in the line.
+`deadlines` ends it in the line. In the line, such a task has the priority of its run, and all others have 0.
+
+While its queue is paused, such a task only gets or keeps a place that no other task wants. So the line has a part for each queue
+(`waits.line_queue`), of which only the first task is read. No place stays free while a task waits, so resuming a queue changes nothing here.
 
 The function of a cancelled task may hold its place a little longer (see `held_slots`).
 
@@ -17,20 +20,36 @@ Limits per queue are a matter of claims (see `claim`).
 
 from __future__ import annotations
 
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from dura.clock import FOREVER
 from dura.reserved import LIMIT_EVENT, LIMIT_STEP, StateNamespace
 from dura.states import State
 from dura.store.core.connection import Connection
-from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 
-_FIRST_WAITING: Final = with_fragments("""
-    SELECT t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
-    FROM waits w INDEXED BY waits_event_name CROSS JOIN tasks t ON t.task_id = w.task_id
-    WHERE @of_event ORDER BY @wait_order LIMIT 1
-""")
+_FRONT: Final = 2**63 - 1
+"""The priority in the line of a task that had its turn already."""
+
+_IS_PAUSED: Final = f"""(t.limit_only_running IS NOT NULL AND (
+    SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = t.queue) IS NOT NULL)"""  # noqa: S608 - a constant
+"""Whether the task `t` has to leave places to others."""
+
+_FIRST_OF_QUEUE: Final = f"""
+    SELECT {_IS_PAUSED}, -1 - w.line_priority, w.rowid, w.line_queue, t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
+    FROM waits w INDEXED BY waits_for_places CROSS JOIN tasks t ON t.task_id = w.task_id
+    WHERE w.event_name = ? AND w.line_queue >= ? ORDER BY w.line_queue, w.line_priority DESC, w.rowid LIMIT 1
+"""  # noqa: S608 - constants
+
+_PAUSED_HOLDER: Final = f"""
+    SELECT t.task_id FROM tasks t INDEXED BY tasks_with_place
+    WHERE t.limit_key = ? AND t.has_place = 1 AND t.terminal_at IS NULL AND t.state || '' = 'pending' AND {_IS_PAUSED} LIMIT 1
+"""  # noqa: S608 - constants
+
+_NEXT_LINE: Final = """
+    SELECT event_name FROM waits INDEXED BY waits_for_places WHERE line_queue IS NOT NULL AND event_name > ? ORDER BY event_name LIMIT 1
+"""
 
 PLACE_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THEN limit_key END"
 """The key whose place a task frees when it stops running, as SQL about a row of `tasks`."""
@@ -43,31 +62,40 @@ HELD_FOR_KEY: Final = f"namespace = '{StateNamespace.SLOTS}' AND CASE WHEN json_
 """The rows of `state` that hold places of a key, as SQL. A comparison with the key has to follow."""
 
 
+class _Waiting(NamedTuple):
+    """A task in the line. The least one is next."""
+
+    is_paused: bool
+    rank: int
+    row: int
+    line_queue: str
+    task_id: str
+    limit_count: int
+    run_id: str
+    queue: str
+    name: str
+
+
 def take_place(tx: Transaction, task_id: str) -> None:
     """Give a place to a task that has just become pending, or let it sleep until it gets one."""
-    key, count, has_place, deadline, run_id, queue, name = tx.execute(
-        "SELECT limit_key, limit_count, has_place, CASE WHEN limit_only_running IS NULL THEN deadline_at END, last_attempt_run, queue, "
-        "task_name FROM tasks WHERE task_id = ?",
-        (task_id,),
+    key, count, has_place, deadline, is_any_paused = tx.execute(
+        "SELECT limit_key, limit_count, has_place, CASE WHEN limit_only_running IS NULL THEN deadline_at END, "
+        "(SELECT 1 FROM state WHERE namespace = ? LIMIT 1) FROM tasks WHERE task_id = ?",
+        (StateNamespace.PAUSED, task_id),
     ).fetchone()
-    if has_place or key is None:
+    if key is None:
         return
-    tx.lock_name(event := f"{LIMIT_EVENT}{key}")
-    if deadline is not None and deadline <= tx.now:
-        _stop_waiting(tx, task_id)
-    elif tx.execute(_FIRST_WAITING, (event,)).fetchone() is None and _taken(tx, key) < count:
-        tx.execute("UPDATE tasks SET has_place = 1 WHERE task_id = ?", (task_id,))
-    else:
-        tx.execute(
-            "INSERT INTO waits (run_id, step_name, task_id, event_name) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING",
-            (run_id, LIMIT_STEP, task_id, event),
-        )
-        tx.execute(
-            "UPDATE runs SET state = 'sleeping', sleep_cause = 'event', wake_event = ?, available_at = ? WHERE run_id = ?",
-            (event, deadline or FOREVER, run_id),
-        )
-        tx.execute("UPDATE tasks SET state = 'sleeping' WHERE task_id = ?", (task_id,))
-        tx.count_transition(queue, name, State.PENDING, State.SLEEPING)
+    if not has_place:
+        tx.lock_name(event := f"{LIMIT_EVENT}{key}")
+        if deadline is not None and deadline <= tx.now:
+            _stop_waiting(tx, task_id)
+        elif tx.execute(_FIRST_OF_QUEUE, (event, "")).fetchone() is None and _taken(tx, key) < count:
+            tx.execute("UPDATE tasks SET has_place = 1 WHERE task_id = ?", (task_id,))
+            return
+        else:
+            _line_up(tx, task_id)
+    if is_any_paused:
+        fill_places(tx, key)
 
 
 def free_place(tx: Transaction, task_id: str, key: str) -> None:
@@ -77,20 +105,47 @@ def free_place(tx: Transaction, task_id: str, key: str) -> None:
 
 
 def fill_places(tx: Transaction, key: str) -> None:
-    """Give the free places of a key to the tasks that have waited longest."""
+    """Give the free places of a key, and those in paused queues, to the first tasks in its line."""
     tx.lock_name(event := f"{LIMIT_EVENT}{key}")
-    while first := tx.locked_rows(_FIRST_WAITING, (event,), task=0):
-        [(next_id, count, run_id, queue, name)] = first
-        if _taken(tx, key) >= count:
+    while first := min(_first_of_each_queue(tx, event), default=None):
+        if _taken(tx, key) < first.limit_count:
+            _give_place(tx, first)
+        elif not first.is_paused and (paused := tx.locked_rows(_PAUSED_HOLDER, (key,), task=0)):
+            _line_up(tx, paused[0][0])
+        else:
             return
-        _stop_waiting(tx, next_id)
-        tx.execute(
-            "UPDATE runs SET state = 'pending', sleep_cause = NULL, wake_event = NULL, available_at = ? WHERE run_id = ?",
-            (tx.now, run_id),
-        )
-        tx.execute("UPDATE tasks SET state = 'pending', has_place = 1 WHERE task_id = ?", (next_id,))
-        tx.count_transition(queue, name, State.SLEEPING, State.PENDING)
-        tx.workers_to_wake += 1
+
+
+def fill_all_places(tx: Transaction) -> None:
+    """`fill_places` for each key that has a line. A key that is locked is left to its next spawn or end, since a pause must not wait."""
+    event = ""
+    while found := tx.execute(_NEXT_LINE, (event,)).fetchone():
+        (event,) = found
+        tx.unless_locked(partial(fill_places, tx, event.removeprefix(LIMIT_EVENT)))
+
+
+def lower_count(tx: Transaction, task_id: str, key: str, count: int) -> bool:
+    """Lower the count of a task that has a place. Returns whether the place is within the new count; if not, call `step_back`.
+
+    Tasks that have places under the old count and were never claimed do not count, since they come here later.
+    """
+    tx.lock_name(f"{LIMIT_EVENT}{key}")
+    (later,) = tx.execute(
+        """
+        SELECT count(*) FROM tasks INDEXED BY tasks_with_place
+        WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL AND first_started_at IS NULL
+          AND limit_count >= (SELECT limit_count FROM tasks WHERE task_id = ?)
+        """,
+        (key, task_id),
+    ).fetchone()
+    tx.execute("UPDATE tasks SET limit_count = ? WHERE task_id = ?", (count, task_id))
+    return bool(_taken(tx, key) - later <= count)
+
+
+def step_back(tx: Transaction, task_id: str, key: str) -> None:
+    """Take the place from a pending task. Under a limit that keeps the order, it stays ahead of those that never had one."""
+    _line_up(tx, task_id, priority=_FRONT)
+    fill_places(tx, key)
 
 
 def change_key(tx: Transaction, task_id: str, key: str) -> None:
@@ -108,6 +163,46 @@ def is_place_wanted(connection: Connection, task_id: str) -> bool:
         (task_id,),
     ).fetchall()
     return bool(found and found[0][0])
+
+
+def _line_up(tx: Transaction, task_id: str, priority: int = 0) -> None:
+    """Let a pending task sleep until it gets a place. With `limit_only_running`, it has its run's priority instead of this one."""
+    key, only_running, deadline, run_id, queue, name, of_run = tx.execute(
+        "SELECT t.limit_key, t.limit_only_running, t.deadline_at, r.run_id, t.queue, t.task_name, r.priority "
+        "FROM tasks t CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?",
+        (task_id,),
+    ).fetchone()
+    event = f"{LIMIT_EVENT}{key}"
+    tx.execute(
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, line_queue, line_priority) VALUES (?, ?, ?, ?, ?, ?) "
+        "ON CONFLICT DO NOTHING",
+        (run_id, LIMIT_STEP, task_id, event, *((queue, of_run) if only_running else ("", priority))),
+    )
+    tx.execute(
+        "UPDATE runs SET state = 'sleeping', sleep_cause = 'event', wake_event = ?, available_at = ? WHERE run_id = ?",
+        (event, FOREVER if only_running else deadline or FOREVER, run_id),
+    )
+    tx.execute("UPDATE tasks SET state = 'sleeping', has_place = NULL WHERE task_id = ?", (task_id,))
+    tx.count_transition(queue, name, State.PENDING, State.SLEEPING)
+
+
+def _first_of_each_queue(tx: Transaction, event: str) -> list[_Waiting]:
+    found, least = [], ""
+    while rows := tx.locked_rows(_FIRST_OF_QUEUE, (event, least), task=4):
+        found.append(first := _Waiting(*rows[0]))
+        least = f"{first.line_queue}\x01"  # The next possible name.
+    return found
+
+
+def _give_place(tx: Transaction, waiting: _Waiting) -> None:
+    _stop_waiting(tx, waiting.task_id)
+    tx.execute(
+        "UPDATE runs SET state = 'pending', sleep_cause = NULL, wake_event = NULL, available_at = ? WHERE run_id = ?",
+        (tx.now, waiting.run_id),
+    )
+    tx.execute("UPDATE tasks SET state = 'pending', has_place = 1 WHERE task_id = ?", (waiting.task_id,))
+    tx.count_transition(waiting.queue, waiting.name, State.SLEEPING, State.PENDING)
+    tx.workers_to_wake += 1
 
 
 def _stop_waiting(tx: Transaction, task_id: str) -> None:

@@ -2,6 +2,9 @@
 
 The first worker that knows the definition does it, before the function begins. What the row has already stays. On a file, the claim
 itself does it for a task without a limit or a deadline, which saves a commit.
+
+A task that has not begun also gets a limit that was added or lowered after its spawn. Nothing here removes or raises a limit, so workers
+with older code cannot undo that during a deploy.
 """
 
 from __future__ import annotations
@@ -10,7 +13,9 @@ from typing import NamedTuple
 
 from dura.clock import add_seconds
 from dura.states import State
+from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import limits
 from dura.store.lifecycle.transitions import require_held
 from dura.store.lifecycle.waking import LIMITED, make_pending
 from dura.store.operations.checkpoints import Holder
@@ -48,3 +53,43 @@ def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
     if rules.limit_key is not None:
         make_pending(tx, run._replace(linked=LIMITED), State.RUNNING)
     return deadline or ""
+
+
+def lacks_limit(connection: Connection, task_id: str, key: str, count: int) -> bool:
+    """Whether a task has no limit, or has this key and a higher count.
+
+    A task whose parent keeps a place of the key stays as it is, since the two could otherwise wait for each other for ever.
+    """
+    found = connection.execute(
+        """
+        SELECT 1 FROM tasks t WHERE t.task_id = :task
+        AND (t.limit_key IS NULL OR (t.limit_key = :key AND t.limit_count > :count AND t.has_place + 0 = 1))
+        AND NOT COALESCE((SELECT p.limit_key = :key AND p.has_place = 1 AND p.limit_only_running IS NULL
+                          FROM tasks p WHERE p.task_id = t.parent_id), false)
+        """,
+        {"task": task_id, "key": key, "count": count},
+    )
+    return bool(found.fetchall())
+
+
+def apply_limit(tx: Transaction, holder: Holder, key: str, count: int, *, only_running: bool) -> bool:
+    """Give a task the limit that it lacks. Returns whether its run was given back, to take its turn."""
+    run = require_held(tx, holder.run_id, holder.token)
+    if run.linked != LIMITED:
+        tx.execute(
+            "UPDATE tasks SET limit_key = ?, limit_count = ?, limit_only_running = ? WHERE task_id = ?",
+            (key, count, 1 if only_running else None, run.task_id),
+        )
+        make_pending(tx, run._replace(linked=LIMITED), State.RUNNING)
+    elif limits.lower_count(tx, run.task_id, key, count):
+        return False
+    else:
+        make_pending(tx, run._replace(linked=0), State.RUNNING)  # `step_back` looks after its place.
+        limits.step_back(tx, run.task_id, key)
+    # Otherwise a cancellation would have to wait for a place, to look for undo steps.
+    tx.execute(
+        "UPDATE tasks SET first_started_at = NULL WHERE task_id = ? AND attempts = 1 AND owed IS NULL "
+        "AND (SELECT reclaims FROM runs WHERE run_id = ?) = 0",
+        (run.task_id, run.run_id),
+    )
+    return True

@@ -24,7 +24,7 @@ from dura.store.core.audit import Actor, record
 from dura.store.core.counts import count_failure, uncount_failure
 from dura.store.core.state import delete, lock_key, put
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import kept_times, mailbox
+from dura.store.lifecycle import kept_times, limits, mailbox
 from dura.store.lifecycle.discrepancies import forget_unread
 from dura.store.lifecycle.lookup import replacement, task_info
 from dura.store.lifecycle.outcomes import write
@@ -331,6 +331,7 @@ def pause(tx: Transaction, queue: str, by: Actor) -> bool:
     )
     if changed:
         record(tx, by, "pause", queue, before="claimed by workers", after="paused")
+        limits.fill_all_places(tx)
     return bool(changed)
 
 

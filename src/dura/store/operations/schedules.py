@@ -31,6 +31,7 @@ from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import held_slots
 from dura.store.lifecycle.lookup import replacement
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.stored_json.codec import decode, encode
@@ -315,10 +316,14 @@ def _serve(tx: Transaction, due: Mapping[str, Schedule], now: datetime) -> None:
 
 
 def _live_task(tx: Transaction, schedule: Schedule) -> str | None:
-    """A recent task of a schedule that has not ended, or the one that has taken its place when an operator requeued it."""
+    """A recent task of a schedule that has not ended, or the one that has taken its place when an operator requeued it.
+
+    A task that has ended counts while its function still executes.
+    """
     ids = [each["task_id"] for each in schedule.recent]
     if schedule.skipped is not None:
         ids.append(schedule.skipped.task_id)  # Tasks that operators have run may have pushed it out.
+    ended: set[str] = set()
     for _ in range(_MOST_REPLACEMENTS):
         rows = tx.execute(
             "SELECT t.task_id, t.terminal_at, t.ending FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value",
@@ -326,9 +331,10 @@ def _live_task(tx: Transaction, schedule: Schedule) -> str | None:
         ).fetchall()
         if live := [task_id for task_id, ended_at, _ in rows if ended_at is None]:
             return str(min(live))
+        ended.update(ids)
         if not (ids := [other for *_, ending in rows if ending and (other := replacement(ending))]):
             break
-    return None
+    return held_slots.make_skip(tx, ended)
 
 
 def _skip(tx: Transaction, schedule: Schedule, due: str, task_id: str) -> Schedule:

@@ -13,12 +13,18 @@ from dura.store.queries.read_transaction import ReadTransaction, record
 _MOST_HOLDERS: Final = 10
 _MOST_COUNTED: Final = 10_000
 
+_AHEAD: Final = with_fragments("""
+    SELECT count(*) FROM (
+        SELECT w.rowid AS wait, COALESCE(w.line_priority, 0) AS priority FROM waits w WHERE @of_event ORDER BY @wait_order LIMIT ?
+    ) line WHERE (priority, -wait) > (?, ?)
+""")
+
 
 def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
     """Return the limit of a task that has one; None if the time is over."""
     row = tx.first(
         """
-        SELECT t.limit_key AS key, t.limit_count AS count, w.rowid AS wait
+        SELECT t.limit_key AS key, t.limit_count AS count, w.rowid AS wait, COALESCE(w.line_priority, 0) AS priority
         FROM tasks t LEFT JOIN waits w ON w.task_id = t.task_id AND w.step_name = ? WHERE t.task_id = ?
         """,
         (LIMIT_STEP, task_id),
@@ -32,8 +38,7 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
         (row["key"], _MOST_HOLDERS),
     )
     ahead = row["wait"] and tx.count(
-        "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? AND rowid < ? LIMIT ?) w",
-        (f"{LIMIT_EVENT}{row['key']}", row["wait"], _MOST_COUNTED),
+        _AHEAD, (f"{LIMIT_EVENT}{row['key']}", _MOST_COUNTED, row["priority"], -row["wait"])
     )
     return record(
         KeyLimit,

@@ -128,6 +128,8 @@ _EXCEPTIONS: Final = {
         SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id WHERE w.step_name = '{LIMIT_STEP}' AND NOT EXISTS (
             SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
         AND (SELECT 1 FROM state WHERE {HELD_FOR_KEY} = t.limit_key LIMIT 1) IS NULL""",  # noqa: S608 - constants
+    "a wait for a place has a position in its line": f"""
+        SELECT task_id FROM waits WHERE step_name = '{LIMIT_STEP}' AND (line_queue IS NULL OR line_priority IS NULL)""",  # noqa: S608 - a constant
     "a wait for a rate limit has a turn, and knows its rate": f"""
         SELECT task_id || '/' || step_name FROM waits WHERE event_name LIKE '{RATE_EVENT}%' AND (timeout_at IS NULL OR rate IS NULL)""",  # noqa: S608 - constants
     "a debounced task knows its longest delay, and how many spawns it stands for": """
