@@ -6,6 +6,7 @@ import json
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, RetryStrategy
@@ -132,6 +133,7 @@ def everything(engine: DurableEngine, clock: ManualClock) -> None:
     first, _ = (spawn_limited(engine, number, "one") for number in range(2))
     engine.claim_task(worker_id="w", queue="mail")
     engine.cancel_task(first)
+    _changed_limits(engine)
     for _ in range(3):
         clock.advance(20)
         engine.claim_task(worker_id="w", timeout_secs=5)
@@ -290,6 +292,30 @@ def converse(tx: Transaction, task: ClaimedTask, successor: str | None = None) -
         mailbox.forget_steps(tx, task_id)
         for kind in (DiscrepancyKind.SPAWN, DiscrepancyKind.MAP):
             discrepancies.note(tx, task_id, discrepancies.NewDiscrepancy(kind, "mail", "1"))
+
+
+def _changed_limits(engine: DurableEngine) -> None:
+    """The statements of a limit that is added and then lowered, and of a paused queue that leaves a place to another."""
+    engine.spawn_task(name="changed", params=None, queue="changed")
+    for count in (2, 1):
+        task = engine.claim_task(worker_id="w", queue="changed")
+        assert task is not None
+        holder = Holder(task.run_id, task.claim_token or 0, False)
+        engine.database.read(
+            partial(definitions.lacks_limit, task_id=task.task_id, key="changed", count=count)
+        )
+        engine.database.write(
+            partial(definitions.apply_limit, holder=holder, key="changed", count=count, only_running=True)
+        )
+    engine.database.write(lambda tx: transitions.give_back(tx, holder.run_id, holder.token))
+    new = NewTask(new_id(), new_id(), "changed", "1", None, None, None, "unpaused", None, None, 1)
+    engine.database.write_together(spawn, [new._replace(limit_key="changed", limit_count=1)])
+    engine.pause_queue("changed")
+    engine.resume_queue("changed")
+    for queue in ("unpaused", "changed"):
+        task = engine.claim_task(worker_id="w", queue=queue)
+        assert task is not None
+        engine.complete_run(run_id=task.run_id, result=None)
 
 
 def _steps(engine: DurableEngine) -> None:
