@@ -22,7 +22,7 @@ from dura.app.running.discrepancies import note_start
 from dura.app.running.patching import leave_to_newer
 from dura.app.running.rate_limiting import admit_task
 from dura.app.running.retrying import function_failed
-from dura.app.running.run import TaskRun, context_of_run, in_function, logger
+from dura.app.running.run import TaskRun, context_of_run, in_function
 from dura.app.running.suspects import admit_suspect, dismiss
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.undo_variables import variables_of
@@ -30,6 +30,7 @@ from dura.checks import timeout_of
 from dura.current import ClaimEnd, CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, NotStorable, StepFailed, Unfit
+from dura.log import logger_of
 from dura.records import ClaimedTask, FullTaskInfo
 from dura.retry import MOST_CRASHES
 from dura.store.core.settlement import Settlement
@@ -39,6 +40,8 @@ from dura.store.operations.streams import BETWEEN_STEPS
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
+
+logger = logger_of("dura.app")
 
 _NO_HOOKS: Final = nullcontext()
 
