@@ -26,11 +26,8 @@ from dura.workers.takeover import PATIENCE
 logger = logger_of("dura.app")
 _start_logger = logger_of("dura.scheduler")
 
-_LONGEST_WAIT: Final = 1.0
-"""Seconds until it notices that the clock was set, or that a schedule was resumed or changed."""
-
-_SHORTEST_WAIT: Final = 0.01
-"""Seconds between two batches, in which other processes can write."""
+_BUSY_SECONDS: Final = 0.01
+"""How soon it tries again after it has found the store locked."""
 
 _SKIP_SECONDS: Final = 60.0
 """How long an added schedule that cannot spawn its task is left alone."""
@@ -85,14 +82,9 @@ class Scheduler:
                 earliest = self.engine.database.read(partial(schedules.earliest, task_names=self.task_names))
                 found += [self._serve_added(task_name, due) for task_name, due in earliest]
         except StoreBusy:
-            return _SHORTEST_WAIT
+            return _BUSY_SECONDS
         times = [due for due in found if due is not None]
         return (min(times) - self.engine.now()).total_seconds() if times else None
-
-    def turn(self) -> float:
-        """`spawn_due` for a pool. Returns the seconds until the next turn."""
-        left = self.spawn_due()
-        return _LONGEST_WAIT if left is None else min(max(left, _SHORTEST_WAIT), _LONGEST_WAIT)
 
     def _serve_registered(self, name: str) -> datetime | None:
         """Serve a schedule of the code. Returns its next due time."""

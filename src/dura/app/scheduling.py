@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
 from dura.app.origin import Origin, origin_of
@@ -35,12 +34,6 @@ _LONGEST_NAME: Final = 500
 """In characters. The keys of a schedule's tasks contain its name, and have to fit into an index of PostgreSQL."""
 
 _PAGE: Final = 500
-
-_WATCH_SECONDS: Final = 1.0
-"""How often a pool looks for the first added schedule."""
-
-_PACE_SECONDS: Final = 0.5
-"""The least time between two looks at the turns of rates, however often schedules are due."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -303,24 +296,14 @@ class Scheduling(ABC):
             )
         return when if isinstance(when, Cron | Every) else Every(when), new
 
-    def _with_scheduler(self, pool: Callable[[], None]) -> Callable[[], None]:
-        """Register the schedules of the code. Returns a function that runs the pool, its scheduler, pacer and cleaner."""
-        from dura.app.background import repeat_beside
+    def _with_scheduler(self, pool: Callable[..., None]) -> Callable[[], None]:
+        """Register the schedules of the code. Returns a function that runs the pool with the application's periodic jobs."""
         from dura.store.upkeep.watching import has_added_schedules
+        from dura.workers.periodic import Runner
 
         engine, scheduler = self.engine, self._new_scheduler() if self.schedules else None
 
-        pacer, paces_at = Pacer(engine, self.tasks), 0.0
-
-        def turn(_stopped: Callable[[], bool]) -> float:
-            nonlocal paces_at
-            seconds = serve_schedules()
-            if monotonic() >= paces_at:
-                paces_at = monotonic() + _PACE_SECONDS
-                pacer.look()
-            return seconds
-
-        def serve_schedules() -> float:
+        def serve_schedules() -> float | None:
             nonlocal scheduler
             # Another process may add the first schedule at any time. Until then, nothing of schedules is loaded.
             if scheduler is None and (self.schedules or engine.database.read(has_added_schedules)):
@@ -328,19 +311,22 @@ class Scheduling(ABC):
 
                 scheduler = Scheduler(engine, self.name, {}, self.tasks)
             if scheduler is None:
-                return _WATCH_SECONDS
+                return None
             for name, registered in list(scheduler.definitions.items()):
                 if self.schedules.get(name, registered) is not registered:
                     # The code has replaced it, so `extend` registers it again.
                     del scheduler.definitions[name]
             scheduler.extend(self.schedules)
-            return scheduler.turn()
+            return scheduler.spawn_due()
 
+        jobs = Runner(engine)
+        jobs.add("scheduler", serve_schedules)
+        jobs.add("pacer", Pacer(engine, self.tasks).look)
         if (cleaner := self._cleaner()) is not None:
-            pool = partial(repeat_beside, pool, engine, "cleaner", cleaner.turn)
+            jobs.add("cleaner", partial(cleaner.turn, jobs.between_batches))
         if scheduler is not None:
             scheduler.announce()
-        return partial(repeat_beside, pool, engine, "scheduler", turn)
+        return partial(pool, jobs)
 
     def _new_scheduler(self) -> Scheduler:
         from dura.app.scheduler import Scheduler
@@ -349,7 +335,10 @@ class Scheduling(ABC):
 
     def _upkeep_now(self) -> float | None:
         """Do on this thread what a pool does in the background. Returns the seconds until there is more to do, if there will be."""
-        engine, scheduler = self.engine, self._sandbox_scheduler
+        from dura.workers.offering import Offering
+        from dura.workers.periodic import run_in_sandbox
+
+        engine, scheduler, offering = self.engine, self._sandbox_scheduler, None
         if (
             scheduler is None
             or self._sandbox_pacer is None
@@ -357,19 +346,26 @@ class Scheduling(ABC):
             or scheduler.definitions != self.schedules
             or len(scheduler.task_names) != len(self.tasks)
         ):
-            from dura.workers.offering import Offering
-
             scheduler = self._sandbox_scheduler = self._new_scheduler()
             self._sandbox_pacer = Pacer(engine, self.tasks)
             offering = Offering(engine, self.tasks)
-            while offering.wake_for_start():
+
+        def offer() -> None:
+            while offering is not None and offering.wake_for_start():
                 pass
-        while (left := scheduler.spawn_due()) is not None and left <= 0:
-            pass  # They come in batches.
-        if (cleaner := self._cleaner()) is not None and cleaner.has_work():
-            cleaner.clean()
-        again = self._sandbox_pacer.look()
-        return min((seconds for seconds in (left, again) if seconds is not None), default=None)
+
+        def spawn() -> float | None:
+            while (left := scheduler.spawn_due()) is not None and left <= 0:
+                pass  # They come in batches.
+            return left
+
+        def clean() -> None:
+            if (cleaner := self._cleaner()) is not None and cleaner.has_work():
+                cleaner.clean()
+
+        return run_in_sandbox(
+            {"offering": offer, "scheduler": spawn, "pacer": self._sandbox_pacer.look, "cleaner": clean}
+        )
 
 
 def _info(name: str, schedule: Schedule) -> ScheduleInfo:

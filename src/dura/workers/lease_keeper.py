@@ -28,7 +28,7 @@ _RENEWALS_PER_LEASE: Final = 4
 class LeaseKeeper:
     """Renews leases, ends runs at their deadlines, and tells async runs that their claims or their waits have ended.
 
-    The pool's main thread calls it after commits, and at least several times a second.
+    The pool's main thread calls `look` and `renew` after commits, and at least several times a second.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class LeaseKeeper:
         self._next = time.monotonic() + lease_seconds / _RENEWALS_PER_LEASE
 
     def look(self) -> None:
-        """Do what is due.
+        """Tell runs that their claims, waits or deadlines have ended.
 
         Raises:
             StoreError: The store cannot be used. The next call tries again.
@@ -56,12 +56,21 @@ class LeaseKeeper:
         tasks = self._async_runs.tasks()
         if tasks:
             self._tell_async_runs(tasks)
-        tasks += [task for worker in self._workers if (task := worker.task) is not None]
         for claim in self._executing.copy():
             run, deadline = claim.run, claim.notes.deadline_at
             if run is not None and deadline and self._engine.database.now() >= deadline:
                 run.expire()
+
+    def renew(self) -> None:
+        """Renew the leases, if that is due.
+
+        Raises:
+            StoreError: The store cannot be used. The next call tries again.
+        """
         if time.monotonic() >= self._next:
+            # The workers come first, since they hand their runs over to the event loop.
+            tasks = [task for worker in self._workers if (task := worker.task) is not None]
+            tasks += self._async_runs.tasks()
             claims = [(task.run_id, task.claim_token) for task in tasks if task.claim_token is not None]
             pause = self._lease_seconds / _RENEWALS_PER_LEASE
             if claims and not self._engine.database.write(

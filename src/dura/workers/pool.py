@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -19,9 +19,9 @@ from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.system.signals import interruptible
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
-from dura.workers.reporter import Reporter
+from dura.workers.periodic import Runner
 from dura.workers.signals import SignalCounter
-from dura.workers.threads import run_threads, supervise
+from dura.workers.threads import add_jobs, run_threads, supervise
 from dura.workers.worker import Worker, WorkerOptions, workers_of_pool
 
 logger = logger_of("dura.workers")
@@ -29,8 +29,8 @@ logger = logger_of("dura.workers")
 SHUTDOWN_GRACE_SECONDS: Final = 10.0
 """How long a drain waits for unfinished runs by default."""
 
-_REPORT_SECONDS: Final = 1.0
-"""How often a worker that is to stop reports on its last run."""
+_DRAIN_CHECK_SECONDS: Final = 0.2
+"""How often a worker that is to stop runs the jobs that are due, until its last run has ended."""
 
 _END_SECONDS: Final = 2.0
 """How long an interrupted worker waits for its other threads."""
@@ -114,15 +114,19 @@ def _supervise_one(options: WorkerOptions, worker_id: str, ended: threading.Even
     engine = options.engine
     # On a server, a lock takes a connection, and a program may call `run_worker` on many threads.
     lock = None if is_server(engine.db_path) else engine.database.pool_lock()
-    reporter = Reporter(options, [worker_id], "" if lock is None else lock.suffix)
+    jobs = Runner(engine)
+    registration = add_jobs(jobs, options, [worker_id], "" if lock is None else lock.suffix)
     try:
-        reporter.registration.start()
-        supervise(options, lambda: ended.is_set() or options.stop_event.is_set(), reporter.report)
+        registration.start()
+        jobs.start()
+        supervise(options, lambda: ended.is_set() or options.stop_event.is_set(), jobs)
+        jobs.begin_drain()
         with engine.database.reconnecting_until(ended.is_set):
-            while not ended.wait(_REPORT_SECONDS):
-                reporter.report()
+            while not ended.wait(_DRAIN_CHECK_SECONDS):
+                jobs.run_due()
     finally:
-        reporter.registration.stop()
+        jobs.close()
+        registration.stop()
         if lock is not None:
             lock.release()
         engine.close()
@@ -210,8 +214,11 @@ def prepare_pool(
     max_memory: int | None = None,
     handle_signals: bool = True,
     shutdown_grace_secs: float = SHUTDOWN_GRACE_SECONDS,
-) -> Callable[[], None]:
-    """Check the arguments of `run_workers`, and take those of `Dura.run` for a supervisor. Returns the function that runs the pool."""
+) -> Callable[..., None]:
+    """Check the arguments of `run_workers`, and take those of `Dura.run` for a supervisor.
+
+    Returns the function that runs the pool. It may be given a `Runner` with the jobs of an application.
+    """
     if check_seconds(shutdown_grace_secs, "shutdown_grace_secs") < 0:
         raise InvalidValue(f"shutdown_grace_secs must be 0 or more, not {shutdown_grace_secs!r}")
     priorities = _priorities(check_integer(worker_count, "worker_count", least=1), lanes)
@@ -220,19 +227,19 @@ def prepare_pool(
             f"processes={processes} is more than worker_count={worker_count}: some would have no worker"
         )
 
-    def run() -> None:
-        signals = SignalCounter()
-        with signals.catching() if handle_signals else nullcontext():
+    def run(jobs: Runner | None = None) -> None:
+        signals, jobs = SignalCounter(), jobs or Runner(options.engine)
+        with signals.catching() if handle_signals else nullcontext(), closing(jobs):
             if processes > 1 or supervised or max_memory is not None:
                 # Imported only here, since most programs do not need multiprocessing.
                 from dura.workers.processes import run_processes
 
+                jobs.start(in_supervisor=True)
                 run_processes(options, priorities, processes, signals, shutdown_grace_secs, max_memory)
             else:
                 lock = options.engine.database.pool_lock()
-                run_threads(
-                    options, workers_of_pool(options, lock, priorities), lock, signals, shutdown_grace_secs
-                )
+                workers = workers_of_pool(options, lock, priorities)
+                run_threads(options, workers, lock, signals, shutdown_grace_secs, jobs)
         if options.moved:
             raise options.moved[0]
 

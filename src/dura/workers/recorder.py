@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from dura.clock import seconds_between
 from dura.engine import DurableEngine
-from dura.errors import StoreBusy, StoreError
-from dura.log import logger_of
+from dura.errors import StoreBusy
 from dura.workers.takeover import PATIENCE
 
-logger = logger_of("dura.workers")
-
-_MINUTE: Final = 60.0
 _RETRY_SECONDS: Final = 5.0
 
 
@@ -23,7 +20,6 @@ class Recorder:
         self._database = engine.database
         self._looked_at: str | None = None
         self._pause, self._idle_until = 0.0, ""
-        self._problem = ""
 
     def turn(self) -> None:
         """Record, if a minute has passed by the engine's clock; call it about once a second."""
@@ -32,13 +28,7 @@ class Recorder:
             return
         from dura.store.recording import record  # It takes long to load, and the workers start first.
 
-        self._looked_at, self._pause = now, _RETRY_SECONDS
-        try:
-            self._pause, self._idle_until = record(database, PATIENCE, idle_until=self._idle_until)
-            self._problem = ""
-        except StoreBusy:
-            pass
-        except StoreError as error:
-            if self._problem != str(error) and not database.was_unavailable(error):
-                logger.warning("this pool works, but cannot record the history of its tasks: %s", error)
-            self._pause, self._problem = _MINUTE, str(error)
+        pause = _RETRY_SECONDS
+        with suppress(StoreBusy):  # Its reads are too costly to repeat every second.
+            pause, self._idle_until = record(database, PATIENCE, idle_until=self._idle_until)
+        self._looked_at, self._pause = now, pause

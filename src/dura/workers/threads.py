@@ -17,8 +17,9 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dura.errors import StoreBusy, StoreError
@@ -26,12 +27,17 @@ from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
 from dura.store.lifecycle.deaths import note_shared
+from dura.workers.deadline_watch import DeadlineWatch
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
-from dura.workers.registration import STOP_SECONDS
-from dura.workers.reporter import Reporter
+from dura.workers.offering import Offering
+from dura.workers.periodic import Runner
+from dura.workers.recorder import Recorder
+from dura.workers.registration import STOP_SECONDS, Registration
 from dura.workers.signals import SignalCounter
+from dura.workers.slot_keeper import SlotKeeper
+from dura.workers.slow_steps import SlowSteps
 from dura.workers.takeover import end_leases_of_dead_pools
 from dura.workers.worker import Worker, WorkerOptions
 
@@ -43,9 +49,6 @@ logger = logger_of("dura.workers")
 _STOP_CHECK_SECONDS: Final = 0.2
 """How often to check whether the workers are to stop."""
 
-_TAKEOVER_SECONDS: Final = 1.0
-"""How often to look for runs of dead pools, and to write what the monitor shows of this one."""
-
 _REPORT_SECONDS: Final = 2.0
 """How often a drain logs which runs it waits for."""
 
@@ -56,14 +59,20 @@ _HURRIED_GIVE_BACK_SECONDS: Final = 0.3
 
 
 def run_threads(
-    options: WorkerOptions, workers: list[Worker], lock: PoolLock, signals: SignalCounter, grace: float
+    options: WorkerOptions,
+    workers: list[Worker],
+    lock: PoolLock,
+    signals: SignalCounter,
+    grace: float,
+    jobs: Runner | None = None,
 ) -> None:
-    """Run each worker on a thread until the pool is told to stop, then drain them.
+    """Run each worker on a thread until the pool is told to stop, then drain them. `jobs` has those of an application.
 
     Raises:
         SystemExit: A second signal came.
     """
-    engine, look, async_runs, run_log = options.engine, None, None, RunLog()
+    engine, async_runs, run_log = options.engine, None, RunLog()
+    jobs = jobs or Runner(engine)
     threads = [_thread(worker) for worker in workers]
     earlier = set(threading.enumerate())
 
@@ -80,23 +89,27 @@ def run_threads(
         from dura.workers.lease_keeper import LeaseKeeper
 
         async_runs = AsyncRuns(options)
-        look = LeaseKeeper(engine, workers, async_runs, options.executing, options.claim_timeout_secs).look
+        keeper = LeaseKeeper(engine, workers, async_runs, options.executing, options.claim_timeout_secs)
+        jobs.add("run watch", keeper.look)
+        jobs.add("lease renewal", keeper.renew)
         logging.getLogger().addHandler(run_log)
 
-    reporter = Reporter(options, [worker.worker_id for worker in workers], lock.suffix, async_runs)
+    registration = add_jobs(jobs, options, [worker.worker_id for worker in workers], lock.suffix, async_runs)
     for worker in workers:
         worker.replace, worker.async_runs = replace, async_runs
     engine.database.work_signals.append(options.signal)
     try:
-        reporter.registration.start()
+        registration.start()
         for thread in threads:
             thread.start()
+        jobs.start()
         logger.info("%d workers on %s", len(workers), engine.db_path)
-        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, reporter.report, look)
+        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, jobs)
         _stop(options)
+        jobs.begin_drain()
         deadline = time.monotonic() + grace
         with engine.database.reconnecting_until(options.stop_event.is_set), engine.database.keeping_leases():
-            finished = _drain(workers, threads, signals, grace, reporter.report, async_runs, look)
+            finished = _drain(workers, threads, signals, grace, jobs.run_due, async_runs)
         abandon_threads(earlier, deadline, unfinished=not finished)
         if not finished:
             # Registered last, so it runs first: a run would fail when the processes of its executor are killed.
@@ -116,7 +129,8 @@ def run_threads(
         logging.getLogger().removeHandler(run_log)
         with engine.database.reconnecting_until(options.stop_event.is_set):
             write_journals(engine)
-        reporter.registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
+        jobs.close()
+        registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
         is_busy = any(thread.is_alive() for thread in threads) or (async_runs and async_runs.tasks())
         # Tasks that wait for an abandoned call take the end of the lock for the end of the process.
         if not is_busy and not (options.supervision and options.supervision.abandoned):
@@ -129,38 +143,53 @@ def _thread(worker: Worker) -> threading.Thread:
     return threading.Thread(target=worker.work, name=f"dura-{name}", daemon=True)
 
 
-def supervise(
+def add_jobs(
+    jobs: Runner,
     options: WorkerOptions,
-    stopped: Callable[[], bool],
-    report: Callable[[], None],
-    look: Callable[[], None] | None = None,
-) -> None:
-    """Until `stopped`, wake an idle worker when another process commits, and end the leases of dead pools.
+    worker_ids: Sequence[str],
+    lock_suffix: str,
+    async_runs: AsyncRuns | None = None,
+) -> Registration:
+    """Add the periodic jobs that every process with workers has. Returns the registration, which the caller starts and stops."""
+    engine, registration, after = options.engine, Registration(options, worker_ids, lock_suffix), ""
 
-    `report` is called once a second, and `look` each time.
-    """
-    engine, trouble, after, next_look = options.engine, "", "", 0.0
+    def register() -> None:
+        registration.renew(None if async_runs is None else async_runs.blockage())
+
+    def take_over() -> None:
+        nonlocal after
+        after = end_leases_of_dead_pools(engine, after)
+
+    jobs.add("move check", options.stop_if_moved)
+    jobs.add("slow steps", SlowSteps(options).look)
+    jobs.add("journals", partial(write_journals, engine))
+    jobs.add("registration", register)
+    jobs.add("offering", Offering(engine, frozenset(options.runnable_names)).turn)
+    jobs.add("deadline watch", DeadlineWatch(engine, options.handlers).turn)
+    jobs.add("slot keeper", SlotKeeper(options).turn)
+    jobs.add("takeover", take_over)
+    jobs.add("recorder", Recorder(engine).turn)
+    return registration
+
+
+def supervise(options: WorkerOptions, stopped: Callable[[], bool], jobs: Runner) -> None:
+    """Until `stopped`, wake an idle worker when another process commits, and run the jobs of the pool's main thread."""
+    engine, trouble = options.engine, ""
     database = engine.database
     with database.reconnecting_until(stopped), database.keeping_leases(), database.watcher() as watcher:
         while not stopped():
             try:
                 if watcher.wait(_STOP_CHECK_SECONDS):
                     options.signal.notify()
-                if look is not None:
-                    look()
-                if time.monotonic() >= next_look:
-                    next_look = time.monotonic() + _TAKEOVER_SECONDS
-                    options.stop_if_moved()
-                    report()
-                    after = end_leases_of_dead_pools(engine, after)
                 trouble = ""
             except StoreBusy:
-                continue
+                pass
             except StoreError as error:
                 if trouble != str(error):
                     trouble = str(error)
                     logger.warning("cannot look for work of other processes: %s", error)
                 time.sleep(_STOP_CHECK_SECONDS)
+            jobs.run_due()
     options.signal.notify_all()
     engine.close()
 
@@ -177,16 +206,15 @@ def _drain(
     threads: list[threading.Thread],
     signals: SignalCounter,
     grace: float,
-    report: Callable[[], None],
+    run_jobs: Callable[[], None],
     async_runs: AsyncRuns | None = None,
-    look: Callable[[], None] | None = None,
 ) -> bool:
     """Wait until all threads and async runs have ended, the grace is over, or a second signal comes.
 
-    `look` is called all the time, since leases have to be renewed until then, and `report` once a second. Returns whether all have ended.
+    `run_jobs` is called as long as runs are held, since their leases have to be renewed. Returns whether all have ended.
     """
     deadline = time.monotonic() + grace
-    next_report = next_write = time.monotonic()
+    next_report = time.monotonic()
     while (running := [thread for thread in threads if thread.is_alive()]) or (
         async_runs and async_runs.tasks()
     ):
@@ -203,15 +231,11 @@ def _drain(
             if signals.count > 1:
                 raise SystemExit(128 + signals.latest)
             return False
-        if look is not None:
-            with suppress(StoreError):
-                look()
         if now >= next_report:
             logger.info("draining, %.0f s left; unfinished runs: %s", end - now, names_of_runs(workers))
             next_report = now + _REPORT_SECONDS
-        if tasks and now >= next_write:
-            report()
-            next_write = time.monotonic() + _TAKEOVER_SECONDS
+        if tasks:
+            run_jobs()
         if running:
             running[0].join(_DRAIN_CHECK_SECONDS)
         else:
