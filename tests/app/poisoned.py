@@ -11,10 +11,10 @@ from pathlib import Path
 from dura import AsyncContext, Context, Dura
 from dura.app.running import suspects
 from dura.store.lifecycle import holders
-from dura.workers import threads
+from dura.workers import periodic
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
-threads._TAKEOVER_SECONDS, suspects._LONGEST_PAUSE = 0.02, 0.2
+periodic.TURN_SECONDS, suspects._LONGEST_PAUSE = 0.02, 0.2
 holders.LeaseHolder.end_if_dead = lambda holder, now: now
 began = set()
 

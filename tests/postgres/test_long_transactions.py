@@ -132,7 +132,7 @@ def test_a_pool_renews_its_other_leases_while_one_task_is_locked(
         keeper = LeaseKeeper(engine, workers, async_runs, set(), 0.1)
 
         def renewed() -> object:
-            keeper.look()
+            keeper.renew()
             return rows(path, "SELECT run_id FROM runs WHERE claim_expires_at > ?", engine.database.now())
 
         wait_until(lambda: renewed() == [(free.run_id,)])

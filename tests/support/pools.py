@@ -6,12 +6,12 @@ import pytest
 
 from dura import DurableEngine, Monitor
 from dura.records import Snapshot, Want
-from dura.workers import threads
+from dura.workers import periodic, threads
 
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let pools report, and notice their stop, within milliseconds."""
-    monkeypatch.setattr(threads, "_TAKEOVER_SECONDS", 0.01)
+    monkeypatch.setattr(periodic, "TURN_SECONDS", 0.01)
     monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.01)
 
 
