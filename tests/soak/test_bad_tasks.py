@@ -1,7 +1,8 @@
 """Healthy tasks run among tasks that leak, hang, start programs and kill their process, under deploys and cleanup.
 
-One pool serves all tasks, and is deployed again and again. The other is never stopped and gets no task that hangs or kills, so that only
-its limit of memory can end its processes.
+One pool serves all these tasks, and is deployed again and again. The other is never stopped and gets no task that hangs or kills, so that only
+its limit of memory can end its processes. A third has healthy tasks that one crash would fail, and is killed during its drains.
+In all of them, the `serving` hook fails for stretches, and the periodic jobs raise exceptions.
 """
 
 from __future__ import annotations
@@ -24,11 +25,12 @@ import pytest
 
 from dura import Handle, TaskNotFound
 from dura.store.lifecycle.deaths import SUSPICIOUS
+from dura.workers.periodic import JOBS
 from soak.killer import Program, processes
 from soak.ledger import Ledger
-from soak.mixed import CRASHES, LEAK, MAX_MEMORY, make_app
+from soak.mixed import CRASHES, HOOK_FAILS, KILLS_ARE_OVER, LEAK, MAX_MEMORY, make_app
 from support.searching import SOAK, SOAK_SEED
-from support.stores import Address
+from support.stores import Address, rows
 from support.waiting import can_be_told_to_end, wait_until
 
 pytestmark = [
@@ -43,6 +45,9 @@ SECONDS: Final = float(os.environ.get("DURA_TEST_SECONDS", "100"))
 _COMPLETING: Final = {"ordinary": 8, "awaiting": 8, "leaking": 3, "converting": 2}
 """The tasks that have to complete, with their shares."""
 
+_IMPORTS: Final = ("importing", "importing_async")
+"""They have to complete too."""
+
 _HANGS: Final = tuple(
     itertools.product(("hanging", "hanging_async"), ("for good", "for a while", "in a program"))
 )
@@ -50,6 +55,9 @@ _DEPLOYS: Final = tuple(itertools.product((signal.SIGTERM, signal.SIGINT), (os.k
 
 _DEPLOY_SECONDS: Final = 10.0
 """The shortest time between two deploys."""
+
+_HOOK_FAILS_SECONDS: Final = 3.0
+_HOOK_WORKS_SECONDS: Final = 12.0
 
 _BACKLOG: Final = 40
 """With so many tasks waiting for a worker, no more are spawned. Otherwise a slow machine would make the store grow."""
@@ -75,8 +83,51 @@ class Sample(NamedTuple):
     tasks: int
 
 
+class Platform:
+    """Stops the pool of the imports with SIGTERM while a step executes, and kills it long before its grace is over."""
+
+    def __init__(self, log: Path, path: Address, ledger: Ledger) -> None:
+        self.killed: list[int] = []
+        """For each kill, the number of the task that it has interrupted."""
+        self._log, self._path, self._ledger = log, path, ledger
+        self._processes = itertools.cycle((0, 1, 1))
+        self._start()
+
+    def turn(self) -> None:
+        """Send the next signal, if its time has come."""
+        if not (holds := self._ledger.lines("holds")[len(self.killed) :]):
+            return
+        number, _, pid = holds[0]
+        if not self._is_stopping:
+            self._is_stopping = True
+            self.pool.process.terminate()
+            return
+        # A kill that comes before the pool could note its drain looks like any other.
+        latest = "SELECT draining_at FROM dura_pools WHERE pid = ? ORDER BY started_at DESC LIMIT 1"
+        if any(at for (at,) in rows(self._path, latest, int(pid))) and int(pid) in self.pool.everyone():
+            for each in self.pool.everyone():
+                with suppress(ProcessLookupError):
+                    os.kill(each, signal.SIGKILL)
+            self.pool.process.wait(60)
+            self.killed.append(int(number))
+            self._start()
+
+    def end(self) -> None:
+        """Let the imports finish, on a pool that has not been told to stop."""
+        self._ledger.path.with_name(KILLS_ARE_OVER).touch()
+        if self._is_stopping:
+            self.pool.process.wait(60)
+            self._start()
+
+    def _start(self) -> None:
+        self._is_stopping = False
+        self.pool = Program(
+            self._log, "mixed.py", self._path, self._ledger.path, next(self._processes), "imports"
+        )
+
+
 class Site:
-    """The two pools, and what was seen of them from outside."""
+    """The pools, and what was seen of them from outside."""
 
     def __init__(self, path: Address, ledger: Ledger, chance: Random) -> None:
         self.app = make_app(path, ledger)
@@ -92,7 +143,14 @@ class Site:
         self._orphans: dict[int, float] = {}
         self._hangs = itertools.cycle(chance.sample(_HANGS, len(_HANGS)))
         self._deploys = itertools.cycle(_DEPLOYS)
+        self._imports = itertools.cycle(_IMPORTS)
+        self._hook_fails = ledger.path.with_name(HOOK_FAILS)
+        self._hook_fails.touch()
+        self._hook_changes_at, self._refusals = 0.0, 0
+        self.stretches = 0
+        """How often the hook has failed for a while, and then worked again."""
         self.app.engine.task_counts_by_state()
+        self.platform = Platform(self.log, path, ledger)
         self._steady = Program(self.log, "mixed.py", path, ledger.path, 1, "default")
         self._deployed = self._start()
         self.pools = [self._steady, self._deployed]
@@ -103,6 +161,9 @@ class Site:
             self._spawn_healthy: 0.05,
             self._spawn_hang: 4,
             self._spawn_kill: 20,
+            self._spawn_import: 10,
+            self.platform.turn: 0.5,
+            self._switch_hook: 1,
             self._deploy: 0.1,
             self._measure: 0.5,
         }
@@ -114,13 +175,25 @@ class Site:
             time.sleep(max(0, due[action] - time.monotonic()))
             action()
             due[action] += paces[action] * chances[action].uniform(0.5, 1.5)
+        self._hook_fails.unlink(missing_ok=True)
+        self.platform.end()
 
     def stop(self) -> None:
         """Stop the pools with a signal to their parents alone, which leaves the programs to dura."""
-        for pool in (self._steady, self._deployed):
+        for pool in (self._steady, self._deployed, self.platform.pool):
             wait_until(lambda pool=pool: pool.over() or can_be_told_to_end(pool.process.pid))  # type: ignore[misc]
             pool.process.terminate()
-        self.exit_codes = [pool.process.wait(60) for pool in self.pools]
+        self.exit_codes = [pool.process.wait(60) for pool in (*self.pools, self.platform.pool)]
+
+    def failed(self) -> dict[int, str]:
+        """Why tasks have failed that had to complete, by their numbers."""
+        query = "SELECT task_id FROM tasks WHERE state = 'failed'"
+        failed = {str(task_id) for (task_id,) in rows(self._path, query)}
+        return {
+            number: f"{self.spawned[number]}: {self._handles[number].info().failure_reason}"[:200]
+            for number in numbers(self.spawned, *_COMPLETING, *_IMPORTS)
+            if self._handles[number].task_id in failed
+        }
 
     def _start(self) -> Program:
         return Program(self.log, "mixed.py", self._path, self._ledger.path, 2, "default", "bad")
@@ -142,12 +215,31 @@ class Site:
         if not self._unfinished("killing"):
             self._spawn("killing")
 
+    def _spawn_import(self) -> None:
+        if not self._unfinished(*_IMPORTS):
+            self._spawn(next(self._imports))
+
+    def _switch_hook(self) -> None:
+        """Only a new process opens the hook, so the seconds of a stretch count from the first refusal."""
+        if (now := time.monotonic()) < self._hook_changes_at:
+            return
+        refusals = len(self._ledger.lines("refused"))
+        if not self._hook_fails.exists():
+            self._hook_fails.touch()
+            self._hook_changes_at, self._refusals = 0.0, refusals
+        elif self._hook_changes_at:
+            self._hook_fails.unlink()
+            self._hook_changes_at = now + _HOOK_WORKS_SECONDS
+            self.stretches += 1
+        elif refusals > self._refusals:
+            self._hook_changes_at = now + _HOOK_FAILS_SECONDS
+
     def _unfinished(self, *names: str) -> int:
         """How many such tasks are live. Each costs several starts of a process, so they would pile up on a slow machine."""
         count = 0
         for number in numbers(self.spawned, *names):
             with suppress(TaskNotFound):
-                count += self._handles[number].status() != "failed"
+                count += self._handles[number].status() not in ("failed", "completed")
         return count
 
     def _deploy(self) -> None:
@@ -229,7 +321,7 @@ def site(path: Address, ledger: Ledger, seed: str, monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("DURA_TEST_LEDGER", str(ledger.path))
     site = Site(path, ledger, Random(seed))
     yield site
-    for pool in site.pools:
+    for pool in (*site.pools, site.platform.pool):
         pool.process.kill()
         pool.process.wait(60)
     wait_until(lambda: not kill_all(ledger))
@@ -256,6 +348,7 @@ def test_bad_tasks_harm_no_others_and_leave_nothing_behind(
     report(site, ledger, early, whole, residue)
     faults = {
         "tasks that did not end as they should, or were not removed": site.app.engine.task_counts_by_state(),
+        "healthy tasks that failed": site.failed(),
         "healthy tasks with missing or undone steps": incomplete(site.spawned, ledger),
         "tasks whose calls overlapped after a timeout": overlapping(ledger),
         "hanging tasks that were not undone": numbers(site.spawned, "hanging", "hanging_async")
@@ -274,6 +367,11 @@ def test_bad_tasks_harm_no_others_and_leave_nothing_behind(
         "the number of tasks grew": whole.tasks > _MOST_TASKS,
         "removed tasks left something in the file": residue > _LARGEST_RESIDUE,
         "broken invariants": site.app.engine.check(),
+        "the hook has not failed for several stretches": site.stretches < 2,
+        "imports that met no kill during a drain": set(_IMPORTS)
+        - {site.spawned[number] for number in site.platform.killed},
+        "jobs that never raised": {job.name for job in JOBS}
+        - {" ".join(name) for _, *name in ledger.lines("raised")},
     }
     found = {what: fault for what, fault in faults.items() if fault}
     assert not found, "\n".join(f"{what}: {fault}" for what, fault in found.items())
@@ -297,7 +395,7 @@ def incomplete(spawned: list[str], ledger: Ledger) -> dict[int, str]:
         steps[int(number)].add(step)
     return {
         number: spawned[number]
-        for number in numbers(spawned, *_COMPLETING)
+        for number in numbers(spawned, *_COMPLETING, *_IMPORTS)
         if steps[number] != {"first", "last"}
     }
 
@@ -326,5 +424,7 @@ def report(site: Site, ledger: Ledger, early: Sample, whole: Sample, residue: in
         f"{len({call for _, call, _ in ledger.lines('overran')})} calls overran, {len(ledger.lines('program'))} programs; "
         f"{log.count('is replaced: it uses')} processes replaced for memory and {log.count('still executes after the grace')} for hangs; "
         f"{len(effects) - len({(number, step) for number, step, _ in effects})} effects were had again\n"
+        f"{len(site.platform.killed)} kills during drains, {len(ledger.lines('refused'))} failures of the hook in "
+        f"{site.stretches} stretches, {len(ledger.lines('raised'))} exceptions in jobs\n"
         f"peaks in the first half: {early}\npeaks in the whole run: {whole}\n{residue:,} more bytes in use than at the start\n"
     )
