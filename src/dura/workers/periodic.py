@@ -82,10 +82,13 @@ class _Timer:
 
 
 class Runner:
-    """Runs the jobs of one pool. The pool's main thread calls `run_due`, and the other threads run from `start` to `close`."""
+    """Runs the jobs of one pool. The pool's main thread calls `run_due`, and the other threads run from `start` to `close`.
 
-    def __init__(self, engine: DurableEngine) -> None:
-        self._engine = engine
+    With `on_one_thread`, `run_due` runs all jobs, and `start` is not needed.
+    """
+
+    def __init__(self, engine: DurableEngine, *, on_one_thread: bool = False) -> None:
+        self._engine, self._on_one_thread = engine, on_one_thread
         self._timers: dict[Job, _Timer] = {}
         self._threads: list[threading.Thread] = []
         self._ended = threading.Event()
@@ -134,7 +137,9 @@ class Runner:
         return [
             (job, self._timers[job])
             for job in JOBS
-            if job.thread == thread and job in self._timers and (job.in_drain or not self._is_draining)
+            if job in self._timers
+            and (job.thread == thread or self._on_one_thread)
+            and (job.in_drain or not self._is_draining)
         ]
 
     def _work(self, thread: Thread) -> None:

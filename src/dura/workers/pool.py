@@ -114,18 +114,16 @@ def _supervise_one(options: WorkerOptions, worker_id: str, ended: threading.Even
     engine = options.engine
     # On a server, a lock takes a connection, and a program may call `run_worker` on many threads.
     lock = None if is_server(engine.db_path) else engine.database.pool_lock()
-    jobs = Runner(engine)
+    jobs = Runner(engine, on_one_thread=True)  # It renews no leases, so a slow job does no harm.
     registration = add_jobs(jobs, options, [worker_id], "" if lock is None else lock.suffix)
     try:
         registration.start()
-        jobs.start()
         supervise(options, lambda: ended.is_set() or options.stop_event.is_set(), jobs)
         jobs.begin_drain()
         with engine.database.reconnecting_until(ended.is_set):
             while not ended.wait(_DRAIN_CHECK_SECONDS):
                 jobs.run_due()
     finally:
-        jobs.close()
         registration.stop()
         if lock is not None:
             lock.release()
