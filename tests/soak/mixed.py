@@ -10,7 +10,7 @@ Its lines in the ledger:
     program PROGRAM PID         the process PID has started a program that does not end by itself
     killed NUMBER PID           a task kills its process
     holds NUMBER STEP PID       a step of a healthy task waits until its process is killed
-    refused PID                 the `serving` hook has failed
+    refused serving PID         the `serving` hook has failed
     raised PID JOB...           a periodic job has raised an exception
 """
 
@@ -66,7 +66,7 @@ class Clients:
 
     async def serving(self) -> AsyncIterator[None]:
         if self._ledger.path.with_name(HOOK_FAILS).exists():
-            self._ledger.write("refused", os.getpid())
+            self._ledger.write("refused", "serving", os.getpid())
             raise ConnectionError("the database refuses this worker")
         yield
 

@@ -246,7 +246,7 @@ class Site:
         """If a deploy is due and a step of the pool has just started a program, stop that pool and start the next one."""
         if time.monotonic() < self._deploy_at:
             return
-        owners = {int(words[-1]) for words in self._ledger.latest(2) if words[:1] == ["program"]}
+        owners = {int(words[-1]) for words in self._ledger.latest(8) if words[:1] == ["program"]}
         if not owners or owners.isdisjoint(self._deployed.everyone()):
             return
         self._deploy_at = time.monotonic() + _DEPLOY_SECONDS
