@@ -103,7 +103,7 @@ class Platform:
             self.pool.process.terminate()
             return
         # A kill that comes before the pool could note its drain looks like any other.
-        latest = "SELECT draining_at FROM dura_pools WHERE pid = ? ORDER BY started_at DESC LIMIT 1"
+        latest = "SELECT stop_asked_at FROM dura_pools WHERE pid = ? ORDER BY started_at DESC LIMIT 1"
         if any(at for (at,) in rows(self._path, latest, int(pid))) and int(pid) in self.pool.everyone():
             for each in self.pool.everyone():
                 with suppress(ProcessLookupError):
