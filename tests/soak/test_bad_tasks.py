@@ -174,7 +174,9 @@ class Site:
         while due[action := min(due, key=due.__getitem__)] < began + SECONDS:
             time.sleep(max(0, due[action] - time.monotonic()))
             action()
-            due[action] += paces[action] * chances[action].uniform(0.5, 1.5)
+            # A busy machine leaves out turns, so that the run keeps its length.
+            pace = paces[action] * chances[action].uniform(0.5, 1.5)
+            due[action] = max(due[action] + pace, time.monotonic())
         self._hook_fails.unlink(missing_ok=True)
         self.platform.end()
 
