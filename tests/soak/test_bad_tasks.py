@@ -171,7 +171,10 @@ class Site:
         due = {action: began + pace / 2 for action, pace in paces.items()}
         # Each has a generator of its own, so that the seed decides its times however the others interleave.
         chances = {action: Random(self._chance.random()) for action in paces}
-        while due[action := min(due, key=due.__getitem__)] < began + SECONDS:
+        # A slow machine goes on until enough has leaked.
+        while due[action := min(due, key=due.__getitem__)] < began + SECONDS * (
+            1 if self.has_leaked() else 3
+        ):
             time.sleep(max(0, due[action] - time.monotonic()))
             action()
             # A busy machine leaves out turns, so that the run keeps its length.
@@ -179,6 +182,9 @@ class Site:
             due[action] = max(due[action] + pace, time.monotonic())
         self._hook_fails.unlink(missing_ok=True)
         self.platform.end()
+
+    def has_leaked(self) -> bool:
+        return self.spawned.count("leaking") * LEAK > 2 * MAX_MEMORY
 
     def stop(self) -> None:
         """Stop the pools with a signal to their parents alone, which leaves the programs to dura."""
@@ -379,7 +385,7 @@ def test_bad_tasks_harm_no_others_and_leave_nothing_behind(
     assert not found, "\n".join(f"{what}: {fault}" for what, fault in found.items())
     assert ledger.lines("overran")
     assert len(site.pools) > 2
-    assert site.spawned.count("leaking") * LEAK > 2 * MAX_MEMORY
+    assert site.has_leaked()
 
 
 def peaks(samples: list[Sample]) -> Sample:
