@@ -33,6 +33,7 @@ if __name__ in ("__main__", "__mp_main__"):
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import AsyncContext, Context, Dura, RetryStrategy, Step
+from dura.app import cleaner
 from dura.workers.periodic import Runner, Turn
 from soak.ledger import Ledger
 
@@ -208,6 +209,8 @@ if __name__ in ("__main__", "__mp_main__"):
     app = make_app(sys.argv[1], Ledger(Path(sys.argv[2])))
     break_jobs(Ledger(Path(sys.argv[2])))
     if __name__ == "__main__":
+        # A pool that is killed while it cleans up keeps the lease for that, and a minute is long beside the retention here.
+        cleaner._LEASE_SECONDS = 6.0
         logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(process)d %(message)s")
         processes, queues = int(sys.argv[3]), sys.argv[4:]
         app.run(
