@@ -131,7 +131,6 @@ def test_the_record_of_a_stop_outlives_pruning_until_the_runs_are_taken_back(
     assert rows(path, "SELECT pool_id FROM dura_pools") == []
 
 
-@pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.session
 @pytest.mark.parametrize("processes", [1, 2])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from support.waiting import ask_to_stop
 
 PROGRAM = """
@@ -33,7 +31,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.slow
 def test_a_hook_of_the_main_block_gives_one_warning_and_the_pool_runs(start, tmp_path):
     (tmp_path / "shop.py").write_text(PROGRAM)
     program = start("shop.py")

@@ -25,4 +25,7 @@ def test_an_overrun_call_ends_it_without_a_crash():
         parent._limit_overtime(109)
         assert (theirs.poll(), slot.kill_at) == (False, math.inf)
         parent._limit_overtime(110)
-        assert (theirs.recv(), slot.kill_at) == (OvertimeOver(is_too_large=False), 115)
+        assert (theirs.recv(), slot.kill_at) == (
+            OvertimeOver(is_too_large=False),
+            110 + processes._EXIT_SECONDS,
+        )
