@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final
 
 BLOCKED_SECONDS: Final = 5.0
 """How long an event loop may be blocked before that is a problem."""
+
+LOST_SECONDS: Final = 3_600.0
+"""How long a process counts as lately lost."""
+
+MOST_LOST: Final = 100
+"""How many lately lost processes a store is sure to remember."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -94,6 +100,10 @@ class PoolRow:
     """Since when the hook has failed."""
     left_names: tuple[str, ...] = ()
     """The names of the tasks that it leaves to other pools until the hook opens."""
+    lost_at: datetime | None = None
+    """If its process ended without being asked to stop, when another pool found that out. For a pool without a lock, it is the
+    time of the last heartbeat. Otherwise None.
+    """
 
     def serves(self, queue: str) -> bool:
         """Whether it takes the tasks of a queue."""
@@ -103,6 +113,15 @@ class PoolRow:
 def living(pools: Iterable[PoolRow]) -> list[PoolRow]:
     """The pools that are not known to have ended."""
     return [pool for pool in pools if pool.presence in ("alive", "unknown")]
+
+
+def lost_lately(pools: Iterable[PoolRow], now: datetime) -> list[PoolRow]:
+    """One pool for each process that was lost within `LOST_SECONDS`, the earliest loss first."""
+    since = now - timedelta(seconds=LOST_SECONDS)
+    lost = {
+        (pool.lost_at, pool.host, pool.pid): pool for pool in pools if pool.lost_at and pool.lost_at > since
+    }
+    return [lost[key] for key in sorted(lost)]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

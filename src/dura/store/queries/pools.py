@@ -31,7 +31,7 @@ def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
     rows = tx.rows(
         """
         SELECT pool_id, host, pid, version, lock_number, file, workers, concurrency, queues, tasks, schedules, started_at,
-               seen_at, stopped_at, missed_at, blocked, serving_failure
+               seen_at, stopped_at, missed_at, stop_asked_at, blocked, serving_failure
         FROM dura_pools ORDER BY rowid DESC
         """
     )
@@ -101,11 +101,13 @@ def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
 def _pool(row: Row, presence: str) -> PoolRow:
     tasks, blocked = _object(json_of(row["tasks"])), _object(json_of(row["blocked"]))
     lives = presence in ("alive", "unknown")
+    is_lost = presence == "gone" and row["stop_asked_at"] is None
     failure = _object(json_of(row["serving_failure"])) if lives else {}
     return record(
         PoolRow,
         row,
         presence=presence,
+        lost_at=moment_of(row["seen_at" if row["lock_number"] is None else "missed_at"]) if is_lost else None,
         worker_ids=_names(row["workers"]),
         queues=None if row["queues"] is None else _names(row["queues"]),
         task_names=tuple(tasks),
