@@ -1,35 +1,154 @@
-"""Processes that end without being asked to stop are counted across pools."""
+"""Processes that end without being asked to stop are counted across pools, and a crash loop raises an alarm."""
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Callable, Iterator
+
+import pytest
+
 from dura import DurableEngine
+from dura.address import is_server
+from dura.presentation.cells import plain
+from dura.presentation.verdict import alarms, problems, with_verdict
 from dura.records import Want
 from dura.records.pools import lost_lately
-from dura.store.operations.pools import SILENT_SECONDS
+from dura.store.operations import pools
 from dura.workers.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.pools import seen
+from support.waiting import wait_until
 
 
-def test_a_process_is_lost_for_an_hour_unless_it_was_asked_to_stop(
-    engine: DurableEngine, clock: ManualClock
-) -> None:
-    def lost() -> list[tuple[str, ...]]:
-        snapshot = seen(engine, Want(pools=True))
-        return [pool.worker_ids for pool in lost_lately(snapshot.pools, snapshot.taken_at)]
+class Process:
+    """A pool with a real lock and a real row, but without threads."""
 
-    for fate in ("killed", "killed in its drain", "stopped"):
-        options = WorkerOptions(engine=engine, handlers={"job": print})
-        registration = Registration(options, [fate], "")
-        if fate == "killed in its drain":
-            options.stop_event.set()
-        registration.renew()
-        if fate == "stopped":
-            registration.stop()
-        clock.advance(1)
-    assert lost() == []
-    clock.advance(SILENT_SECONDS)
-    assert lost() == [("killed",)]
+    def __init__(self, engine: DurableEngine, pid: int, *, locks: bool = True) -> None:
+        self.engine, self.pid = engine, pid
+        self.lock = engine.database.pool_lock() if locks else None
+        self.options = WorkerOptions(engine=engine, handlers={"job": print})
+        self.registration = Registration(self.options, [f"w{pid}"], self.lock.suffix if self.lock else "")
+        self.registration._facts = self.registration._facts._replace(host="web", pid=pid)
+        self.registration.renew()
+
+    def ask_to_stop(self) -> None:
+        self.options.stop_event.set()
+        self.registration.renew()
+
+    def kill(self) -> None:
+        if self.lock is not None:
+            self.lock.release()
+            self.lock = None
+            wait_until(lambda: not self._lives())
+
+    def _lives(self) -> bool:
+        found = seen(self.engine, Want(pools=True)).pools
+        return any(pool.pid == self.pid and pool.presence == "alive" for pool in found)
+
+
+@pytest.fixture
+def start(engine: DurableEngine) -> Iterator[Callable[..., Process]]:
+    started: list[Process] = []
+    pids = itertools.count(1)
+
+    def start(**options: bool) -> Process:
+        started.append(Process(engine, next(pids), **options))
+        return started[-1]
+
+    yield start
+    for each in started:
+        if each.lock is not None:
+            each.lock.release()
+
+
+def lost(engine: DurableEngine) -> list[int]:
+    snapshot = seen(engine, Want(pools=True))
+    return [pool.pid for pool in lost_lately(snapshot.pools, snapshot.taken_at)]
+
+
+def said(engine: DurableEngine) -> list[str]:
+    snapshot = seen(engine, with_verdict(Want()))
+    return [plain(each.text) for each in alarms(problems(snapshot, snapshot.taken_at))]
+
+
+def test_a_process_is_lost_for_an_hour_unless_it_was_asked_to_stop(engine, clock: ManualClock, start) -> None:
+    start(locks=False)
+    start(locks=False).ask_to_stop()
+    start(locks=False).registration.stop()
+    assert lost(engine) == []
+    clock.advance(pools.SILENT_SECONDS + 1)
+    assert lost(engine) == [1]
     clock.advance(3_600)
-    assert lost() == []
+    assert lost(engine) == []
+
+
+@pytest.mark.session
+@pytest.mark.parametrize(("gap", "lasts"), [(2, 300), (600, 1_800)])
+def test_a_crash_loop_warns_while_a_successor_runs_and_ends_with_the_deaths(
+    engine, clock: ManualClock, start, gap: int, lasts: int
+) -> None:
+    process = start()
+    for _ in range(3):
+        assert said(engine) == []
+        clock.advance(gap)
+        process.kill()
+        process = start()
+    [line] = said(engine)
+    assert line.startswith("worker processes keep dying: 3 lost in ") and line.endswith("0s ago (web:3)")
+    clock.advance(lasts - 1)
+    assert len(said(engine)) == 1
+    clock.advance(1)
+    assert said(engine) == []
+
+
+@pytest.mark.session
+def test_processes_that_die_together_are_no_crash_loop(engine, clock: ManualClock, start) -> None:
+    children = [start() for _ in range(3)]
+    clock.advance(600)
+    for child in children:
+        child.kill()
+        start()
+        clock.advance(5)
+    assert (lost(engine), said(engine)) == ([1, 2, 3], [])
+
+
+@pytest.mark.session
+def test_a_rolling_deploy_loses_no_process_even_if_it_kills_after_the_grace(
+    engine, clock: ManualClock, start
+) -> None:
+    for old in [start() for _ in range(3)]:
+        old.ask_to_stop()
+        clock.advance(120)
+        old.kill()
+        start()
+    assert (lost(engine), said(engine)) == ([], [])
+
+
+@pytest.mark.session
+def test_clean_stops_do_not_push_out_the_rows_of_lost_processes(
+    engine, clock: ManualClock, start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pools, "_KEPT_ALIKE", 1)
+    oldest = start()
+    for _ in range(3):
+        start(locks=False).registration.stop()
+    oldest.kill()
+    start()
+    assert lost(engine) == [1]
+    clock.advance(3_600)
+    start()
+    assert [pool.pid for pool in seen(engine, Want(pools=True)).pools] == [6, 5, 4]
+
+
+@pytest.mark.session
+def test_on_a_server_a_survivor_notices_a_death_without_a_successor(
+    engine, clock: ManualClock, start
+) -> None:
+    if not is_server(engine.database.path):
+        pytest.skip("on a file, it notices the lock file that a real kill leaves behind")
+    survivor = start()
+    start().kill()
+    clock.advance(pools.HEARTBEAT_SECONDS)
+    survivor.registration.renew()
+    assert lost(engine) == [2]

@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.crash_loop import crash_loop
 from dura.presentation.discrepancies import discrepancy_problems
 from dura.presentation.failure_problems import failure_problems
 from dura.presentation.headline import all_is_well as all_is_well
@@ -88,6 +89,7 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
         ]
     found = [
         *holdup_problems(snapshot, now),
+        *crash_loop(snapshot, now),
         *write_problems(snapshot),
         *failure_problems(snapshot, now),
         *_pauses(snapshot, now),

@@ -131,8 +131,9 @@ class Registration:
                 self._seen_at = now
             else:
                 self._write()
+            # On a server, a dead pool leaves no lock file by which the others would notice its death.
+            self._has_pruned &= not is_server(database.path)
         if not self._has_pruned:
-            # Only a new pool adds a row, so once is enough.
             prune_pools(database, now)
             self._has_pruned = True
 

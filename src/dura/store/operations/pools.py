@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
+from dura.records.pools import LOST_SECONDS, MOST_LOST
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
@@ -67,6 +68,8 @@ class Trace(NamedTuple):
     ended_at: str | None
     """When it has stopped, or was found dead."""
     work: tuple[object, ...]
+    has_left: bool = False
+    """Whether it has stopped, or was asked to."""
 
 
 class Owner(NamedTuple):
@@ -141,10 +144,10 @@ def traces(connection: Connection) -> list[Trace]:
     """All pools, the newest first."""
     rows = fetch(
         connection,
-        "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at), queues, tasks, schedules "
-        "FROM dura_pools ORDER BY rowid DESC",
+        "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at), queues, tasks, schedules, "
+        "COALESCE(stopped_at, stop_asked_at) IS NOT NULL FROM dura_pools ORDER BY rowid DESC",
     )
-    return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:])) for row in rows]
+    return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:7]), bool(row[7])) for row in rows]
 
 
 def owners(connection: Connection) -> dict[str, Owner]:
@@ -196,18 +199,21 @@ def newer_pools(
 def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tuple[list[str], list[str]]:
     """The ids of the pools that are found dead now, and of those whose rows can go. `locks`: see `Backend.living`."""
     silent_since, too_old = add_seconds(now, -SILENT_SECONDS), add_seconds(now, -_KEPT_SECONDS)
-    missed, removed, newer, kept = [], [], set(), 0
+    lately = add_seconds(now, -LOST_SECONDS)
+    missed, removed, newer, kept, lost = [], [], set(), 0, 0
     for pool in pools:
         lives = (
             pool.seen_at >= silent_since if pool.lock_number is None else locks.get(pool.lock_number, True)
         )
         if pool.ended_at is not None or not lives:
-            if (pool.ended_at or now) < too_old or kept >= (
-                _KEPT_ALIKE if pool.work in newer else _MOST_ENDED
-            ):
+            ended_at = pool.ended_at or now
+            if not pool.has_left and ended_at > lately and lost < MOST_LOST:
+                lost += 1  # The monitor counts these rows, so clean stops must not push them out.
+            elif ended_at >= too_old and kept < (_KEPT_ALIKE if pool.work in newer else _MOST_ENDED):
+                kept += 1
+            else:
                 removed.append(pool.pool_id)
                 continue
-            kept += 1
             if pool.ended_at is None:
                 missed.append(pool.pool_id)
         newer.add(pool.work)
