@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import product
 
 import pytest
 
 from dura import DurableEngine
+from dura.monitor import Monitor
+from dura.presentation.verdict import problems, with_verdict
+from dura.records import Want
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import Keymap
 from dura_tui.views.overview_layout import Contents, lay_out
+from dura_tui.views.remedies import remedy_of
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address
@@ -85,6 +90,26 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
         await says(pilot, "Resume this queue?", f"queue {chosen}", "^o copies this as a dura command")
         await pilot.press("y")
         await says(pilot, f"✓ resumed queue {chosen}", "▲ 1 warning")
+
+
+def test_the_keys_and_their_targets_do_not_depend_on_words(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    fail(engine)
+    ask(engine, started(engine, name="ship", params=None), "Ship it?", {"type": "boolean"})
+    pause_queues(engine, clock, 2)
+    with Monitor(path, clock=clock) as monitor:
+        snapshot = monitor.snapshot(with_verdict(Want()))
+    found = problems(snapshot, clock())
+    remedies = [remedy_of(replace(each, advice="x", filter="x", text=()), snapshot) for each in found]
+    assert [(each.actions, each.target.queue) for each in remedies] == [
+        (("resume",), "queue00"),
+        (("resume",), "queue01"),
+        (("requeue", "acknowledge"), None),
+        (("answer",), None),
+    ]
+    assert remedies[2].target.many.title == "failed with KeyError"
+    assert remedies[3].target.name == "ship"
 
 
 async def test_requeueing_a_problem_leaves_acknowledged_failures_alone(

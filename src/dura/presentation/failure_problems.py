@@ -72,6 +72,8 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
         advice="correct the cause, and requeue them to undo the rest"
         if kind is Kind.UNDO_FAILED
         else _REQUEUE,
+        actions=("requeue",) if kind is Kind.UNDO_FAILED else ("requeue", "acknowledge"),
+        subject=failures.error_type if _error_filter(failures) else "",
     )
 
 
@@ -104,6 +106,8 @@ def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
         filter=_error_filter(groups[0]) if len(kinds) == 1 else "",
         tasks=tasks,
         advice=_REQUEUE,
+        actions=("requeue", "acknowledge"),
+        subject=kinds[0] if len(kinds) == 1 and _error_filter(groups[0]) else "",
     )
 
 

@@ -69,6 +69,8 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         task_id=None if of_queue or end.cause is Cause.WORKER_DIED else end.task_id,
         tasks=holdup.tasks + holdup.waiting,
         advice=why.advice(end),
+        actions=("resume",) if end.cause is Cause.PAUSED else why.actions(end),
+        subject=end.queue if end.cause is Cause.PAUSED else "",
     )
 
 
@@ -220,6 +222,7 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
         task_id=end.task_id,
         tasks=count,
         advice=why.advice(end),
+        actions=why.actions(end),
     )
 
 

@@ -77,7 +77,11 @@ class Problem:
     tasks: int = 0
     """Number of tasks that it concerns, with those that it holds up."""
     advice: str = ""
-    """The action that helps."""
+    """What helps, in words."""
+    actions: tuple[str, ...] = ()
+    """The names of the monitor's actions that follow the advice."""
+    subject: str = ""
+    """The queue, schedule or type of error that the actions apply to, if the problem is about exactly one."""
 
 
 def worst(problems: Iterable[Problem]) -> Severity | None:

@@ -59,6 +59,8 @@ def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             view="schedules",
             filter=text_filter(row.name),
             advice=advice,
+            actions=("resume",) if kind is Kind.SCHEDULE_PAUSED else (),
+            subject=row.name,
         )
 
 
@@ -80,6 +82,7 @@ def _stuck_schedules(snapshot: Snapshot) -> Iterator[Problem]:
                 view="tasks",
                 task_id=task.task_id,
                 advice="find out why the task does not end, or cancel it",
+                actions=("cancel",),
             )
     for group in (each for each in snapshot.added_schedules if each.stuck):
         count = bound(group.stuck, capped=group.stuck_capped)
@@ -97,6 +100,7 @@ def _stuck_schedules(snapshot: Snapshot) -> Iterator[Problem]:
             view="schedules",
             filter=text_filter(group.task_name),
             advice="find out why the tasks do not end, or cancel them",
+            actions=("cancel",),
         )
 
 
@@ -163,4 +167,5 @@ def _added_schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 view="schedules",
                 filter=text_filter(group.task_name),
                 advice="resume the schedules" if is_pause else advice,
+                actions=("resume",) if is_pause else (),
             )

@@ -113,7 +113,7 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
                 else f"{tasks} tasks are failing, the first {lasted}"
             )
         text = ((f": {words}", "yellow"), error)
-        advice = "correct the cause, then wake them"
+        advice, facts["actions"] = "correct the cause, then wake them", ("wake",)
         return _warning(symptom, *text, view="sleeping", advice=advice, tasks=failing.tasks, **facts)
     facts |= {"view": "failures", "advice": "correct the cause of the failures"}
     if symptom.tasks:
@@ -172,7 +172,7 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     if behind == "key":
         facts |= {"kind": Kind.KEY_BACKLOG, "weight": 560}
     elif behind == "retry":
-        facts |= {"kind": Kind.RETRYING, "key": f"retrying {name}"}
+        facts |= {"kind": Kind.RETRYING, "key": f"retrying {name}", "actions": ("wake",)}
     elif behind == "worker" and (queues := _queues(name, snapshot)):
         facts |= {"key": f"queue {queues[0]}", "view": "queues", "filter": text_filter(queues[0])}
     elif behind == "message":
@@ -181,7 +181,7 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     if chain and behind == "key":
         waits_for = f"for {'key' if len(holdups) == 1 else 'keys such as'} {printable(chain[0].subject)}"
         facts |= {"key": f"key {chain[0].subject}", "task_id": chain[-1].task_id}
-        advice = why.advice(chain[-1]) or advice
+        advice, facts["actions"] = why.advice(chain[-1]) or advice, why.actions(chain[-1])
     elif chain and chain[0].cause is Cause.QUEUE_LIMIT:
         waits_for, advice = (
             f"for the limit of queue {printable(chain[0].queue)}",
@@ -205,6 +205,7 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     )
     if (cause := next(slower, None)) is not None:
         text, advice = (*text, (f"; {_times(cause)}", "")), _SLOWER_ADVICE
+        facts["actions"] = ()
     elif not why.is_plain(chain[1:]) or (chain[1:] and symptom.kind == "stuck"):
         text += (("; ", ""), *why.sentence(chain[1:], now))
     return _warning(symptom, *text, advice=advice, **facts)

@@ -148,6 +148,8 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 view="queues",
                 filter=text_filter(paused.queue),
                 advice="resume the queue",
+                actions=("resume",),
+                subject=paused.queue,
             )
 
 
@@ -240,6 +242,7 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         view="approvals",
         tasks=len(asked),
         advice="answer them",
+        actions=("answer",),
     )
 
 

@@ -47,6 +47,17 @@ _ADVICE: Final = {
     Cause.DEBOUNCE: "wake the task to start it now",
 }
 
+_ACTIONS: Final = {
+    Cause.DEADLOCK: ("cancel",),
+    Cause.HUNG: ("release",),
+    Cause.CRASHES: ("cancel",),
+    Cause.CANNOT_RUN: ("cancel",),
+    Cause.QUESTION: ("answer",),
+    Cause.MESSAGE: ("send",),
+    Cause.EVENT: ("emit",),
+    Cause.DEBOUNCE: ("wake",),
+}
+
 
 def sentence(chain: Sequence[Reason], now: datetime) -> Cell:
     """For example `order 17 waits for key deploy:prod, held by release 9, which has been in step upload for 2h (usually 3s)`."""
@@ -88,17 +99,32 @@ def advice(reason: Reason) -> str:
     """The action that helps against the end of a chain; empty if there is only waiting."""
     if reason.rate is not None and reason.rate.missed_deadline is not None:
         return "raise the rate, spawn fewer tasks at once, or give them a later deadline"
-    if reason.cause is Cause.CANNOT_RUN and reason.note.startswith("the undo step"):
+    if _lacks_undo_step(reason):
         return "start a worker with code that fits"  # Cancelling changes nothing while it is undone.
-    if reason.cause is Cause.CANNOT_RUN and reason.note.removeprefix("for example, ").startswith(
-        UNFIT_PAYLOAD
-    ):
+    if _has_unfit_payload(reason):
         return "replace the payload with the command that `dura why` prints for that task, or start a worker with code that fits"
     if reason.cause is Cause.CANNOT_RUN and reason.note:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
     if reason.cause is Cause.MESSAGE:
         return _sending_advice(reason)
     return _ADVICE.get(reason.cause, "")
+
+
+def actions(reason: Reason) -> tuple[str, ...]:
+    """The monitor's actions on the task at the end of a chain that follow its `advice`."""
+    is_full = reason.cause is Cause.MESSAGE and (reason.count or 0) >= MOST_UNREAD
+    if is_full or _lacks_undo_step(reason) or _has_unfit_payload(reason):
+        return ()
+    return _ACTIONS.get(reason.cause, ())
+
+
+def _lacks_undo_step(reason: Reason) -> bool:
+    return reason.cause is Cause.CANNOT_RUN and reason.note.startswith("the undo step")
+
+
+def _has_unfit_payload(reason: Reason) -> bool:
+    note = reason.note.removeprefix("for example, ")
+    return reason.cause is Cause.CANNOT_RUN and note.startswith(UNFIT_PAYLOAD)
 
 
 def task_advice(detail: TaskDetail, path: str) -> str:

@@ -10,38 +10,13 @@ from rich.console import Console
 from rich.text import Text
 
 from dura.presentation.cells import FAINT, plain
-from dura.presentation.problem import Kind, Problem, field_filter, text_filter
-from dura.records import Approval, Cause, Condition, Lease, Snapshot
+from dura.presentation.problem import Kind, Problem
+from dura.records import Approval, Condition, Lease, Snapshot
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Target
 from dura_tui.settings.keys import Keymap
 from dura_tui.views.selections import failed_in_group
 from dura_tui.views.targets import target_of
-
-_ACTIONS: Final = {
-    Kind.DEADLOCK: ("cancel",),
-    Kind.HUNG: ("release",),
-    Kind.CRASHES: ("cancel",),
-    Kind.CANNOT_RUN: ("cancel",),
-    Kind.PAUSED: ("resume",),
-    Kind.SCHEDULE_PAUSED: ("resume",),
-    Kind.SCHEDULE_STUCK: ("cancel",),
-    Kind.FAILED: ("requeue", "acknowledge"),
-    Kind.UNDO_FAILED: ("requeue",),
-    Kind.RETRYING: ("wake",),
-    Kind.QUESTIONS: ("answer",),
-}
-
-_ACTIONS_AT_CHAIN_END: Final = {
-    Cause.QUESTION: ("answer",),
-    Cause.MESSAGE: ("send",),
-    Cause.EVENT: ("emit",),
-    Cause.DEBOUNCE: ("wake",),
-    Cause.HUNG: ("release",),
-}
-"""For other problems that name a task, by what holds up that task."""
-
-_ACTING_VIEWS: Final = ("tasks", "leases", "sleeping", "failures", "approvals", "queues", "schedules")
 
 _NOT_ACKNOWLEDGED: Final = (Condition(field="acknowledged", values=("no",)),)
 
@@ -63,13 +38,7 @@ class Remedy:
 
 def remedy_of(problem: Problem, snapshot: Snapshot) -> Remedy:
     """What the monitor can do against a problem of this snapshot."""
-    if not problem.advice or not (problem.task_id or problem.view in _ACTING_VIEWS):
-        return Remedy()
-    causes = (each.end.cause for each in snapshot.holdups if each.end.task_id == problem.task_id)
-    at_end = next((_ACTIONS_AT_CHAIN_END.get(cause, ()) for cause in causes), ())
-    # Problems of one kind differ in their advice, and a key must not do what is not advised.
-    actions = tuple(name for name in _ACTIONS.get(problem.kind, at_end) if name in problem.advice)
-    return Remedy(actions=actions, target=_target(problem, snapshot) if actions else None)
+    return Remedy(actions=problem.actions, target=_target(problem, snapshot) if problem.actions else None)
 
 
 def remedy_lines(
@@ -105,16 +74,14 @@ def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
     if problem.kind is Kind.QUESTIONS:
         found = [target_of(asked) for asked in snapshot.questions]
     elif problem.kind is Kind.PAUSED:
-        queues = (each.queue for each in snapshot.paused if text_filter(each.queue) == problem.filter)
-        found = [Target(queue=queue, paused=True) for queue in queues]
+        found = [Target(queue=problem.subject, paused=True)]
     elif problem.kind is Kind.SCHEDULE_PAUSED:
-        paused = (row for row in snapshot.schedules if row.paused_at is not None and not row.added)
-        found = [target_of(row) for row in paused if text_filter(row.name) == problem.filter]
-    elif problem.view == "failures" and snapshot.failure_groups is not None:
+        found = [target_of(row) for row in snapshot.schedules if row.name == problem.subject]
+    elif problem.kind in (Kind.FAILED, Kind.UNDO_FAILED) and snapshot.failure_groups is not None:
         found = [
             Target(many=failed_in_group(group, () if group.tasks == problem.tasks else _NOT_ACKNOWLEDGED))
             for group in snapshot.failure_groups.groups
-            if field_filter("error", group.key) == problem.filter
+            if group.key == problem.subject
         ]
     return next(iter(found), None)
 
