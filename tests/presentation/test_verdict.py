@@ -94,7 +94,7 @@ def test_failures_are_counted_with_their_common_error_and_since_when(
         clock.advance(20)
     assert lines(look()) == [
         "imports: 12 failed in 4m, all KeyError: 'unit_price_net'",
-        "1 task failed earlier, the last 20m ago, KeyError",
+        "exports: 1 task failed earlier, the last 20m ago, KeyError",
     ]
     fail(engine, "imports", "KeyError", "'gross'")
     assert lines(look())[0] == "imports: 13 failed in 4m, all KeyError (the latest: 'gross')"
@@ -109,7 +109,7 @@ def test_tasks_that_failed_in_the_night_are_still_a_line_in_the_morning(
     assert lines(look()) == ["imports: 1 failed 0s ago, KeyError: 'day'"]
     fail(engine, "imports", "ValueError", "no day")
     clock.advance(5 * 3600)
-    assert lines(look()) == ["2 tasks failed earlier, the last 5h ago, KeyError, ValueError"]
+    assert lines(look()) == ["imports: 2 tasks failed earlier, the last 5h ago, KeyError, ValueError"]
     clock.advance(86_400)
     assert lines(look()) == []
 

@@ -143,7 +143,7 @@ def overview(store: Store) -> Lines:
 
 def _failing(store: Store) -> tuple[list[str], list[str]]:
     """The lines about what fails now, what failed earlier today and what is retried, and those about errors that are new."""
-    problems, new, earlier, errors = [], [], [], set()
+    problems, new, earlier, errors, whose = [], [], [], set(), set()
     for (error,) in store.all(f"SELECT DISTINCT error FROM ({FAILED})"):
         [(since, _, _, attempts, names, _, _, all_attempts)] = store.all(BURST.format(FAILED), error)
         if attempts == all_attempts:
@@ -165,13 +165,15 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
         else:
             problems.append(f"{names}: {tasks:,} failed in {lasted}, {said}")
         if before := store.all(
-            f"SELECT failed_at FROM ({_open(store)}) WHERE error = ? AND failed_at < ?", error, since
+            f"SELECT failed_at, name FROM ({_open(store)}) WHERE error = ? AND failed_at < ?", error, since
         ):
-            earlier += [at for (at,) in before]
+            earlier += [at for at, _ in before]
+            whose |= {name for _, name in before}
             errors.add(error)
     if earlier:
+        named = ", ".join(sorted(whose)[:2]) + (f" and {len(whose) - 2} more" if len(whose) > 2 else "")
         problems.append(
-            f"{'at least ' * _is_cut(store)}{len(earlier):,} tasks failed earlier, the last {store.ago(max(earlier))} ago, {', '.join(sorted(errors))}"
+            f"{named}: {'at least ' * _is_cut(store)}{len(earlier):,} tasks failed earlier, the last {store.ago(max(earlier))} ago, {', '.join(sorted(errors))}"
         )
     return [*problems, *_retried(store)], new
 

@@ -25,9 +25,11 @@ _REQUEUE: Final = "requeue them, or acknowledge the failures"
 
 
 def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A line for each error that tasks fail with now, and one for all that failed earlier."""
+    """A line for each error that tasks fail with now, one for all that failed earlier, and a notice for all that gave up as usual."""
+    if usual := [each for each in snapshot.open_failures if each.usual]:
+        yield _gave_up(usual, now)
     earlier, seen = [], set()
-    for each in snapshot.open_failures:
+    for each in (each for each in snapshot.open_failures if not each.usual):
         is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
         if each.error_type not in seen and (is_recent or each.error_type == "UndoFailed"):
             yield _failure(each, snapshot, now)
@@ -88,7 +90,7 @@ def _error(failures: OpenFailures) -> str:
 
 
 def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
-    """For example `12 tasks failed earlier, the last 5h ago, ValueError, TimeoutError`."""
+    """For example `billing: 12 tasks failed earlier, the last 5h ago, ValueError, TimeoutError`."""
     latest = max((each.latest_at for each in groups if each.latest_at is not None), default=None)
     kinds, tasks = sorted({each.error_type for each in groups}), sum(each.tasks for each in groups)
     many = f"{bound(tasks, capped=groups[0].capped)} {'task' if tasks == 1 else 'tasks'}"
@@ -98,7 +100,7 @@ def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
         weight=150,
         key="earlier",
         text=(
-            (many, "bold"),
+            (f"{_names_in(groups)}: {many}", "bold"),
             (f" failed earlier, the last {ago(latest, now)} ago, ", "yellow"),
             (_names(kinds), ""),
         ),
@@ -108,6 +110,26 @@ def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
         advice=_REQUEUE,
         actions=("requeue", "acknowledge"),
         subject=kinds[0] if len(kinds) == 1 and _error_filter(groups[0]) else "",
+    )
+
+
+def _gave_up(groups: Sequence[OpenFailures], now: datetime) -> Problem:
+    """For example `charge: 9 tasks gave up, no more than usual; the last 2m ago, GiveUp: card declined`."""
+    latest, tasks = groups[0], sum(each.tasks for each in groups)
+    many = f"{bound(tasks, capped=latest.capped)} {'task' if tasks == 1 else 'tasks'}"
+    return Problem(
+        kind=Kind.FAILED,
+        severity=Severity.NOTICE,
+        weight=110,
+        key="gave up",
+        text=(
+            (f"{_names_in(groups)}: ", "bold"),
+            (f"{many} gave up, no more than usual; the last {ago(latest.latest_at, now)} ago, ", ""),
+            (printable(latest.latest_error), ""),
+        ),
+        view="failures",
+        filter=_error_filter(latest) if len({each.error_type for each in groups}) == 1 else "",
+        tasks=tasks,
     )
 
 
@@ -126,6 +148,10 @@ def _when(failures: OpenFailures, now: datetime) -> str:
     lasted = ago(since, now if goes_on else latest)
     ended = "" if goes_on else f", the last {ago(latest, now)} ago"
     return f" in {'1s' if lasted == '0s' else lasted}{ended}"
+
+
+def _names_in(groups: Sequence[OpenFailures]) -> str:
+    return _names(sorted({name for each in groups for name in each.names}))
 
 
 def _names(names: Sequence[str]) -> str:

@@ -158,3 +158,5 @@ class OpenFailures:
     """The type and message of the latest failure, shortened."""
     alike: bool
     """True if all their error messages are the same."""
+    usual: bool = False
+    """True if the tasks gave up, and are no more than the share that usually does so. They raise no alarm."""

@@ -25,6 +25,11 @@ _HANDLED: Final = "handled"
 _EXCEPTION: Final = "exception"
 """The class, attributes and arguments from which a replay rebuilds an exception."""
 
+_GIVE_UP: Final = "dura.errors:GiveUp"
+_POISON_RUN: Final = "dura.app.running.suspects:PoisonRun"
+_PASSED_ON: Final = ("dura.errors:TaskFailed", "dura.errors:StepFailed")
+"""Classes, as a stored exception lists them."""
+
 Text = TypeVar("Text", str, str | None)
 
 
@@ -125,6 +130,19 @@ def is_failed_undoing(reason: Any) -> bool:
     return isinstance(reason, dict) and _CAUSE in reason
 
 
+def is_give_up(exception: Any) -> bool:
+    """Whether a stored exception is a `GiveUp`, passes on that of a step or a child, or is a group of nothing else.
+
+    A task that is failed for killing its workers has not chosen to give up.
+    """
+    classes, members = steps_under(exception, "classes"), _fact(exception, "members")
+    if isinstance(members, list):
+        return bool(members) and all(map(is_give_up, members))
+    if any(each in classes for each in _PASSED_ON):
+        return is_give_up(_fact(exception, "cause"))
+    return _GIVE_UP in classes and _POISON_RUN not in classes
+
+
 def without_exception(reason: Text, *, inside: str | None = None) -> Text:
     """The JSON text of a failure as people see it: without what only a replay needs.
 
@@ -155,6 +173,11 @@ def sql_step(reason: str) -> str:
 def sql_is_final(reason: str) -> str:
     """`is_final` as SQL."""
     return f"({_sql_is_json(reason)} AND CAST(json_extract({reason}, '$.{FINAL}') AS BOOLEAN))"
+
+
+def sql_possible_give_up(reason: str) -> str:
+    """The JSON text of the stored exception for `is_give_up`, as SQL. It is NULL if the reason has no `GiveUp` anywhere."""
+    return f"CASE WHEN instr({reason}, '{_GIVE_UP}') > 0 AND json_valid({reason}) THEN json_extract({reason}, '$.{_EXCEPTION}') END"
 
 
 def sql_uses_attempt(reason: str) -> str:

@@ -6,8 +6,9 @@ for its group, or has received the failure and gone on, as after `try_map`. If t
 
 from __future__ import annotations
 
+import json
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
@@ -18,8 +19,10 @@ from dura.states import OutcomeKind
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.failure_reasons import is_give_up, sql_possible_give_up
 from dura.store.queries.failures import NO_TYPE
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.give_ups import usual_give_ups
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 
 _DAY_SECONDS: Final = 86_400.0
 _BURST_SECONDS: Final = 300.0
@@ -27,6 +30,8 @@ _BURST_SECONDS: Final = 300.0
 _MOST: Final = 2_000
 
 _UNDO_FAILED: Final = "UndoFailed"
+
+_OF_OTHER_KIND: Final = "{error} || ' ' || {name} NOT IN (SELECT value FROM json_each(:kinds))"
 
 _PARENT_STATE: Final = "(SELECT p.state FROM tasks p WHERE p.task_id = t.parent_id)"
 
@@ -47,24 +52,42 @@ _HANDLED: Final = f"""
 
 
 def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
-    """Return those of the last day by the type of their error: the latest burst of each, and then all before it."""
+    """Return those of the last day by the type of their error: the latest burst of each, and then all before it.
+
+    The tasks that gave up at the usual share of their names are in groups of their own.
+    """
     since = add_seconds(tx.now, -_DAY_SECONDS)
     latest = _failed(tx, since)
     rows = {row["task_id"]: row for row in _without_excused_children(latest)}
     is_full = len(latest) == _MOST
+    usual = _usual(tx, rows.values(), since)
     if is_full:
         tx.truncated |= not rows
-        rows |= {row["task_id"]: row for row in _failed_undos(tx, since)}
-    by_type: defaultdict[str, list[Row]] = defaultdict(list)
+        rows |= {
+            row["task_id"]: row for row in _failed_with(tx, since, "{error} = :error", error=_UNDO_FAILED)
+        }
+    if is_full and usual and usual.issuperset(rows):
+        kinds = json.dumps(sorted({f"{row['type']} {row['task_name']}" for row in latest}))
+        hidden = _without_excused_children(_failed_with(tx, since, _OF_OTHER_KIND, kinds=kinds))
+        rows |= {row["task_id"]: row for row in hidden}
+        usual |= _usual(tx, hidden, since)
+    groups: defaultdict[tuple[str, bool], list[Row]] = defaultdict(list)
     for row in sorted(rows.values(), key=lambda row: str(row["terminal_at"]), reverse=True):
-        by_type[str(row["type"] or NO_TYPE)].append(row)
+        groups[str(row["type"] or NO_TYPE), row["task_id"] in usual].append(row)
     return tuple(
         _summary(
-            kind, part, capped=tx.truncated or (len(alike) >= _MOST if kind == _UNDO_FAILED else is_full)
+            kind,
+            part,
+            capped=tx.truncated or (len(alike) >= _MOST if kind == _UNDO_FAILED else is_full),
+            usual=is_usual,
         )
-        for kind, alike in by_type.items()
+        for (kind, is_usual), alike in groups.items()
         for part in _split(alike)
     )
+
+
+def _usual(tx: ReadTransaction, rows: Iterable[Row], since: str) -> set[str]:
+    return usual_give_ups(tx, [row for row in rows if is_give_up(json_of(row["exception"]))], since)
 
 
 def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: str) -> list[Row]:
@@ -75,7 +98,8 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
         order = "t.terminal_at IS NOT NULL ORDER BY t.rowid"
     return tx.rows(
         with_fragments(f"""
-        SELECT t.task_id, t.task_name, t.terminal_at, {_FAILED_WITH_IT} AS failed_parent, {ERROR} AS type, {MESSAGE} AS message
+        SELECT t.task_id, t.task_name, t.terminal_at, {_FAILED_WITH_IT} AS failed_parent, {ERROR} AS type, {MESSAGE} AS message,
+               {sql_possible_give_up("r.failure_reason")} AS exception
         FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.last_attempt_run FROM tasks t
               WHERE t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run AND {condition}
               AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
@@ -85,21 +109,24 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
     )
 
 
-def _failed_undos(tx: ReadTransaction, since: str) -> list[Row]:
-    """They are critical, so no number of later failures may hide them. The counters tell whether and when there were any."""
+def _failed_with(tx: ReadTransaction, since: str, condition: str, **values: str) -> list[Row]:
+    """Search past the latest failures: none may hide a failed undo, and usual ones may hide no other.
+
+    The condition is on `{error}` and `{name}`. The counters tell whether and when there were any such failures.
+    """
     until = FOREVER
     if tx.counts_failures:
+        counted = condition.format(error="error", name="task_name")
         row = tx.first(
-            "SELECT min(first_at), max(last_at) FROM failure_counts WHERE period = '' AND error = ? AND tasks > 0 AND last_at >= ?",
-            (_UNDO_FAILED, since),
+            f"SELECT min(first_at), max(last_at) FROM failure_counts WHERE period = '' AND {counted} AND tasks > 0 AND last_at >= :since",  # noqa: S608 - constants
+            {"since": since, **values},
         )
         if row is None or row[0] is None:
             return []
         since, until = max(since, str(row[0])), str(row[1])
     error = f"(SELECT {ERROR} FROM runs r WHERE r.run_id = t.last_attempt_run)"  # noqa: S608 - a constant
-    return _failed(
-        tx, since, f"t.terminal_at <= :until AND {error} = :error", until=until, error=_UNDO_FAILED
-    )
+    condition = condition.format(error=error, name="t.task_name")
+    return _failed(tx, since, f"t.terminal_at <= :until AND {condition}", until=until, **values)
 
 
 def _without_excused_children(rows: Sequence[Row]) -> list[Row]:
@@ -121,7 +148,7 @@ def _split(rows: Sequence[Row]) -> Iterator[Sequence[Row]]:
     yield rows
 
 
-def _summary(kind: str, rows: Sequence[Row], *, capped: bool) -> OpenFailures:
+def _summary(kind: str, rows: Sequence[Row], *, capped: bool, usual: bool) -> OpenFailures:
     return OpenFailures(
         error_type=kind,
         names=tuple(name for name, _ in Counter(str(row["task_name"]) for row in rows).most_common()),
@@ -131,4 +158,5 @@ def _summary(kind: str, rows: Sequence[Row], *, capped: bool) -> OpenFailures:
         latest_at=moment_of(rows[0]["terminal_at"]),
         latest_error=": ".join(str(part) for part in (rows[0]["type"], rows[0]["message"]) if part),
         alike=len({row["message"] for row in rows}) == 1,
+        usual=usual,
     )
