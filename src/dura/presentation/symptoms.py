@@ -48,7 +48,9 @@ def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) 
         if symptom.name not in found and not _is_explained(symptom, trouble, snapshot):
             found[symptom.name] = _problem(symptom, snapshot, now)
     # Tasks that are being retried come and go, while the alarm about those that have failed for good stays.
-    for name in {name for each in snapshot.open_failures for name in each.names} & found.keys():
+    for name in {
+        name for each in snapshot.open_failures if not each.usual for name in each.names
+    } & found.keys():
         if found[name].kind in (Kind.RETRYING, Kind.FAILED) and found[name].tasks < MANY_RETRIES:
             found[name] = replace(found[name], severity=Severity.NOTICE)
     unproven = only_failing(snapshot)
