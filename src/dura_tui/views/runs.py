@@ -29,8 +29,8 @@ class LeasesView(FilteredView[Lease]):
     ALL = "running runs"
     ABOUT = (
         "Running runs, the lease that expires first at the top. THEN is what happens when the lease expires: "
-        "another worker continues the run, or it fails as a poison run. On a wide screen, LOST counts the "
-        "leases of this attempt that have expired.",
+        "another worker continues the run, or it fails as a poison run. On a wide screen, CRASHES says how "
+        "often this run has lost its worker, and how often it may.",
     )
 
     def describe(self) -> str:

@@ -32,7 +32,7 @@ from dura.presentation.text import (
     worker_process,
 )
 from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
-from dura.text.display import folded, of_limit, plural, printable
+from dura.text.display import folded, plural, printable
 
 
 def _expires_in(lease: Lease, context: CellContext) -> Cell:
@@ -50,7 +50,8 @@ def _task(lease: Lease, context: CellContext) -> Cell:
 
 def _reclaims(lease: Lease, _: CellContext) -> Cell:
     crashes = lease.reclaims - lease.excused
-    return cell(of_limit(crashes, lease.max_reclaims), "yellow" if crashes else FAINT)
+    limit = "" if lease.max_reclaims is None else f" of {lease.max_reclaims}"
+    return cell(f"{crashes}{limit}", "yellow") if crashes else cell("0", FAINT)
 
 
 def _holder(lease: Lease, context: CellContext) -> Cell:
@@ -91,8 +92,8 @@ LEASES: Final[Table[Lease]] = Table(
         ),
         attempt(90),
         Column(
-            "LOST",
-            6,
+            "CRASHES",
+            8,
             _reclaims,
             min_width=90,
             right=True,
