@@ -10,6 +10,7 @@ import pytest
 from dura import DurableEngine
 from dura.address import is_server
 from dura.presentation.cells import plain
+from dura.presentation.lists.workers import without_ended
 from dura.presentation.verdict import alarms, problems, with_verdict
 from dura.records import Want
 from dura.records.pools import lost_lately
@@ -95,7 +96,8 @@ def test_a_crash_loop_warns_while_a_successor_runs_and_ends_with_the_deaths(
         process.kill()
         process = start()
     [line] = said(engine)
-    assert line.startswith("worker processes keep dying: 3 lost in ") and line.endswith("0s ago (web:3)")
+    assert line.startswith("worker processes keep dying: 3 lost in ")
+    assert line.endswith("0s ago (web:3)")
     clock.advance(lasts - 1)
     assert len(said(engine)) == 1
     clock.advance(1)
@@ -152,3 +154,24 @@ def test_on_a_server_a_survivor_notices_a_death_without_a_successor(
     clock.advance(pools.HEARTBEAT_SECONDS)
     survivor.registration.renew()
     assert lost(engine) == [2]
+
+
+def test_status_only_counts_the_workers_that_have_ended_and_hold_no_run(
+    engine, clock: ManualClock, start
+) -> None:
+    def listed() -> tuple[str, list[str]]:
+        snapshot = seen(engine, Want(workers=True))
+        table = without_ended(snapshot)
+        return table.title, [worker.worker_id for worker in table.records(snapshot)]
+
+    for _ in range(3):
+        worker_id = f"w{start(locks=False).pid}"
+        engine.spawn_task(name="job", params=None)
+        engine.complete_run(run_id=engine.claim_task(worker_id=worker_id).run_id, result=None)
+    assert listed() == ("Workers", ["w1", "w2", "w3"])
+    clock.advance(pools.SILENT_SECONDS + 1)
+    assert listed() == ("Workers, without 2 that have ended", ["w3"])
+    engine.spawn_task(name="job", params=None)
+    engine.claim_task(worker_id="w1")
+    start(locks=False)
+    assert listed() == ("Workers, without 2 that have ended", ["w1", "w4"])

@@ -18,7 +18,7 @@ from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILED_ATTEMPTS
 from dura.presentation.lists.queues import COUNTS
 from dura.presentation.lists.runs import LEASES, SLEEPING
-from dura.presentation.lists.workers import WORKERS
+from dura.presentation.lists.workers import without_ended
 from dura.presentation.summary import summary
 from dura.presentation.table import Table
 from dura.presentation.verdict import all_is_well, problems, with_verdict
@@ -30,7 +30,7 @@ _ROWS: Final = 5
 
 def _status_arguments(parser: ArgumentParser) -> None:
     help_text = (
-        f"how many rows of each list to show (default {_ROWS}, but all task names and workers); "
+        f"how many rows of each list to show (default {_ROWS}, but all task names and living workers); "
         "in JSON, counts and problems are always complete"
     )
     arguments.add(parser, "--limit", "N", help_text, values.count)
@@ -74,7 +74,7 @@ def status(args: Namespace) -> Exit:
     page = Page()
     page.verdict(snapshot)
     page.facts(summary(snapshot))
-    tables = (COUNTS, WORKERS, LEASES, SLEEPING, EVENTS, FAILED_ATTEMPTS)
+    tables = (COUNTS, without_ended(snapshot), LEASES, SLEEPING, EVENTS, FAILED_ATTEMPTS)
     page.tables([_shortened(table, snapshot, args.limit) for table in tables], snapshot)
     return Exit.DONE
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -11,7 +12,7 @@ from dura.presentation.steps import in_progress
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.presentation.text import ago, worker_process
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
-from dura.text.display import plural, printable
+from dura.text.display import number, plural, printable
 
 PRESENCES: Final = cells.PRESENCE | {"stopped": ("○ stopped", FAINT)}
 """A worker that is gone has stopped, if its pool has said so and has left no run behind."""
@@ -107,6 +108,20 @@ WORKERS: Final[Table[WorkerRow]] = Table(
         Column("STEP", 0, _step, min_width=124),
     ),
 )
+
+
+def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
+    """The list of workers, whose title only counts those that have ended and hold no run.
+
+    If all have ended, it keeps the workers of the newest pool.
+    """
+    shown = [worker for worker in snapshot.workers if worker.presence != "gone" or worker.leases]
+    if not shown and snapshot.pools:
+        shown = [worker for worker in snapshot.workers if worker.worker_id in snapshot.pools[0].worker_ids]
+    if not shown or not (ended := len(snapshot.workers) - len(shown)):
+        return WORKERS
+    title = f"{WORKERS.title}, without {number(ended)} that {'has' if ended == 1 else 'have'} ended"
+    return replace(WORKERS, title=title, records=lambda _: shown)
 
 
 def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
