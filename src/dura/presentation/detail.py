@@ -34,20 +34,18 @@ from dura.presentation.text import (
     countdown,
     counted,
     details,
-    is_limit,
     is_poll,
-    is_rate,
     is_timer,
     json_line,
     stored_size,
     took,
-    topic_of,
     undoing,
     unfit,
     what_remains,
     who_paused,
     worker_process,
 )
+from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import (
     AbandonedStep,
     CheckpointRow,
@@ -103,46 +101,55 @@ def _next(detail: TaskDetail, now: datetime) -> Cell:
 
 def _next_run(detail: TaskDetail, now: datetime) -> Cell:
     task = detail.task
-    if task.state == State.RUNNING and detail.worker_gone and detail.attempts:
-        return _worker_died(detail, now)
-    if task.state == State.RUNNING:
-        worker = printable(worker_process(detail.attempts[-1].worker_id or "")) if detail.attempts else ""
-        return (
-            ("lease ends in " if task.due_at and task.due_at > now else "lease ", FAINT),
-            *cells.lease_countdown(task.due_at, now),
-            (f" on {worker}" if worker else "", FAINT),
-        )
-    if task.wake_event and is_limit(task.wake_event):
-        return (("waits for ", FAINT), (awaited(task.wake_event), "cyan"))
-    if task.remaining is not None:
-        until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
-        return (("waits for ", FAINT), (what_remains(task.remaining), "cyan"), *until)
-    if task.wake_event and topic_of(task.wake_event) is not None:
-        until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
-        return (("waits for ", FAINT), (awaited(task.wake_event), "cyan"), *until)
-    if is_poll(task.wake_event):
-        return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
-    if task.state == State.SLEEPING:
-        due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
-        event: Cell = EMPTY
-        if task.wake_event and task.sleep_cause == "event":
-            asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
-            event = (("for ", FAINT), (awaited(task.wake_event, asked), "cyan"))
-        elif task.wake_event and is_rate(task.wake_event):
-            event = (("for ", FAINT), (awaited(task.wake_event), "cyan"))
-        elif task.next_retry is not None:
-            event = retry_wait(task.next_retry)
-        elif task.sleep_cause == "deferred" and detail.attempts and detail.attempts[-1].unfit:
-            event = cell(unfit(detail.attempts[-1].unfit), "yellow")
-        if task.sleep_cause == "backoff" and task.due_at and task.due_at > now:
-            due = (("ends in ", FAINT), *due)
-        debounced = pacing.gathering(task.debounce, task.sleep_cause) is not None
-        return (*cells.cause(task.sleep_cause, task.wake_event, debounced=debounced), (" ", ""), *due, *event)
-    if task.state == State.PENDING:
-        if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
-            return cell(f"its queue is at its limit of {limit.concurrency}")
-        return cell("waits for a worker", FAINT) if detail.paused is None else _paused(detail.paused, now)
-    return cell(f"ended {ago(task.ended_at, now)} ago", FAINT)
+    match awaited_by(task):
+        case Awaited.NOTHING:
+            return cell(f"ended {ago(task.ended_at, now)} ago", FAINT)
+        case Awaited.WORKER:
+            if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
+                return cell(f"its queue is at its limit of {limit.concurrency}")
+            return cell("waits for a worker", FAINT) if detail.paused is None else _paused(detail.paused, now)
+        case Awaited.FUNCTION if detail.worker_gone and detail.attempts:
+            return _worker_died(detail, now)
+        case Awaited.FUNCTION:
+            worker = printable(worker_process(detail.attempts[-1].worker_id or "")) if detail.attempts else ""
+            return (
+                ("lease ends in " if task.due_at and task.due_at > now else "lease ", FAINT),
+                *cells.lease_countdown(task.due_at, now),
+                (f" on {worker}" if worker else "", FAINT),
+            )
+        case Awaited.LIMIT:
+            return (("waits for ", FAINT), (awaited_event(detail), "cyan"))
+        case Awaited.SEVERAL | Awaited.MESSAGE:
+            until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
+            return (("waits for ", FAINT), (awaited_event(detail), "cyan"), *until)
+        case Awaited.POLL:
+            return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
+        case kind:
+            return _sleep(kind, detail, now)
+
+
+def _sleep(kind: Awaited, detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
+    if kind in (Awaited.RETRY, Awaited.STEP_RETRY) and task.due_at and task.due_at > now:
+        due = (("ends in ", FAINT), *due)
+    what = EMPTY
+    match kind:
+        case Awaited.EVENT | Awaited.RATE if task.wake_event:
+            what = (("for ", FAINT), (awaited_event(detail), "cyan"))
+        case Awaited.STEP_RETRY if task.next_retry:
+            what = retry_wait(task.next_retry)
+        case Awaited.HANDLER if detail.attempts and detail.attempts[-1].unfit:
+            what = cell(unfit(detail.attempts[-1].unfit), "yellow")
+    cause = cells.cause(task.sleep_cause, task.wake_event, debounced=kind is Awaited.DEBOUNCE)
+    return (*cause, (" ", ""), *due, *what)
+
+
+def awaited_event(detail: TaskDetail) -> str:
+    """Describe the event that a sleeping task waits for."""
+    task = detail.task
+    asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
+    return awaited(task.wake_event or "", asked, task.remaining)
 
 
 def _worker_died(detail: TaskDetail, now: datetime) -> Cell:

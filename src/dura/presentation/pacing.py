@@ -7,7 +7,6 @@ from datetime import datetime
 from dura.presentation.cells import EMPTY, FAINT, Cell
 from dura.presentation.text import countdown
 from dura.records.pacing import Debouncing, RateWait
-from dura.states import SleepCause
 from dura.text.display import number, plural, printable
 from dura.text.durations import exact_duration
 
@@ -35,11 +34,6 @@ def waits_for_turn(rate: RateWait, now: datetime) -> Cell:
         (f"{line}; its turn is {_when(rate.turn_at, now)}", ""),
         (late, "yellow"),
     )
-
-
-def gathering(debounce: Debouncing | None, sleep_cause: str | None) -> Debouncing | None:
-    """A task's debouncing, if that is why it sleeps."""
-    return debounce if debounce and debounce.key is not None and sleep_cause == SleepCause.DELAY else None
 
 
 def spawns(debounce: Debouncing) -> Cell:

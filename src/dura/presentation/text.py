@@ -207,16 +207,6 @@ def details(question: Question) -> str | None:
     return None if question.details == "null" else question.details
 
 
-def is_limit(event: str | None) -> bool:
-    """Whether a run that sleeps on this event waits for a place under its limit."""
-    return event is not None and wait_target(event).kind is WaitKind.LIMIT
-
-
-def is_rate(event: str | None) -> bool:
-    """Whether a run that sleeps on this event waits for its turn under a rate limit."""
-    return event is not None and wait_target(event).kind is WaitKind.RATE
-
-
 def shown_cause(stored: str | None, event: str | None) -> str | None:
     """Why a run sleeps, as people see it: a `SleepCause`, or the `WaitKind` of a limit, a rate or a message."""
     kind = wait_target(event or "").kind

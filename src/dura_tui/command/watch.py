@@ -24,12 +24,13 @@ from dura.presentation import cells, pacing
 from dura.presentation.attempts import run_name
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.conversation import Transcript
-from dura.presentation.detail import summary
+from dura.presentation.detail import awaited_event, summary
 from dura.presentation.journal import added, latest_log, log_lines, progress_line
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.presentation.printing import to_text
 from dura.presentation.steps import failure_of_step, outcome, retry_wait
-from dura.presentation.text import at, awaited, failure, is_rate, took, topic_of, who_lost, whole_duration
+from dura.presentation.text import at, failure, took, topic_of, who_lost, whole_duration
+from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Progress, TaskDetail, Want
 from dura.states import TERMINAL, State
 from dura.text.display import plural, printable
@@ -180,31 +181,35 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
     past = [*_attempts(detail), *_steps(detail)]
     yield from sorted(past, key=lambda happening: happening.at or datetime.max.replace(tzinfo=UTC))
     task = detail.task
-    if task.state == State.PENDING:
+    kind = awaited_by(task)
+    if kind is Awaited.WORKER:
         ready = detail.attempts[-1].available_at if detail.attempts else None
         since = f" since {at(ready, now)}" if ready else ""
         name = run_name(detail.attempts[-1], detail) if detail.attempts else f"attempt {task.attempts}"
         words = (f", {name} waits for a worker{since}", "")
         yield Happening(("pending", task.run_id, ready), now, (*cells.state(State.PENDING), words))
-    if task.state == State.SLEEPING:
+    elif kind not in (Awaited.FUNCTION, Awaited.NOTHING):
         due = f", until {at(task.due_at, now)}" if task.due_at else ""
-        asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
-        on: Cell = (
-            ((f" on {awaited(task.wake_event, asked, task.remaining)}", "cyan"),)
-            if task.wake_event and (task.sleep_cause == "event" or is_rate(task.wake_event))
-            else ()
-        )
-        if task.next_retry is not None:
-            on = ((" for ", ""), *retry_wait(task.next_retry))
-        if debounce := pacing.gathering(task.debounce, task.sleep_cause):
-            on = ((" after ", ""), *pacing.spawns(debounce))
-        cause = cells.cause(task.sleep_cause, task.wake_event, debounced=debounce is not None)
-        if task.wake_event and topic_of(task.wake_event) is not None:
-            cause, on = cell("◐ waits for ", "magenta"), cell(awaited(task.wake_event), "cyan")
         # Each receive waits for the same event.
         steps = tuple(wait.step_name for wait in detail.waits if topic_of(wait.event_name) is not None)
         key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at, steps)
-        yield Happening(key, now, (*cause, *on, (due, "")))
+        yield Happening(key, now, (*_sleep(kind, detail), (due, "")))
+
+
+def _sleep(kind: Awaited, detail: TaskDetail) -> Cell:
+    task = detail.task
+    cause = cells.cause(task.sleep_cause, task.wake_event, debounced=kind is Awaited.DEBOUNCE)
+    match kind:
+        case Awaited.MESSAGE:
+            return (("◐ waits for ", "magenta"), (awaited_event(detail), "cyan"))
+        case Awaited.EVENT | Awaited.SEVERAL | Awaited.LIMIT | Awaited.RATE if task.wake_event:
+            return (*cause, (f" on {awaited_event(detail)}", "cyan"))
+        case Awaited.STEP_RETRY if task.next_retry:
+            return (*cause, (" for ", ""), *retry_wait(task.next_retry))
+        case Awaited.DEBOUNCE if task.debounce:
+            return (*cause, (" after ", ""), *pacing.spawns(task.debounce))
+        case _:
+            return cause
 
 
 def _attempts(detail: TaskDetail) -> Iterator[Happening]:

@@ -25,12 +25,12 @@ from dura.presentation.text import (
     awaited,
     countdown,
     details,
-    is_limit,
     json_line,
     unfit,
     worker_name,
     worker_process,
 )
+from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
 from dura.text.display import folded, plural, printable
 
@@ -116,8 +116,7 @@ def _sleeping_task(sleeper: Sleeper, context: CellContext) -> Cell:
 
 
 def _cause(sleeper: Sleeper, _: CellContext) -> Cell:
-    debounced = pacing.gathering(sleeper.debounce, sleeper.cause) is not None
-    return cells.cause(sleeper.cause, sleeper.event_name, debounced=debounced)
+    return cells.cause(sleeper.cause, sleeper.event_name, debounced=awaited_by(sleeper) is Awaited.DEBOUNCE)
 
 
 def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
@@ -129,32 +128,33 @@ def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
 def _what_wakes(sleeper: Sleeper) -> Cell:
     if sleeper.stray:
         return cell("nothing: its task has ended, but it will still wake", "yellow")
+    kind = awaited_by(sleeper)
     # `ctx.wait_for_event` names its step like the event.
-    named = sleeper.step_name not in (None, "", sleeper.event_name) and not is_limit(sleeper.event_name)
-    step = f"  step {printable(sleeper.step_name or '')}" if named else ""
-    if sleeper.rate is not None:
-        late = cell("too late: ", "yellow") if sleeper.rate.missed_deadline else EMPTY
-        return (*late, *pacing.rate_limit(sleeper.rate), (step, FAINT))
-    if debounce := pacing.gathering(sleeper.debounce, sleeper.cause):
-        return pacing.spawns(debounce)
-    if sleeper.cause == "event":
-        return (
-            (awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"),
-            (step, FAINT),
-        )
-    if sleeper.next_retry is not None:
-        return retry_wait(sleeper.next_retry)
-    if sleeper.resumes:
-        return cell("its time to go on")
-    if sleeper.cause == "backoff":
-        return cell(f"{run_number(sleeper.attempt, sleeper.round)}, after a failure")
-    if sleeper.cause == "delay":
-        return cell("its start time")
-    if sleeper.cause == "deferred" and sleeper.unfit is not None:
-        return cell(unfit(sleeper.unfit), "yellow")
-    if sleeper.cause == "deferred":
-        return cell(f"a worker with a handler for it; deferred {plural(sleeper.deferrals, 'time')}", "yellow")
-    return ((awaited(sleeper.event_name) if sleeper.event_name else "its own timer", ""), (step, FAINT))
+    named = sleeper.step_name not in (None, "", sleeper.event_name) and kind is not Awaited.LIMIT
+    step = (f"  step {printable(sleeper.step_name or '')}" if named else "", FAINT)
+    match kind:
+        case Awaited.RATE if sleeper.rate:
+            late = cell("too late: ", "yellow") if sleeper.rate.missed_deadline else EMPTY
+            return (*late, *pacing.rate_limit(sleeper.rate), step)
+        case Awaited.DEBOUNCE if sleeper.debounce:
+            return pacing.spawns(sleeper.debounce)
+        case Awaited.STEP_RETRY if sleeper.next_retry:
+            return retry_wait(sleeper.next_retry)
+        case Awaited.RETRY if sleeper.resumes:
+            return cell("its time to go on")
+        case Awaited.RETRY:
+            return cell(f"{run_number(sleeper.attempt, sleeper.round)}, after a failure")
+        case Awaited.START:
+            return cell("its start time")
+        case Awaited.HANDLER if sleeper.unfit is not None:
+            return cell(unfit(sleeper.unfit), "yellow")
+        case Awaited.HANDLER:
+            times = plural(sleeper.deferrals, "time")
+            return cell(f"a worker with a handler for it; deferred {times}", "yellow")
+        case Awaited.TIMER | Awaited.POLL:
+            return ((awaited(sleeper.event_name) if sleeper.event_name else "its own timer", ""), step)
+        case _:
+            return ((awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"), step)
 
 
 SLEEPING: Final[Table[Sleeper]] = Table(

@@ -13,10 +13,11 @@ from dura.presentation.journal import in_list
 from dura.presentation.parameters import Differences, differences_in, is_told_by
 from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
-from dura.presentation.text import NOTHING, compact, is_limit, is_poll, is_rate, roughly_ago, topic_of
+from dura.presentation.text import NOTHING, compact, roughly_ago
+from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura.reserved import is_schedule_key
-from dura.states import TERMINAL, SleepCause, State
+from dura.states import State
 from dura.text.display import plural, printable
 
 AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
@@ -46,14 +47,20 @@ def ambiguous_id(part: str, found: Sequence[TaskRow]) -> str:
 
 _NEXT_WIDTH: Final = 15
 
-_WAKES: Final[dict[str, tuple[str, str]]] = {
-    SleepCause.EVENT: ("event: {} left", "an event"),
-    SleepCause.BACKOFF: ("retry in {}", "a retry"),
-    SleepCause.DELAY: ("starts in {}", "its start"),
-    SleepCause.SLEEP: ("wakes in {}", "sleeps"),
-    SleepCause.DEFERRED: ("retry in {}", "a retry"),
+_NEXT_WORDS: Final = {
+    Awaited.FUNCTION: ("lease: {} left", "its end"),
+    Awaited.RATE: ("its turn in {}", "its turn"),
+    Awaited.MESSAGE: ("timeout in {}", "a message"),
+    Awaited.POLL: ("polls in {}", "a poll"),
+    Awaited.EVENT: ("event: {} left", "an event"),
+    Awaited.STEP_RETRY: ("resumes in {}", "a retry"),
+    Awaited.RETRY: ("retry in {}", "a retry"),
+    Awaited.DEBOUNCE: ("starts in {}", "its start"),
+    Awaited.START: ("starts in {}", "its start"),
+    Awaited.HANDLER: ("retry in {}", "a retry"),
+    Awaited.TIMER: ("wakes in {}", "sleeps"),
 }
-"""What comes next for a sleeping task, by what it sleeps for: the words around a countdown, and those without one."""
+"""What comes next for a task that may have a due time: the words around a countdown, and those without one."""
 
 
 def next_cell(task: TaskRow, context: CellContext) -> Cell:
@@ -61,20 +68,24 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
     now = context.now
     if task.ending is not None:
         return cell("undoing steps", "yellow")
-    if is_limit(task.wake_event):
-        return cell("its limit")
-    if (left := task.remaining) is not None:
-        many_children = left.total is not None and left.count != 1
-        return cell(
-            f"{compact(left.count)} children" if many_children else plural(left.count, printable(left.kind))
-        )
-    if task.state in (State.RUNNING, State.SLEEPING):
-        return _countdown(task, now)
-    if task.state in TERMINAL:
-        return cell(f"ended {roughly_ago(task.ended_at, now)} ago" if task.ended_at else NOTHING, FAINT)
-    if task.queue in context.paused_queues:
-        return cell("queue paused", "yellow")
-    return cell("queue's limit") if task.queue in context.full_queues else cell("a worker", FAINT)
+    match awaited_by(task):
+        case Awaited.NOTHING:
+            return cell(f"ended {roughly_ago(task.ended_at, now)} ago" if task.ended_at else NOTHING, FAINT)
+        case Awaited.WORKER if task.queue in context.paused_queues:
+            return cell("queue paused", "yellow")
+        case Awaited.WORKER:
+            return cell("queue's limit") if task.queue in context.full_queues else cell("a worker", FAINT)
+        case Awaited.LIMIT:
+            return cell("its limit")
+        case Awaited.SEVERAL if left := task.remaining:
+            many_children = left.total is not None and left.count != 1
+            return cell(
+                f"{compact(left.count)} children"
+                if many_children
+                else plural(left.count, printable(left.kind))
+            )
+        case other:
+            return _countdown(task, now, *_NEXT_WORDS[other])
 
 
 def state_cell(task: TaskRow) -> Cell:
@@ -115,9 +126,8 @@ def task_cell(
     return ((name, ""), *shown_key, (" ", ""), *params, ("", ""))
 
 
-def _countdown(task: TaskRow, now: datetime) -> Cell:
+def _countdown(task: TaskRow, now: datetime, words: str, without_time: str) -> Cell:
     """For example `retry in 1m 30s`. The smaller unit is left out if the column has no room for it."""
-    words, without_time = _next_words(task)
     if task.due_at is None:
         return cell(without_time)
     countdown = cells.lease_countdown if task.state == State.RUNNING else cells.due_countdown
@@ -129,20 +139,6 @@ def _countdown(task: TaskRow, now: datetime) -> Cell:
         left = left.split()[0]
     before, after = words.split("{}")
     return ((before, FAINT), (left, style), (after, FAINT))
-
-
-def _next_words(task: TaskRow) -> tuple[str, str]:
-    if task.state == State.RUNNING:
-        return "lease: {} left", "its end"
-    if is_poll(task.wake_event):
-        return "polls in {}", "a poll"
-    if is_rate(task.wake_event):
-        return "its turn in {}", "its turn"
-    if topic_of(task.wake_event) is not None:
-        return "timeout in {}", "a message"
-    if task.next_retry is not None:
-        return "resumes in {}", "a retry"
-    return _WAKES.get(task.sleep_cause or "", _WAKES[SleepCause.SLEEP])
 
 
 def _listed(snapshot: Snapshot) -> Sequence[TaskRow]:

@@ -1,0 +1,76 @@
+"""What a task waits for. The lists, the task's page and `dura-tui watch` share this decision, and choose only their words."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final
+
+from dura.records import Sleeper, TaskRow
+from dura.reserved import WaitKind, wait_target
+from dura.states import SleepCause, State
+
+
+class Awaited(Enum):
+    """What moves a task next."""
+
+    NOTHING = auto()
+    """The task has ended."""
+    WORKER = auto()
+    """The task is pending."""
+    FUNCTION = auto()
+    """The task is running."""
+    LIMIT = auto()
+    RATE = auto()
+    SEVERAL = auto()
+    """The task waits for its children or for several events, and `remaining` counts them."""
+    MESSAGE = auto()
+    POLL = auto()
+    EVENT = auto()
+    """The task waits for an event, for an answer, or for another task."""
+    STEP_RETRY = auto()
+    """The task waits for the retry that `next_retry` describes."""
+    RETRY = auto()
+    """The task waits for the end of a backoff that names no step."""
+    DEBOUNCE = auto()
+    START = auto()
+    HANDLER = auto()
+    """A worker has deferred the task, because it could not run it."""
+    TIMER = auto()
+
+
+_BY_STATE: Final[dict[str, Awaited]] = {State.PENDING: Awaited.WORKER, State.RUNNING: Awaited.FUNCTION}
+
+_BY_EVENT: Final = {
+    WaitKind.LIMIT: Awaited.LIMIT,
+    WaitKind.RATE: Awaited.RATE,
+    WaitKind.MESSAGE: Awaited.MESSAGE,
+    WaitKind.POLL: Awaited.POLL,
+}
+
+_BY_CAUSE: Final[dict[str | None, Awaited]] = {
+    SleepCause.BACKOFF: Awaited.RETRY,
+    SleepCause.DELAY: Awaited.START,
+    SleepCause.DEFERRED: Awaited.HANDLER,
+}
+
+
+def awaited_by(row: TaskRow | Sleeper) -> Awaited:
+    """Return what a task or a sleeping run waits for."""
+    cause: str | None
+    if isinstance(row, Sleeper):
+        cause, event = row.cause, row.event_name
+    elif row.state == State.SLEEPING:
+        cause, event = row.sleep_cause, row.wake_event
+    else:
+        return _BY_STATE.get(row.state, Awaited.NOTHING)
+    if row.remaining is not None:
+        return Awaited.SEVERAL
+    if (kind := wait_target(event or "").kind) in _BY_EVENT:
+        return _BY_EVENT[kind]
+    if cause == SleepCause.EVENT:
+        return Awaited.EVENT
+    if row.next_retry is not None:
+        return Awaited.STEP_RETRY
+    if cause == SleepCause.DELAY and row.debounce is not None and row.debounce.key is not None:
+        return Awaited.DEBOUNCE
+    return _BY_CAUSE.get(cause, Awaited.TIMER)
