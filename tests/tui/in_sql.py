@@ -54,7 +54,7 @@ class Store:
         return countdown(None if moment.startswith("9999") else datetime.fromisoformat(moment), self.now)
 
     def per_minute(self, ends: str) -> Counter[str]:
-        """How many a minute of each key, over five minutes, or as far back as the latest 2,000 reach. `ends` finds keys and times."""
+        """How many a minute of each key, in the last minute if there were more than ten in five minutes, or as far back as the latest 2,000 reach. `ends` finds keys and times."""
         latest = self.all(
             f"SELECT at FROM ({ends}) WHERE at >= ? ORDER BY at DESC LIMIT 2000", self.before(3600)
         )
@@ -62,7 +62,12 @@ class Store:
         if len(latest) == 2000:
             period = min(max((self.now - datetime.fromisoformat(latest[-1][0])).total_seconds(), 1.0), period)
         found = self.all(f"SELECT key, count(*) FROM ({ends}) WHERE at >= ? GROUP BY 1", self.before(period))
-        return Counter({key: count * 60 / period for key, count in found})
+        minute = Counter(
+            key for (key,) in self.all(f"SELECT key FROM ({ends}) WHERE at > ?", self.before(60))
+        )
+        return Counter(
+            {key: minute[key] if count > 10 and period >= 60 else count * 60 / period for key, count in found}
+        )
 
 
 # --- what the views have to show -------------------------------------------------------------------------------------
@@ -455,10 +460,12 @@ def queues(store: Store) -> Lines:
         drains = "‖ paused" if queue == "images" else "empty"
         if ready and queue != "images":
             drains = (
-                f"~{duration(float(int(ready / (go - come) * 60)))}"
+                f"~{duration(float(int(ready / (go - come) * 60) or 1))}"
                 if go > come
                 else "grows"
                 if come > go
+                else "busy"
+                if go or counts[ORDER.index("running")]
                 else "stands"
             )
         lines.append(

@@ -6,8 +6,11 @@ from datetime import timedelta
 
 import pytest
 
-from dura import DurableEngine
+from dura import Dura, DurableEngine
 from dura.monitor import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.lists.queues import QUEUES
+from dura.presentation.table import CellContext
 from dura.records import QueueRow, Want
 from support.claims import claim
 from support.clocks import ManualClock
@@ -71,6 +74,46 @@ def test_the_time_to_drain_is_told_by_what_comes_and_what_goes(
     assert full.out_per_minute == pytest.approx(2)
     assert full.drain_seconds == pytest.approx(25 * 60)
     assert (stuck.in_per_minute, stuck.drain_seconds) == (0, None)
+
+
+def test_the_rates_follow_traffic_that_has_just_begun_or_ended(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for _ in range(30):
+        clock.advance(2)
+        engine.spawn_task(name="a", params=None)
+    assert found(path, clock)["default"].in_per_minute == 30
+    for _ in range(15):
+        clock.advance(4)
+        work(engine, "default", 1)
+    queue = found(path, clock)["default"]
+    assert (queue.in_per_minute, queue.out_per_minute, queue.drain_seconds) == (0, 15, 60)
+    engine.pause_queue("default")
+    assert found(path, clock)["default"].drain_seconds is None
+
+
+def test_a_queue_drains_only_while_a_pool_can_take_its_tasks(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    app = Dura(path)
+    app.use(engine)
+
+    @app.task
+    def ping() -> None: ...
+
+    def drains() -> dict[str, str]:
+        with Monitor(path, clock=clock) as monitor:
+            snapshot = monitor.snapshot(Want(queues=True))
+        place = [column.label for column in QUEUES.columns].index("DRAINS IN")
+        return {row.queue: plain(QUEUES.cells(row, CellContext(snapshot))[place]) for row in snapshot.queues}
+
+    with app.workers(1, queues=["default"]):
+        ping.spawn().result(timeout=30)
+        ping.options(queue="other").spawn()
+        ping.options(delay=3_600).spawn()
+        assert drains() == {"default": "empty", "other": "no worker"}
+    ping.spawn()
+    assert drains() == {"default": "no worker", "other": "no worker"}
 
 
 async def test_queues_say_what_grows_what_stands_and_since_when(

@@ -67,26 +67,30 @@ class QueueRow:
     oldest_due: datetime | None
     """Since when the run that has waited longest could have been claimed."""
     in_per_minute: float
-    """How many tasks were spawned per minute. The rate covers the last five minutes, or as much of them as the newest 2,000 tasks
-    cover.
+    """How many tasks were spawned in the last minute. If the last five minutes had at most ten, this is their average per minute. If the
+    newest 2,000 tasks cover less than a minute, it is their rate. Tasks that cleanup has removed are not counted.
     """
     out_per_minute: float
-    """How many tasks ended per minute in the same time, in any state."""
+    """How many tasks ended per minute, in any state. It is measured like `in_per_minute`."""
     paused_at: datetime | None = None
     """Since when the queue has been paused, or None if it is not paused."""
     paused_by: str | None = None
     """The operator who paused it, or None if a program did."""
     concurrency: int | None = None
     """How many of its tasks may run at once, or None if there is no limit."""
+    unserved: bool = False
+    """True if the queue has pending or sleeping tasks, and no living worker can take any of them."""
 
     @property
     def drain_seconds(self) -> float | None:
         """In how many seconds no run will be ready any more, at the current rates.
 
-        It is 0.0 if none is ready now, and None if the queue is not getting shorter.
+        It is 0.0 if none is ready now, and None if the queue is paused, has no worker, or is not getting shorter.
         """
         if not self.ready:
             return 0.0
+        if self.unserved or self.paused_at is not None:
+            return None
         net = self.out_per_minute - self.in_per_minute
         return self.ready / net * 60 if net > 0 else None
 

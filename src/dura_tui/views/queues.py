@@ -19,10 +19,10 @@ class QueuesView(FilteredView[QueueRow]):
     ORDER = "those with the most ready runs first"
     ABOUT = (
         "READY counts runs that a worker could start now, OLDEST is how long the first of them has waited. "
-        "IN and OUT are tasks spawned and ended per minute, over the last five minutes or the newest 2,000 "
-        "tasks.",
+        "IN and OUT are the tasks that were spawned and that ended in the last minute. If five minutes had at "
+        "most ten, their average is shown.",
         "DRAINS IN is when no run will be ready any more, at the current rates. It says grows if more tasks "
-        "come than end.",
+        "come than end, and otherwise busy if tasks run or end without shortening the line.",
         "enter  the queue's tasks",
     )
 

@@ -93,13 +93,17 @@ def _queue(queue: QueueRow, _: CellContext) -> Cell:
 
 
 def _drains_in(queue: QueueRow, _: CellContext) -> Cell:
-    """When nothing of a queue is ready any more at the present rates; `paused`, `grows` or `stands` if that is never."""
+    """When nothing of a queue is ready any more at the present rates, or else why that cannot be said."""
     if queue.paused_at is not None:
         return cell("‖ paused", "bold yellow")
     seconds = queue.drain_seconds
-    if seconds is None:
-        return cell("grows" if queue.in_per_minute > queue.out_per_minute else "stands", "bold yellow")
-    return cell(f"~{whole_duration(seconds)}") if seconds else cell("empty", FAINT)
+    if seconds is not None:
+        return cell(f"~{whole_duration(max(seconds, 1))}") if seconds else cell("empty", FAINT)
+    if queue.unserved:
+        return cell("no worker", "bold red")
+    if queue.in_per_minute > queue.out_per_minute:
+        return cell("grows", "bold yellow")
+    return cell("busy") if queue.running or queue.out_per_minute else cell("stands", "bold yellow")
 
 
 def _queued(state: State, min_width: int) -> Column:

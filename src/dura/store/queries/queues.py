@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
+from collections.abc import Sequence
 from contextlib import closing
 from datetime import datetime
 from typing import Final
 
 from dura.clock import add_seconds
-from dura.records import CountRow, PausedQueue, QueueLimit, QueueRow
+from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, WorkerRow
+from dura.records.pools import living
+from dura.records.rows import strangers
 from dura.reserved import StateNamespace
 from dura.states import LIVE, TERMINAL, State
 from dura.store.core.connection import Row
@@ -28,7 +31,7 @@ from dura.store.queries.read_transaction import (
     moment_of,
     name_of,
 )
-from dura.store.queries.recent import RATE_SECONDS, rate_period, tasks_ended_by
+from dura.store.queries.recent import RATE_SECONDS, rate_of, rate_period, tasks_ended_by
 
 _BATCH: Final = 20_000
 """Tasks counted by one statement in a file without counters, so that little is lost when the time is over."""
@@ -134,11 +137,14 @@ def _due_sleepers(tx: ReadTransaction, limit: int) -> list[tuple[str, datetime |
     return [(name_of(row["queue"]), moment_of(row["available_at"])) for row in rows]
 
 
-def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, ...]:
+def queues(
+    tx: ReadTransaction, known: tuple[CountRow, ...], pools: Sequence[PoolRow], workers: Sequence[WorkerRow]
+) -> tuple[QueueRow, ...]:
     """Return queues by name. `known` is the result of `counts`."""
     tasks: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for row in known:
         tasks[row.queue][row.state] += row.count
+    unserved = _unserved(known, pools, workers)
     sleepers = _due_sleepers(tx, _SAMPLE)
     due = Counter(queue for queue, _ in sleepers)
     oldest: dict[str, datetime] = {}
@@ -162,9 +168,28 @@ def queues(tx: ReadTransaction, known: tuple[CountRow, ...]) -> tuple[QueueRow, 
             paused_at=paused[name].at if name in paused else None,
             paused_by=paused[name].by if name in paused else None,
             concurrency=concurrency.get(name),
+            unserved=name in unserved,
         )
         for name in sorted({*tasks, *oldest, *due, *paused, *concurrency}, key=str)
     )
+
+
+def _unserved(
+    known: tuple[CountRow, ...], pools: Sequence[PoolRow], workers: Sequence[WorkerRow]
+) -> set[str]:
+    """Return the queues that have waiting tasks, none of which a living worker can take."""
+    # A worker that has not registered may serve any queue, and leaves no trace before its first claim.
+    if strangers(workers, pools) or not (pools or workers):
+        return set()
+    waiting = [row for row in known if row.state in (State.PENDING, State.SLEEPING)]
+    alive = living(pools)
+    served = {
+        row.queue
+        for row in waiting
+        for pool in alive
+        if pool.serves(row.queue) and row.name in pool.task_names
+    }
+    return {row.queue for row in waiting} - served
 
 
 def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...], Mark | None]:
@@ -205,7 +230,8 @@ def _paused_queue(row: Row) -> PausedQueue:
 
 def _spawned_per_minute(tx: ReadTransaction) -> dict[str, float]:
     since, oldest = add_seconds(tx.now, -RATE_SECONDS), tx.now
-    spawned: Counter[str] = Counter()
+    minute = add_seconds(tx.now, -60)
+    spawned, last_minute = Counter[str](), Counter[str]()
     newest = tx.stream(
         "SELECT queue, enqueue_at FROM tasks WHERE rowid < ? ORDER BY rowid DESC LIMIT ?",
         (LAST_ROWID, _SAMPLE),
@@ -216,11 +242,12 @@ def _spawned_per_minute(tx: ReadTransaction) -> dict[str, float]:
                 if row["enqueue_at"] < since:
                     break
                 spawned[row["queue"]] += 1
+                last_minute[row["queue"]] += row["enqueue_at"] > minute
                 oldest = min(oldest, row["enqueue_at"])
         except OutOfTimeError:
             pass
     period = rate_period(tx, oldest, sampled=spawned.total() == _SAMPLE)
-    return {queue: count * 60 / period for queue, count in spawned.items()}
+    return {queue: rate_of(count, period, last_minute[queue]) for queue, count in spawned.items()}
 
 
 def _ended_per_minute(tx: ReadTransaction) -> dict[str, float]:

@@ -22,7 +22,10 @@ from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.stored_json.codec import decode
 
 RATE_SECONDS: Final = 300.0
-"""The period over which rates are measured."""
+"""The longest period over which a rate is measured."""
+
+_FEW: Final = 10
+"""If `RATE_SECONDS` hold no more tasks than this, a single minute says too little about their rate."""
 
 _HOUR: Final = 3_600.0
 
@@ -104,18 +107,27 @@ def attempts_failed_by(tx: ReadTransaction, key: str, *, since: str, limit: int)
 def _ended_by(tx: ReadTransaction, latest: str, values: dict[str, str | int]) -> tuple[list[Ended], bool]:
     rows = tx.rows(
         f"""
-        SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at, count(CASE WHEN at >= :lately THEN 1 END) AS lately
+        SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at, count(CASE WHEN at >= :lately THEN 1 END) AS lately,
+               count(CASE WHEN at > :minute THEN 1 END) AS last_minute
         FROM ({latest}) latest WHERE at >= :since GROUP BY key
         """,  # noqa: S608 - constants
-        {**values, "lately": add_seconds(tx.now, -RATE_SECONDS)},
+        {**values, "lately": add_seconds(tx.now, -RATE_SECONDS), "minute": add_seconds(tx.now, -60)},
     )
     sampled = sum(row["count"] for row in rows) == values["limit"]
     period = rate_period(tx, min((row["first_at"] for row in rows), default=""), sampled=sampled)
     ended = [
-        Ended(key, count, first, last, (count if period < RATE_SECONDS else lately) * 60 / period)
-        for key, count, first, last, lately in rows
+        Ended(key, count, first, last, rate_of(lately, period, last_minute))
+        for key, count, first, last, lately, last_minute in rows
     ]
     return ended, sampled
+
+
+def rate_of(count: int, seconds: float, last_minute: int) -> float:
+    """Return a rate per minute from the `count` of the last `seconds`, and the part of it that fell into the last minute.
+
+    The last minute counts alone if it can, because a longer average still shows a burst or a pause that has ended.
+    """
+    return float(last_minute) if count > _FEW and seconds >= 60 else count * 60 / seconds
 
 
 def rate_period(tx: ReadTransaction, first_at: str, *, sampled: bool) -> float:

@@ -102,14 +102,14 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("failure_groups", failure_groups, want.failure_groups, want.where)
     if want.failed_tasks is not None:
         read("failed_tasks", failed_tasks, want.failed_tasks)
-    if want.workers or reasons:
+    if want.workers or want.queues or reasons:
         read("workers", workers)
-    if want.pools or want.workers or want.symptoms or reasons:
+    if want.pools or want.workers or want.queues or want.symptoms or reasons:
         read("pools", pools)
     if want.registered:
         read("registered", registered_tasks)
     if want.queues or reasons:
-        read("queues", queues, parts["counts"])
+        read("queues", queues, parts["counts"], parts["pools"], parts["workers"])
     if want.holdups:
         read("holdups", holdups, _surroundings(parts))
     if want.symptoms:
