@@ -122,6 +122,8 @@ async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(
         clock.advance(10)
         note(engine, task, done=1500)
         await says(pilot, "1,500 of 3,000  50%   50/s   30s left")
+        clock.advance(60)
+        await says(pilot, "1,500 of 3,000  50%   reported 1m")
 
 
 async def test_a_log_follows_until_somebody_scrolls_up(

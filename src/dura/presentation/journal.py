@@ -97,12 +97,15 @@ def progress_line(
     if part is not None:
         pieces.append((f"  {percent(last)}", ""))
     if attempt.state == State.RUNNING:
-        if speed:
-            pieces.append((f"   {rate(speed)}/s" if speed >= 1 else f"   {rate(speed * 60)}/min", ""))
+        silent = (now - last.at).total_seconds() if last.at is not None else 0.0
+        if speed and not detail.worker_gone:
             left = max((last.total - last.done) / speed, 0.0) if last.total is not None else 0.0
-            if 0 < left < _MOST_SECONDS:
-                pieces.append((f"   {duration(float(int(left) or 1))} left", ""))
-        if last.at is not None and (now - last.at).total_seconds() >= _SILENT_SECONDS:
+            # The rate no longer holds once a silent run should have finished.
+            if silent < max(_SILENT_SECONDS, left, 1 / speed):
+                pieces.append((f"   {rate(speed)}/s" if speed >= 1 else f"   {rate(speed * 60)}/min", ""))
+                if 0 < left < _MOST_SECONDS:
+                    pieces.append((f"   {duration(float(int(left) or 1))} left", ""))
+        if silent >= _SILENT_SECONDS:
             pieces.append((f"   reported {ago(last.at, now)} ago", "yellow"))
     if last.note:
         pieces.append((f"   {printable(last.note)}", "cyan"))
