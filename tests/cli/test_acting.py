@@ -126,7 +126,7 @@ def test_a_run_that_was_named_is_not_the_latest_any_more(dura: Command, shop: Sh
     claim_and_fail(shop.path, "import_report")
     done = dura("requeue", shop.path, seen)
     assert done.code == 1
-    assert "moved on to attempt 2" in done.err
+    assert "moved on to run 2" in done.err
 
 
 def test_what_the_command_saw_is_compared_before_it_acts(

@@ -19,23 +19,23 @@ def labels(page: str, first: str, last: str) -> list[str]:
 
 def test_calls_are_listed_under_their_step(dura: Command, engine: DurableEngine, clock: ManualClock) -> None:
     page = dura("task", engine.db_path, retried(engine, clock), "--failures", "9").out
-    assert labels(page, "STEPS", "ATTEMPTS") == [
+    assert labels(page, "STEPS", "RUNS") == [
         "  ✓ plan",
         "  ✓ hotel",
-        "    ✗ call 1",
-        "    ✓ call 2",
+        "    ✗ attempt 1",
+        "    ✓ attempt 2",
         "  ↻ flight",
-        "    ✗ call 1",
-        "    ✗ call 2",
-        "    ✗ call 3",
+        "    ✗ attempt 1",
+        "    ✗ attempt 2",
+        "    ✗ attempt 3",
     ]
     assert re.search(r"1 failed +in steps hotel, flight", page)
     assert "the latest 4 of 4" in page
     assert re.findall(r"^(\S.*of step \w+)  ", page, re.MULTILINE) == [
-        "call 1 of step hotel",
-        "attempt 1, call 1 of step flight",
-        "attempt 2, call 2 of step flight",
-        "attempt 3, call 3 of step flight",
+        "attempt 1 of step hotel",
+        "run 1, attempt 1 of step flight",
+        "run 2, attempt 2 of step flight",
+        "run 3, attempt 3 of step flight",
     ]
 
 
@@ -45,8 +45,8 @@ def test_calls_that_are_not_recorded_come_from_their_attempts(
     task_id = retried(engine, clock)
     engine.database.write(lambda tx: tx.changes("DELETE FROM dura_failed_calls", ()))
     page = dura("task", engine.db_path, task_id).out
-    assert re.search(r"✗ call 1 +TimeoutError: the airline does not answer", page)
-    assert len(labels(page, "ATTEMPTS", "DATA")) == 4
+    assert re.search(r"✗ attempt 1 +TimeoutError: the airline does not answer", page)
+    assert len(labels(page, "RUNS", "DATA")) == 4
 
 
 def test_calls_that_were_dropped_are_counted(
@@ -61,7 +61,8 @@ def test_calls_that_were_dropped_are_counted(
         stalled.work(engine, app)
     page = dura("task", engine.db_path, task_id).out
     assert re.search(
-        r"fetch +failed for good after 24 calls\n.*call 1 .*\n.*4 failed calls not kept\n.*call 6 ", page
+        r"fetch +failed for good after 24 attempts\n.*attempt 1 .*\n.*4 failed attempts not kept\n.*attempt 6 ",
+        page,
     )
     assert "\x1b" not in page
 
@@ -73,11 +74,11 @@ def test_the_call_after_a_requeue_does_not_continue_the_count(dura: Command, eng
         ctx.step(Step("fetch", attempts=1), lambda: stalled.throw(errors.pop()) if errors else None)
 
     task_id, app = stalled.begin(engine, sync)
-    assert labels(dura("task", engine.db_path, task_id).out, "STEPS", "ATTEMPTS") == ["  ✗ fetch"]
+    assert labels(dura("task", engine.db_path, task_id).out, "STEPS", "RUNS") == ["  ✗ fetch"]
     engine.requeue_task(task_id)
     stalled.work(engine, app)
     page = dura("task", engine.db_path, task_id).out
-    assert labels(page, "STEPS", "ATTEMPTS") == ["  ✓ fetch", "    ✗ call 1", "    ✓ last call"]
+    assert labels(page, "STEPS", "RUNS") == ["  ✓ fetch", "    ✗ attempt 1", "    ✓ last attempt"]
 
 
 def test_attempts_are_counted_in_their_round(
@@ -87,14 +88,14 @@ def test_attempts_are_counted_in_their_round(
     page = dura("task", engine.db_path, task_id, "--failures", "2").out
     assert labels(page, "ROUNDS", "DATA") == [
         "  ◐ round 3",
-        "    ◐ attempt 2",
-        "    ✗ attempt 1",
+        "    ◐ run 2",
+        "    ✗ run 1",
         "  ✓ round 2",
-        "    ✓ attempt 2",
-        "    ✗ attempt 1",
+        "    ✓ run 2",
+        "    ✗ run 1",
         "  ✓ round 1",
     ]
-    for words in ("round 3   attempt 2", "round 2, attempt 1  ", "round 3, attempt 1, call 1 of step look"):
+    for words in ("round 3   run 2", "round 2, run 1  ", "round 3, run 1, attempt 1 of step look"):
         assert words in page
     for command in ("tasks", "sleeping"):
         assert "round 3" in dura(command, engine.db_path).out

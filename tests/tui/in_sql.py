@@ -278,7 +278,7 @@ def sleeping(store: Store) -> Lines:
     for due, cause, name, task_id, queue, attempt, event, step, question in found:
         what = (
             {
-                "backoff": f"↻ backoff {name} {task_id[-8:]} {queue} {attempt} attempt {attempt}, after a failure",
+                "backoff": f"↻ backoff {name} {task_id[-8:]} {queue} {attempt} run {attempt}, after a failure",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {attempt} its start time",
             }.get(cause)
             or f"◆ event {name} {task_id[-8:]} {queue} {attempt} {f'an answer: {question}' if question else event} step {step}"

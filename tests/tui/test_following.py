@@ -51,9 +51,9 @@ async def test_a_failed_task_opens_on_its_error_and_the_line_that_raised_it(
         await go_to(pilot, "4", task_id)
         await pilot.press("enter")
         await says(pilot, "✗ KeyError: no price", "imports.py:41 in parse", 'int(row["price"])')
-        await says(pilot, "in step parse   attempt 1 of 1", "enter traceback")
+        await says(pilot, "in step parse   run 1 of 1", "enter traceback")
         await pilot.press("enter")
-        await says(pilot, "why attempt 1 failed", "Traceback (most recent call last)")
+        await says(pilot, "why run 1 failed", "Traceback (most recent call last)")
 
 
 async def test_a_group_of_failures_opens_on_exactly_its_tasks(
@@ -177,7 +177,7 @@ async def test_a_task_that_says_nothing_has_no_line_for_it(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task.task_id)
         await pilot.press("enter")
-        await says(pilot, "ATTEMPTS", "t timeline")
+        await says(pilot, "RUNS", "t timeline")
         shown = {part.id for part in view(pilot).query("#error, #progress, #log") if part.display}
         assert shown == set()
         assert isinstance(pilot.app.focused, LiveTable)

@@ -74,7 +74,7 @@ DIALOGS: Final = (
     Scene("sort", "escape 4 s"),
     Scene("saved", "escape f"),
     Scene("requeue", "escape", _FAILED, "R"),
-    Scene("reading", "escape enter", "call 2 ValueError", "enter"),
+    Scene("reading", "escape enter", "attempt 2 ValueError", "enter"),
     Scene("filter", "escape escape slash n a m e :"),
     Scene("filter-refused", "x space s t a t e : y enter"),
     Scene("help", "escape 2 question_mark"),

@@ -50,14 +50,14 @@ def test_each_call_is_drawn_and_parallel_steps_overlap(engine: DurableEngine, cl
     assert drawn(brief=False)[4:] == [
         ("✓ plan", "█"),
         ("✓ hotel", " ██✗┄┄██"),
-        ("  ✗ call 1", " ██✗"),
-        ("  ✓ call 2", "      ██"),
+        ("  ✗ attempt 1", " ██✗"),
+        ("  ✓ attempt 2", "      ██"),
         ("↻ flight", " ███✗┄███✗┄┄┄┄┄┄┄┄┄██✗"),
-        ("  ✗ call 1", " ███✗"),
-        ("  ✗ call 2", "      ███✗"),
-        ("  ✗ call 3", "                   ██✗"),
+        ("  ✗ attempt 1", " ███✗"),
+        ("  ✗ attempt 2", "      ███✗"),
+        ("  ✗ attempt 3", "                   ██✗"),
     ]
-    assert [label for label, _ in drawn(brief=True)] == ["◐ 4 attempts", "✓ plan", "✓ hotel", "↻ flight"]
+    assert [label for label, _ in drawn(brief=True)] == ["◐ 4 runs", "✓ plan", "✓ hotel", "↻ flight"]
 
 
 @pytest.mark.parametrize("size", [(200, 50), (120, 50)])
@@ -67,20 +67,20 @@ async def test_the_traceback_and_the_log_follow_the_cursor(
     task_id = retried(engine, clock)
     async with running(path, clock, size=size) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "why call 3 of step flight failed", "log of attempt 3", "asking airline 3")
+        await says(pilot, "why attempt 3 of step flight failed", "log of run 3", "asking airline 3")
         log_at = line_of(pilot, "log of attempt")
         await put_cursor(pilot, "no rooms")
-        await says(pilot, "why call 1 of step hotel failed", "line 41, in book_hotel", "asking airline 1")
+        await says(pilot, "why attempt 1 of step hotel failed", "line 41, in book_hotel", "asking airline 1")
         assert "asking airline 3" not in text(pilot)
         assert line_of(pilot, "log of attempt") == log_at
         await put_cursor(pilot, "4 sleeping")
-        await says(pilot, "log of attempt 4", "Nothing was logged.")
+        await says(pilot, "log of run 4", "Nothing was logged.")
         await put_cursor(pilot, "no seats")
         await pilot.press("t", "t")
-        await says(pilot, "why call 3 of step flight failed")
+        await says(pilot, "why attempt 3 of step flight failed")
         assert table(pilot).id == "times"
         await pilot.press("up")
-        await says(pilot, "why call 2 of step flight failed", "asking airline 2")
+        await says(pilot, "why attempt 2 of step flight failed", "asking airline 2")
 
 
 async def test_a_small_screen_shows_the_error_under_the_cursor_at_its_top(
@@ -89,11 +89,13 @@ async def test_a_small_screen_shows_the_error_under_the_cursor_at_its_top(
     task_id = retried(engine, clock)
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "✗ OSError: no seats", "in step flight   call 3 of 5", "call 4 of 5 is next")
+        await says(pilot, "✗ OSError: no seats", "in step flight   attempt 3 ", "attempt 4 of 5 is next")
         await put_cursor(pilot, "no rooms")
-        await says(pilot, "✗ LookupError: no rooms", "travel.py:41 in book_hotel", "in step hotel   call 1")
+        await says(
+            pilot, "✗ LookupError: no rooms", "travel.py:41 in book_hotel", "in step hotel   attempt 1"
+        )
         await pilot.press("enter")
-        await says(pilot, "why call 1 of step hotel failed", "Traceback", "asking airline 1")
+        await says(pilot, "why attempt 1 of step hotel failed", "Traceback", "asking airline 1")
 
 
 async def test_the_cursor_goes_to_each_new_failure_until_it_is_moved(
@@ -102,18 +104,18 @@ async def test_the_cursor_goes_to_each_new_failure_until_it_is_moved(
     task_id = retried(engine, clock)
     async with running(path, clock, size=(120, 50)) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "why call 3 of step flight failed")
+        await says(pilot, "why attempt 3 of step flight failed")
         table_at = line_of(pilot, "WHAT")
         clock.advance(20)
         task = take(engine)
         await says(pilot, "4 running")
         assert line_of(pilot, "WHAT") == table_at
         fail(engine, task, 4, "OSError: sold out", took=0, delay=5)
-        await says(pilot, "why call 4 of step flight failed", "asking airline 4")
+        await says(pilot, "why attempt 4 of step flight failed", "asking airline 4")
         await pilot.press("up")
         clock.advance(5)
         fail(engine, take(engine), 5, "OSError: closed", took=0, delay=5)
-        await says(pilot, "✗ call 5", "why call 3 of step flight failed")
+        await says(pilot, "✗ attempt 5", "why attempt 3 of step flight failed")
 
 
 @pytest.mark.parametrize("size", [(200, 50), (120, 40), (100, 36), (80, 24)])
@@ -123,7 +125,7 @@ async def test_no_row_is_hidden_while_the_screen_has_empty_ones(
     task_id = retried(engine, clock)
     async with running(path, clock, size=size) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "✗ call 3")
+        await says(pilot, "✗ attempt 3")
         if size[1] >= 40:
             await says(pilot, "STEPS", "4 sleeping", "3 failed", "2 failed", "1 failed", "params")
         else:
@@ -140,8 +142,8 @@ async def test_a_round_is_not_called_an_attempt(
         await go_to(pilot, "4", task_id)
         await says(pilot, "round 3")
         await pilot.press("enter")
-        await says(pilot, "round 3   attempt 2", "ROUNDS", "✓ round 1", "◐ attempt 2")
-        assert not re.search(r"attempt [3-9]|ATTEMPTS", text(pilot))
+        await says(pilot, "round 3   run 2", "ROUNDS", "✓ round 1", "◐ run 2")
+        assert not re.search(r"run [3-9]|RUNS", text(pilot))
 
 
 def test_a_failed_attempt_and_a_requeue_name_the_round(engine: DurableEngine, clock: ManualClock) -> None:

@@ -226,11 +226,9 @@ async def test_task_detail_shows_steps_attempts_reasons_and_values(
             "✓ parse",
             "· store",
         )
-        await says(pilot, "ATTEMPTS", "✗ 1 failed", "ValueError: row 7 has", "DATA", "params")
+        await says(pilot, "RUNS", "✗ 1 failed", "ValueError: row 7 has", "DATA", "params")
         await pilot.press("enter")
-        await says(
-            pilot, "why attempt 1 failed", "ValueError: row 7 has no price", "File catalog.py, line 12"
-        )
+        await says(pilot, "why run 1 failed", "ValueError: row 7 has no price", "File catalog.py, line 12")
         await pilot.press("escape", "g", "j", "enter")
         await says(pilot, "step load", '"rows": 3')
         await pilot.press("q", "escape")

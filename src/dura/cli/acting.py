@@ -211,7 +211,7 @@ def _planned(engine: DurableEngine, requests: list[TaskRequest]) -> tuple[list[T
 
 def _list(targets: list[Found]) -> None:
     for task in (found.task for found in targets[:_LISTED]):
-        run = f"attempt {of_limit(task.attempts, task.max_attempts)}"
+        run = f"run {of_limit(task.attempts, task.max_attempts)}"
         if task.round > 1:
             run = f"round {task.round}"
         note(f"  {short_id(task.task_id)}  {task.state:<9}  {run}  {task.name}")

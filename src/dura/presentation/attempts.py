@@ -1,4 +1,4 @@
-"""The runs of a task in words. They are its attempts, or its rounds and their attempts if it has restarted itself."""
+"""The runs of a task in words. They are grouped by round if the task has restarted itself."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ def has_rounds(detail: TaskDetail) -> bool:
 
 
 def run_name(attempt: AttemptRow, detail: TaskDetail) -> str:
-    """`attempt 2`; for a task that has restarted, `round 7`, or `round 7, attempt 2` if that round has several."""
+    """`run 2`; for a task that has restarted, `round 7`, or `round 7, run 2` if that round has several."""
     if not has_rounds(detail):
-        return f"attempt {attempt.attempt}"
+        return f"run {attempt.attempt}"
     is_alone = not any(each.round == attempt.round and each.attempt_in_round > 1 for each in detail.attempts)
-    return f"round {attempt.round}" + ("" if is_alone else f", attempt {attempt.attempt_in_round}")
+    return f"round {attempt.round}" + ("" if is_alone else f", run {attempt.attempt_in_round}")
 
 
 def run_number(attempt: int, round_number: int) -> str:
-    """`attempt 2`, or `round 7` for a task that has restarted: lists do not know the attempts of a round."""
-    return f"round {round_number}" if round_number > 1 else f"attempt {attempt}"
+    """`run 2`, or `round 7` for a task that has restarted: lists do not know the runs of a round."""
+    return f"round {round_number}" if round_number > 1 else f"run {attempt}"
 
 
 def position(detail: TaskDetail) -> Cell:
-    """Where a task is: `attempt 2/5`, or `round 7   attempt 2/5`. The first attempt of a round is not named."""
+    """Where a task is: `run 2/5`, or `round 7   run 2/5`. The first run of a round is not named."""
     task = detail.task
     if not has_rounds(detail):
-        return (("attempt ", FAINT), *cells.attempts(task.attempts, task.max_attempts))
+        return (("run ", FAINT), *cells.attempts(task.attempts, task.max_attempts))
     last = detail.attempts[-1]
     in_round = (("round ", FAINT), (f"{last.round:,}", ""))
     if last.attempt_in_round == 1:
         return in_round
-    return (*in_round, ("   attempt ", FAINT), *cells.attempts(last.attempt_in_round, limit_in_round(detail)))
+    return (*in_round, ("   run ", FAINT), *cells.attempts(last.attempt_in_round, limit_in_round(detail)))
 
 
 def limit_in_round(detail: TaskDetail) -> int | None:
-    """How many attempts the current round may have. The task's limit also counts the runs of earlier rounds."""
+    """How many runs the current round may have. The task's limit also counts the runs of earlier rounds."""
     limit, last = detail.task.max_attempts, detail.attempts[-1]
     return None if limit is None else max(limit - last.attempt + last.attempt_in_round, 1)
 
@@ -60,9 +60,9 @@ def state_of(attempt: AttemptRow, detail: TaskDetail) -> str:
 
 
 def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
-    """A heading, then the runs with the newest first. A round with several attempts has them below it."""
+    """A heading, then the runs with the newest first. A round with several runs has them below it."""
     if not has_rounds(detail):
-        yield section("ATTEMPTS")
+        yield section("RUNS")
         for attempt in reversed(detail.attempts):
             words = ((f"{attempt.attempt} ", "bold"), (state_of(attempt, detail), _style(attempt)))
             yield from _run(attempt, _labelled(attempt, words), EMPTY, detail, now)
@@ -75,10 +75,10 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         if runs[0].attempt_in_round == 1:
             yield from _run(runs[0], label, state, detail, now)
             continue
-        many = (*state, (plural(runs[0].attempt_in_round, "attempt"), FAINT))
+        many = (*state, (plural(runs[0].attempt_in_round, "run"), FAINT))
         yield Fact(f"round\0{runs[-1].run_id}", (label, many, EMPTY, EMPTY, EMPTY), run_id=runs[0].run_id)
         for attempt in runs:
-            label = (("  ", ""), *_labelled(attempt, cell(f"attempt {attempt.attempt_in_round}")))
+            label = (("  ", ""), *_labelled(attempt, cell(f"run {attempt.attempt_in_round}")))
             yield from _run(attempt, label, EMPTY, detail, now)
 
 

@@ -36,8 +36,8 @@ def success_key(name: str) -> str:
 
 
 def name_of(call: FailedCall) -> str:
-    """For example `call 2 of step fetch`."""
-    return f"call {call.number} of step {printable(call.step_name)}"
+    """For example `attempt 2 of step fetch`."""
+    return f"attempt {call.number} of step {printable(call.step_name)}"
 
 
 def reason_of(call: FailedCall) -> str:
@@ -65,7 +65,7 @@ def success_label(detail: TaskDetail, calls: Sequence[FailedCall]) -> str:
         or any(part.name == FINAL for part in jsontext.parts(attempt.failure_reason or ""))
         for attempt in since
     )
-    return "last call" if was_requeued else f"call {calls[-1].number + 1}"
+    return "last attempt" if was_requeued else f"attempt {calls[-1].number + 1}"
 
 
 def with_calls(
@@ -89,7 +89,7 @@ def with_calls(
     if outcome is not None and outcome.failed:
         if len(calls) == 1 and calls[0].number == 1:
             return [step]
-        gave_up = cell(f"failed for good after {plural(calls[-1].number, 'call')}", "red")
+        gave_up = cell(f"failed for good after {plural(calls[-1].number, 'attempt')}", "red")
         step = replace(step, cells=(label, gave_up, EMPTY, EMPTY, EMPTY))
     return [step, *lines]
 
@@ -98,11 +98,11 @@ def _call_lines(calls: Sequence[FailedCall], now: datetime) -> Iterator[Fact]:
     previous = 0
     for call in calls:
         if (missing := call.number - previous - 1) > 0:
-            gap = cell(f"{plural(missing, 'failed call')} not kept", FAINT)
+            gap = cell(f"{plural(missing, 'failed attempt')} not kept", FAINT)
             yield Fact(f"{key_of(call)}\0gap", (cell("    …", FAINT), gap, EMPTY, EMPTY, EMPTY))
         previous = call.number
         shown = (
-            (("    ✗ ", "red"), (f"call {call.number}", "")),
+            (("    ✗ ", "red"), (f"attempt {call.number}", "")),
             _error(call),
             EMPTY,
             EMPTY if call.began_at is None else cell(took(seconds_of(call), exact=True)),

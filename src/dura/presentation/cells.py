@@ -130,7 +130,7 @@ def progress(task: TaskRow, width: int = 6) -> Cell:
         return cell(f"{done} done", "") if done else cell(NOTHING, FAINT)
     if not task.steps_declared:
         # Completed tasks of this name took that many.
-        return ((str(done), ""), (f" of about {total}", FAINT))
+        return ((str(done), ""), (f", usually {total}", FAINT))
     filled = bar(done, total, width)
     full = filled.rstrip("░")
     return (

@@ -20,7 +20,7 @@ from dura.presentation.steps import (
     abandonment,
     failure_of_step,
     mark,
-    next_call,
+    next_attempt,
     outcome,
     outcome_name,
     retry_history,
@@ -187,7 +187,7 @@ def _times(detail: TaskDetail, now: datetime) -> Cell:
         pieces += [("   ", ""), *step, (f" for {ago(_at_it_since(detail), now)}", "")]
     if task.ended_at and last and last.started_at:
         # From the first attempt to the last, a task may have lain for a week before somebody requeued it.
-        what = "took" if last.attempt == 1 else "last attempt took"
+        what = "took" if last.attempt == 1 else "last run took"
         if has_rounds(detail) and last.attempt_in_round == 1:
             what = "last round took"
         pieces += [(f"   {what} ", FAINT), (duration((task.ended_at - last.started_at).total_seconds()), "")]
@@ -311,7 +311,7 @@ def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
 
 def _in_progress(step: StepInProgress, now: datetime) -> Fact:
     name = printable(step.step_name or "between steps")
-    tries = cell(f"call {step.attempt} of {step.attempts}  ", FAINT) if step.attempts else EMPTY
+    tries = cell(f"attempt {step.attempt} of {step.attempts}  ", FAINT) if step.attempts else EMPTY
     shown = (
         (("  ▶ ", "blue"), (name, "bold")),
         (*tries, *why.where(step.stack)),
@@ -352,7 +352,7 @@ def _retry(retry: StepRetry, failed: Sequence[FailedCall], now: datetime) -> Fac
     what = retry_history(retry)
     if failed and not retry.pauses:
         # The calls below it have the errors.
-        what = cell(f"{next_call(retry) or 'another call'} is next", "yellow")
+        what = cell(f"{next_attempt(retry) or 'another attempt'} is next", "yellow")
     shown = ((("  ↻ ", "magenta"), (name, "")), what, EMPTY, EMPTY, cell(due))
     return Fact(
         f"retry\0{retry.step_name}", shown, f"why {name} waits", json.dumps(retry.reason, ensure_ascii=False)

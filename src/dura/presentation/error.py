@@ -128,8 +128,7 @@ def error_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
 
 def call_lines(call: FailedCall, detail: TaskDetail, now: datetime) -> list[Cell]:
     """`error_lines` for one call of a step."""
-    allowed = next((each.attempts for each in detail.retries if each.step_name == call.step_name), None)
-    which = f"   call {call.number}" + (f" of {allowed}" if allowed else "")
+    which = f"   attempt {call.number}"
     when = (f"   {ago(call.ended_at, now)} ago", FAINT)
     return [*_raised(calls.reason_of(call)), (("  ", ""), *_in_step(call.step_name), (which, ""), when)]
 
@@ -142,9 +141,9 @@ def attempt_lines(attempt: AttemptRow, detail: TaskDetail, now: datetime) -> lis
         # The steps that the task has now say nothing about an earlier run.
         name = named_step(reason)
         step, tries = (EMPTY if name is None else _in_step(name)), 0
-    times = f"attempt {attempt.attempt_in_round if has_rounds(detail) else attempt.attempt}"
+    times = f"run {attempt.attempt_in_round if has_rounds(detail) else attempt.attempt}"
     if tries:
-        times = f"after {plural(tries, 'call')}"
+        times = f"after {plural(tries, 'attempt')}"
     elif has_rounds(detail) and attempt.round != detail.attempts[-1].round:
         times = f"round {attempt.round}, {times}"
     elif (limit := limit_in_round(detail) if has_rounds(detail) else detail.task.max_attempts) is not None:

@@ -107,7 +107,7 @@ def answer_in(event: EventRow) -> dict[str, Any] | None:
 
 
 def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
-    """The step that began first, and its age: `charge 14m, call 3 of 12 +2`. A first call is not named."""
+    """The step that began first, and its age: `charge 14m, attempt 3 of 12 +2`. A first attempt is not named."""
     if not steps:
         return EMPTY
     step = steps[0]
@@ -115,7 +115,7 @@ def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
         # A handler of the engine does not name its steps, and a plain job has none.
         own = [frame for frame in step.stack if frame.own] or step.stack
         return ((f"{printable(own[-1].function)}() {ago(step.since, now)}", FAINT),) if own else EMPTY
-    again = f", call {step.attempt} of {step.attempts}" if (step.attempt or 1) > 1 else ""
+    again = f", attempt {step.attempt} of {step.attempts}" if (step.attempt or 1) > 1 else ""
     others = f" +{len(steps) - 1}" if len(steps) > 1 else ""
     return (
         (printable(step.step_name), "cyan"),
@@ -125,25 +125,25 @@ def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
     )
 
 
-def next_call(retry: StepRetry) -> str:
-    """`call 3 of 12`; empty if the step has not failed, or an older dura has recorded it."""
-    return f"call {retry.failures + 1} of {retry.attempts}" if retry.failures and retry.attempts else ""
+def next_attempt(retry: StepRetry) -> str:
+    """`attempt 3 of 12`; empty if the step has not failed, or an older dura has recorded it."""
+    return f"attempt {retry.failures + 1} of {retry.attempts}" if retry.failures and retry.attempts else ""
 
 
 def retry_wait(retry: StepRetry) -> Cell:
-    """What a run waits for: `step fetch, call 3 of 12, OSError: no route`."""
+    """What a run waits for: `step fetch, attempt 3 of 12, OSError: no route`."""
     what = f"step {retry.step_name}" if retry.step_name else "its function"
-    why = ", ".join(filter(None, (next_call(retry), printable(retry.reason))))
+    why = ", ".join(filter(None, (next_attempt(retry), printable(retry.reason))))
     return ((printable(what), "cyan"), (f", {why}", ""))
 
 
 def retry_history(retry: StepRetry) -> Cell:
-    """How often a step was put off, and why the last time: `2 failures, call 3 of 12 is next  OSError: no route`."""
+    """How often a step was put off, and why the last time: `2 failures, attempt 3 of 12 is next  OSError: no route`."""
     counts = [
         plural(count, what) for what, count in (("failure", retry.failures), ("wait", retry.pauses)) if count
     ]
-    if call := next_call(retry):
-        counts.append(f"{call} is next")
+    if attempt := next_attempt(retry):
+        counts.append(f"{attempt} is next")
     return (
         (f"{', '.join(counts)}  ", "yellow" if retry.failures else "magenta"),
         (printable(retry.reason), ""),

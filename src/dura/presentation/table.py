@@ -237,9 +237,9 @@ def task_id(min_width: int) -> Column:
 
 
 def attempt(min_width: int = 0) -> Column:
-    """The column with the number of the attempt, and the limit if the record has it."""
+    """The column with the number of the run, and the limit if the record has it."""
     return Column(
-        "ATTEMPT",
+        "RUN",
         0,
         lambda row, _: cells.attempts(
             row.attempt, getattr(row, "max_attempts", None), getattr(row, "round", 1)

@@ -268,10 +268,10 @@ def _working(reason: Reason, now: datetime) -> Cell:
 
 
 def attempt_of(reason: Reason) -> str:
-    """For example `, call 3 of 12`; empty for the first."""
+    """For example `, attempt 3 of 12`; empty for the first."""
     step = reason.step
     return (
-        f", call {step.attempt} of {step.attempts}"
+        f", attempt {step.attempt} of {step.attempts}"
         if step and step.attempts and (step.attempt or 1) > 1
         else ""
     )

@@ -185,7 +185,7 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
     if kind is Awaited.WORKER:
         ready = detail.attempts[-1].available_at if detail.attempts else None
         since = f" since {at(ready, now)}" if ready else ""
-        name = run_name(detail.attempts[-1], detail) if detail.attempts else f"attempt {task.attempts}"
+        name = run_name(detail.attempts[-1], detail) if detail.attempts else f"run {task.attempts}"
         words = (f", {name} waits for a worker{since}", "")
         yield Happening(("pending", task.run_id, ready), now, (*cells.state(State.PENDING), words))
     elif kind not in (Awaited.FUNCTION, Awaited.NOTHING):
@@ -268,7 +268,7 @@ def _outcome(detail: TaskDetail) -> Cell:
         else ""
     )
     result = f": {clip(printable(detail.result), _RESULT_CELLS)}" if detail.result is not None else ""
-    attempts = plural(task.round, "round") if task.round > 1 else plural(task.attempts, "attempt")
+    attempts = plural(task.round, "round") if task.round > 1 else plural(task.attempts, "run")
     return (
         *cells.state(task.state),
         (f"  {printable(task.name)} {task.task_id}, {attempts}{took}{result}", ""),

@@ -47,7 +47,7 @@ from dura_tui.widgets.log_view import LogView
 from dura_tui.widgets.preview import Preview
 from dura_tui.widgets.text_view import failure_view, json_view, wrap
 
-_WAYS: Final = ("conversation", "facts", "log", "timeline", "latest attempt")
+_WAYS: Final = ("conversation", "facts", "log", "timeline", "latest run")
 """What the view shows below its summary, in the order of the key that changes it."""
 _CONVERSATION, _FACTS, _LOG, _TIMELINE, _LATEST = _WAYS
 
@@ -64,21 +64,21 @@ class DetailView(View):
     """A task; Escape leads back to where it was opened from."""
 
     ABOUT = (
-        "Steps in the order in which they finished, attempts or rounds with the latest first, then parameters "
-        "and result. A step that has failed has its calls below it.",
+        "Steps in the order in which they finished, runs or rounds with the latest first, then parameters "
+        "and result. A step that has failed has its attempts below it.",
         "The traceback and the log are those of the line under the cursor. The cursor goes to each new "
         "failure until you move it.",
         "A task that is held up begins with why: what it waits for, and what that waits for. enter  leads to "
         "the end of this chain, and there shows the stack of a step that takes long.",
         "A failed task begins with its error, and the line of your code that raised it. enter  shows the "
-        "line under the cursor in full: for an error, the traceback and the attempt's log.",
-        "{other-way}  switches to the log, the timeline, and the timeline of the latest attempt. The log "
+        "line under the cursor in full: for an error, the traceback and the run's log.",
+        "{other-way}  switches to the log, the timeline, and the timeline of the latest run. The log "
         "follows new lines until you scroll up; {last} follows again.",
         "A task with messages or streams begins with them, as a conversation: ▸ came in, ◂ was published. "
         "{send-message}  sends it a message.",
         "{set-result}  gives a step that has failed its result by hand. {debug}  copies the command that "
         "replays the task under the debugger.",
-        "TOOK is the time of one call; in the timeline, a step's time includes all its calls and their pauses. "
+        "TOOK is the time of one attempt; in the timeline, a step's time includes all its attempts and their pauses. "
         "≤ marks a step that may have taken less.",
     )
 

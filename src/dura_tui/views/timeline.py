@@ -155,7 +155,7 @@ def _attempts(detail: TaskDetail, now: datetime) -> list[Track]:
         glyph, style = cells.GLYPHS.get(attempt.state, "·"), cells.STYLES.get(attempt.state, "")
         name = run_name(attempt, detail)
         if has_rounds(detail) and len(runs) > 1:
-            name = f"attempt {attempt.attempt_in_round}"
+            name = f"run {attempt.attempt_in_round}"
         label: Cell = ((f"{glyph} ", style), (name, "bold"), (f" {printable(attempt.state)}", style))
         note = cell("" if took is None else duration(took))
         loss = attempt.loss
@@ -174,7 +174,7 @@ def _on_one_line(attempts: list[Track], detail: TaskDetail) -> list[Track]:
     drawn = [track for track in attempts if not track.words]
     if len(drawn) < 2:
         return attempts
-    label = (drawn[-1].label[0], (plural(len(drawn), "attempt"), "bold"))
+    label = (drawn[-1].label[0], (plural(len(drawn), "run"), "bold"))
     spans = tuple(span for track in drawn for span in track.spans)
     failures = tuple(moment for track in drawn for moment in track.failures)
     lost = [track for track in attempts if track.words]
@@ -297,7 +297,7 @@ def _with_calls(step: Track, name: str, failed: Sequence[FailedCall], detail: Ta
 
 
 def _call(call: FailedCall) -> Track:
-    label = (("  ✗ ", "red"), (f"call {call.number}", ""))
+    label = (("  ✗ ", "red"), (f"attempt {call.number}", ""))
     note = EMPTY if call.began_at is None else cell(took(calls.seconds_of(call), exact=True))
     if call.ended_at is None:
         return Track(calls.key_of(call), label, (), note)

@@ -120,9 +120,9 @@ def _task_arguments(parser: ArgumentParser) -> None:
     group=Group.SHOW,
     summary="everything about one task",
     about=(
-        "Shows everything about one task: its progress, steps, attempts, failures, log, messages, streams, "
-        "parameters, result and metadata. Each attempt names its worker by host and process id.\n\n"
-        "A step that has failed is listed with each call of its function. A task that has called ctx.restart "
+        "Shows everything about one task: its progress, steps, runs, failures, log, messages, streams, "
+        "parameters, result and metadata. Each run names its worker by host and process id.\n\n"
+        "A step that has failed is listed with each of its attempts. A task that has called ctx.restart "
         "is listed with its rounds, which are its lives between two restarts. If a call of spawn got an "
         "earlier task although its arguments differed, the command prints both the arguments that were used "
         "and those that were not."

@@ -174,7 +174,7 @@ TASKS: Final[Table[TaskRow]] = Table(
         task_id(96),
         text("QUEUE", "queue", 14, min_width=130, sort="queue"),
         count("PRIORITY", "priority", 8, min_width=140, sort="priority"),
-        Column("ATTEMPT", 0, _attempts, min_width=84, right=True, sort="attempts", largest_first=True),
+        Column("RUN", 0, _attempts, min_width=84, right=True, sort="attempts", largest_first=True),
         Column("STEPS", 13, lambda row, _: in_list(row), min_width=78, sort="progress", largest_first=True),
         Column("NEXT", _NEXT_WIDTH, next_cell, min_width=70, sort="due"),
         age("AGE", "enqueued_at", min_width=60, sort="age"),

@@ -61,7 +61,7 @@ class Task:
         """Refuse if the latest run or its claim is not the one that was seen."""
         run = self.run
         if seen.run_id is not None and seen.run_id != run.run_id:
-            why = f"it has moved on to attempt {run.attempt} (run {run.run_id}), which is {self.state}. Look again."
+            why = f"it has moved on to run {run.attempt} ({run.run_id}), which is {self.state}. Look again."
             raise self.refused(action, why, superseded=True)
         if seen.claim_token is not None and seen.claim_token != self.claim_token:
             what = other_claim(self.claim_token, seen.claim_token)
