@@ -13,7 +13,8 @@ from support.retried import restarted, retried
 
 def labels(page: str, first: str, last: str) -> list[str]:
     """The first column of a part of the list."""
-    part = page[page.index(f"\n{first}\n") : page.index(f"\n{last}\n")].splitlines()[2:]
+    start = page.index(f"\n{first}\n")
+    part = page[start : page.index(f"\n{last}\n", start)].splitlines()[2:]
     return [re.sub(r"(\S)  .*", r"\1", line) for line in part]
 
 
@@ -30,6 +31,8 @@ def test_calls_are_listed_under_their_step(dura: Command, engine: DurableEngine,
         "    ✗ attempt 3",
     ]
     assert re.search(r"1 failed +in steps hotel, flight", page)
+    assert labels(page, "RUNS", "") == ["  ◐ 4 sleeping", "  ✗ 2 to 3 failed", "  ✗ 1 failed"]
+    assert page.count("attempt 4 of 5") == 1
     assert "the latest 4 of 4" in page
     assert re.findall(r"^(\S.*of step \w+)  ", page, re.MULTILINE) == [
         "attempt 1 of step hotel",
@@ -46,7 +49,7 @@ def test_calls_that_are_not_recorded_come_from_their_attempts(
     engine.database.write(lambda tx: tx.changes("DELETE FROM dura_failed_calls", ()))
     page = dura("task", engine.db_path, task_id).out
     assert re.search(r"✗ attempt 1 +TimeoutError: the airline does not answer", page)
-    assert len(labels(page, "RUNS", "DATA")) == 4
+    assert len(labels(page, "RUNS", "")) == 2
 
 
 def test_calls_that_were_dropped_are_counted(
@@ -86,7 +89,7 @@ def test_attempts_are_counted_in_their_round(
 ) -> None:
     task_id = restarted(engine, clock)
     page = dura("task", engine.db_path, task_id, "--failures", "2").out
-    assert labels(page, "ROUNDS", "DATA") == [
+    assert labels(page, "ROUNDS", "") == [
         "  ◐ round 3",
         "    ◐ run 2",
         "    ✗ run 1",

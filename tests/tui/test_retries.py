@@ -68,11 +68,13 @@ async def test_the_traceback_and_the_log_follow_the_cursor(
     async with running(path, clock, size=size) as pilot:
         await open_task(pilot, task_id)
         await says(pilot, "why attempt 3 of step flight failed", "log of run 3", "asking airline 3")
-        log_at = line_of(pilot, "log of attempt")
+        assert text(pilot).count("✗ attempt 3") == 1
+        assert "run 2" not in text(pilot)
+        log_at = line_of(pilot, "log of run")
         await put_cursor(pilot, "no rooms")
         await says(pilot, "why attempt 1 of step hotel failed", "line 41, in book_hotel", "asking airline 1")
         assert "asking airline 3" not in text(pilot)
-        assert line_of(pilot, "log of attempt") == log_at
+        assert line_of(pilot, "log of run") == log_at
         await put_cursor(pilot, "4 sleeping")
         await says(pilot, "log of run 4", "Nothing was logged.")
         await put_cursor(pilot, "no seats")
@@ -127,7 +129,7 @@ async def test_no_row_is_hidden_while_the_screen_has_empty_ones(
         await open_task(pilot, task_id)
         await says(pilot, "✗ attempt 3")
         if size[1] >= 40:
-            await says(pilot, "STEPS", "4 sleeping", "3 failed", "2 failed", "1 failed", "params")
+            await says(pilot, "STEPS", "4 sleeping", "2 to 3 failed", "1 failed", "params")
         else:
             assert not re.search(r"\n\s*\n\s*\n\s*\n", text(pilot)), text(pilot)
 

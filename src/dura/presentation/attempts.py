@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from itertools import groupby
 
@@ -63,9 +63,10 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     """A heading, then the runs with the newest first. A round with several runs has them below it."""
     if not has_rounds(detail):
         yield section("RUNS")
-        for attempt in reversed(detail.attempts):
-            words = ((f"{attempt.attempt} ", "bold"), (state_of(attempt, detail), _style(attempt)))
-            yield from _run(attempt, _labelled(attempt, words), EMPTY, detail, now)
+        for attempt, first in _stretches(detail.attempts, detail):
+            numbers = _numbers(first.attempt, attempt.attempt)
+            words = ((f"{numbers} ", "bold"), (state_of(attempt, detail), _style(attempt)))
+            yield from _run(attempt, _labelled(attempt, words), EMPTY, detail, now, first)
         return
     yield section("ROUNDS")
     for number, group in groupby(reversed(detail.attempts), key=lambda attempt: attempt.round):
@@ -73,13 +74,42 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         label = _labelled(runs[0], cell(f"round {number}"))
         state = cell(f"{state_of(runs[0], detail)}  ", _style(runs[0]))
         if runs[0].attempt_in_round == 1:
-            yield from _run(runs[0], label, state, detail, now)
+            yield from _run(runs[0], label, state, detail, now, runs[0])
             continue
         many = (*state, (plural(runs[0].attempt_in_round, "run"), FAINT))
         yield Fact(f"round\0{runs[-1].run_id}", (label, many, EMPTY, EMPTY, EMPTY), run_id=runs[0].run_id)
-        for attempt in runs:
-            label = (("  ", ""), *_labelled(attempt, cell(f"run {attempt.attempt_in_round}")))
-            yield from _run(attempt, label, EMPTY, detail, now)
+        for attempt, first in _stretches(runs[::-1], detail):
+            numbers = _numbers(first.attempt_in_round, attempt.attempt_in_round)
+            label = (
+                ("  ", ""),
+                *_labelled(attempt, cell(f"{'run' if first is attempt else 'runs'} {numbers}")),
+            )
+            yield from _run(attempt, label, EMPTY, detail, now, first)
+
+
+def _stretches(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple[AttemptRow, AttemptRow]]:
+    """The last and the first run of each line, newest first.
+
+    Runs in a row share a line if all that happened in them is listed under the same steps.
+    """
+
+    def alike(run: AttemptRow) -> object:
+        is_eventful = run.loss or run.reclaims or run.deferrals
+        return run.run_id if is_eventful else _listed_under(run, detail) or run.run_id
+
+    for _, group in groupby(reversed(runs), key=alike):
+        stretch = list(group)
+        yield stretch[0], stretch[-1]
+
+
+def _numbers(first: int, last: int) -> str:
+    return str(last) if first == last else f"{first} to {last}"
+
+
+def _listed_under(run: AttemptRow, detail: TaskDetail) -> list[str]:
+    """The steps with failed calls in a run, if the run's own error is among them. Otherwise the list is empty."""
+    steps = list(dict.fromkeys(call.step_name for call in detail.failed_calls if call.run_id == run.run_id))
+    return steps if named_step(run.failure_reason or "") in steps else []
 
 
 def _style(attempt: AttemptRow) -> str:
@@ -90,7 +120,10 @@ def _labelled(attempt: AttemptRow, label: Cell) -> Cell:
     return ((f"  {cells.GLYPHS.get(attempt.state, '·')} ", _style(attempt)), *label)
 
 
-def _run(attempt: AttemptRow, label: Cell, state: Cell, detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+def _run(
+    attempt: AttemptRow, label: Cell, state: Cell, detail: TaskDetail, now: datetime, first: AttemptRow
+) -> Iterator[Fact]:
+    """The line of a run. It also stands for the runs before it, back to `first`."""
     # The next line tells of the last time that it was reclaimed.
     reclaims = 0 if attempt.loss and attempt.reclaims == 1 else attempt.reclaims
     counts = {"reclaimed": reclaims, "deferred": attempt.deferrals}
@@ -98,13 +131,13 @@ def _run(attempt: AttemptRow, label: Cell, state: Cell, detail: TaskDetail, now:
         f"{what} {'once' if count == 1 else f'{count:,} times'}" for what, count in counts.items() if count
     )
     ended = attempt.ended_at or (now if attempt.state == State.RUNNING else None)
-    lasted = duration((ended - attempt.started_at).total_seconds()) if ended and attempt.started_at else ""
+    lasted = duration((ended - first.started_at).total_seconds()) if ended and first.started_at else ""
     shown = (
         label,
         (*state, *(cell(f"{remarks}  ", "yellow") if remarks else EMPTY), *_story(attempt, detail)),
         EMPTY,
         cell(lasted),
-        cell(at(attempt.started_at or attempt.available_at, now), FAINT),
+        cell(at(first.started_at or first.available_at, now), FAINT),
     )
     name, reason = run_name(attempt, detail), attempt.failure_reason
     title = f"why {name} failed" if reason is not None else f"log of {name}" if attempt.log else ""
@@ -126,8 +159,7 @@ def _story(attempt: AttemptRow, detail: TaskDetail) -> Cell:
         return (
             cell(f"on {printable(worker_process(attempt.worker_id))}", FAINT) if attempt.worker_id else EMPTY
         )
-    calls = [call for call in detail.failed_calls if call.run_id == attempt.run_id]
-    steps = list(dict.fromkeys(printable(call.step_name) for call in calls))
-    if named_step(attempt.failure_reason) not in {call.step_name for call in calls}:
+    steps = [printable(step) for step in _listed_under(attempt, detail)]
+    if not steps:
         return cell(failure(attempt.failure_reason), "red")
     return cell(f"in {'step' if len(steps) == 1 else 'steps'} {', '.join(steps)}", FAINT)

@@ -12,7 +12,7 @@ from dura.presentation import calls, cells, pacing, why
 from dura.presentation.attempts import attempt_facts, has_rounds, position
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.discrepancies import discrepancy_facts
-from dura.presentation.error import step_under_way
+from dura.presentation.error import leading_call, step_under_way
 from dura.presentation.fact import Fact, section, step_key
 from dura.presentation.family import about, branches, whose
 from dura.presentation.periods import periods
@@ -138,7 +138,11 @@ def _sleep(kind: Awaited, detail: TaskDetail, now: datetime) -> Cell:
         case Awaited.EVENT | Awaited.RATE if task.wake_event:
             what = (("for ", FAINT), (awaited_event(detail), "cyan"))
         case Awaited.STEP_RETRY if task.next_retry:
-            what = retry_wait(task.next_retry)
+            # Below the summary, the step has its next attempt and its error.
+            call = leading_call(detail)
+            is_told = call is not None and call.step_name == task.next_retry.step_name
+            step = (("for ", FAINT), (printable(f"step {task.next_retry.step_name}"), "cyan"))
+            what = step if is_told else retry_wait(task.next_retry)
         case Awaited.HANDLER if detail.attempts and detail.attempts[-1].unfit:
             what = cell(unfit(detail.attempts[-1].unfit), "yellow")
     cause = cells.cause(task.sleep_cause, task.wake_event, debounced=kind is Awaited.DEBOUNCE)
@@ -226,8 +230,12 @@ def _at_it_since(detail: TaskDetail) -> datetime | None:
 # --- the facts -------------------------------------------------------------------------------------------------------
 
 
-def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
-    """Steps in order (done, waiting, ahead) with their calls, the family, attempts with the newest first, data."""
+def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True) -> list[Fact]:
+    """Steps in order (done, waiting, ahead) with their calls, the family, runs with the newest first, data.
+
+    Without `with_values`, the data lack the parameters, the result and the metadata.
+    """
+    data = list(_data(detail, with_values))
     steps = list(_steps_with_calls(detail, now)) or [_fact("no steps", "none finished", FAINT)]
     return [
         *_end_of_chain(detail),
@@ -236,8 +244,7 @@ def facts(detail: TaskDetail, now: datetime) -> list[Fact]:
         *discrepancy_facts(detail, now),
         *_relatives(detail, now),
         *attempt_facts(detail, now),
-        section("DATA"),
-        *_data(detail),
+        *([section("DATA"), *data] if data else ()),
     ]
 
 
@@ -422,15 +429,10 @@ def _relative(task: TaskRow, branch: str, what: Cell, now: datetime) -> Fact:
     return Fact(f"task\0{task.task_id}", shown, relative=task)
 
 
-def _data(detail: TaskDetail) -> Iterator[Fact]:
+def _data(detail: TaskDetail, with_values: bool) -> Iterator[Fact]:
     limit = None if detail.max_reclaims in (None, MOST_CRASHES) else str(detail.max_reclaims)
-    for name, value in (
-        ("params", detail.params),
-        ("result", detail.result),
-        ("meta", detail.meta),
-        ("retry", detail.retry),
-        ("max reclaims", limit),
-    ):
+    values = (("params", detail.params), ("result", detail.result), ("meta", detail.meta))
+    for name, value in (*(values if with_values else ()), ("retry", detail.retry), ("max reclaims", limit)):
         if value is not None:
             shown = (cell(f"  {name}"), cell(json_line(value)), cell(stored_size(value), FAINT), EMPTY, EMPTY)
             yield Fact(f"data\0{name}", shown, name, value)
@@ -449,3 +451,11 @@ FACTS: Final[Table[Fact]] = Table(
         Column("AT", 11, lambda fact, _: fact.cells[4], min_width=54, right=True, zoned=True),
     ),
 )
+
+PRINTED_FACTS: Final = replace(
+    FACTS,
+    records=lambda snapshot: (
+        facts(snapshot.task, snapshot.taken_at, with_values=False) if snapshot.task else []
+    ),
+)
+"""The list for `dura task`, which prints the parameters, the result and the metadata in full below it."""

@@ -122,11 +122,11 @@ def error_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
     """Type and message; the line that raised it; where, how often and when. Empty unless the task has failed or is retried."""
     attempt, call = failed_attempt(detail), leading_call(detail)
     if call is not None and any(retry.step_name == call.step_name for retry in detail.retries):
-        return call_lines(call, detail, now)
+        return call_lines(call, now)
     return [] if attempt is None else attempt_lines(attempt, detail, now)
 
 
-def call_lines(call: FailedCall, detail: TaskDetail, now: datetime) -> list[Cell]:
+def call_lines(call: FailedCall, now: datetime) -> list[Cell]:
     """`error_lines` for one call of a step."""
     which = f"   attempt {call.number}"
     when = (f"   {ago(call.ended_at, now)} ago", FAINT)

@@ -271,10 +271,14 @@ class DetailView(View):
         whole = f"round {detail.attempts[-1].round}" if has_rounds(detail) else "whole task"
         what = cell(_LATEST if self._way == _LATEST else whole, "bold cyan")
         rows = [Row("axis", (what, timeline.axis(of, width), EMPTY), Fact())]
-        tracks = timeline.tracks(detail, now)
-        # The axis and the legend are lines too.
-        if not self._panes.has_room_for_timeline(len(tracks) + 2):
-            tracks = timeline.tracks(detail, now, each_attempt=False, each_call=self._front is self.times)
+        # Only the timeline in front has lines for single retries, since the facts list them too.
+        in_front = self._front is self.times
+        tracks = timeline.tracks(
+            detail, now, each_attempt=in_front and not detail.failed_calls, each_call=in_front
+        )
+        # The header, the margin, the axis and the legend take four rows.
+        if in_front and len(tracks) + 4 > self._panes.size.height:
+            tracks = timeline.tracks(detail, now, each_attempt=False)
         for track in tracks:
             shown = (track.label, track.words or timeline.draw(track, of, width), track.note)
             rows.append(Row(track.key, shown, known.get(track.key, Fact())))
@@ -436,7 +440,7 @@ def _telling_key(detail: TaskDetail, found: list[Fact]) -> str:
 def _error_of(fact: Fact, detail: TaskDetail, now: datetime) -> list[Cell] | None:
     """The error of a line in short; None if it has none, or that of the task."""
     if fact.call is not None:
-        return None if fact.call is leading_call(detail) else call_lines(fact.call, detail, now)
+        return None if fact.call is leading_call(detail) else call_lines(fact.call, now)
     failed = (each for each in detail.attempts if each.run_id == fact.key and each.failure_reason)
     return next(
         (attempt_lines(each, detail, now) for each in failed if each is not failed_attempt(detail)), None

@@ -97,15 +97,6 @@ class TaskPanes(Container):
         self._front, self._contents = front, contents
         self._arrange()
 
-    def has_room_for_timeline(self, lines: int) -> bool:
-        """Whether a timeline of so many lines fits. Unless it is in front, the facts, the preview and the log come first."""
-        if self._front is self._times:
-            return lines + 2 <= self.size.height
-        texts = _LEAST_TABLE + (_LEAST_TEXT if self._contents.log_lines else 0)
-        if self.size.width >= _TWO_COLUMNS:
-            texts = 0
-        return _height_of(self._facts) + lines + 2 + texts <= self.size.height
-
     def on_resize(self) -> None:
         self._arrange()
 

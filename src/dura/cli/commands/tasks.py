@@ -165,7 +165,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: in
         page.line(*line)
     if error:
         page.line()
-    page.table(detail.FACTS, snapshot)
+    page.table(detail.PRINTED_FACTS, snapshot)
     failed = _failures(found)
     shown = failed[-failures:] if failures else []
     if failed:
