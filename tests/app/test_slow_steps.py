@@ -110,7 +110,7 @@ def test_a_slow_step_is_shown_then_its_stack_and_then_no_more(
     task_id = order.spawn().task_id
     with live.workers(1):
         try:
-            wait_until(lambda: "step charge, call 2 of 12, OSError: no route" in lines(live.engine, SLEEPING))
+            wait_until(lambda: "step charge, attempt 2 of 12, OSError: no route" in lines(live.engine, SLEEPING))
             live.engine.wake_task(task_id)
             wait_until(lambda: gate.arrived)
             began = clock()
@@ -123,7 +123,7 @@ def test_a_slow_step_is_shown_then_its_stack_and_then_no_more(
             assert own_calls(step) == ["order", "charge", "wait"]
             assert (step.stack[1].code, Path(step.stack[-1].path).name) == ("gate.wait()", "threading.py")
             assert "hunter2" not in rows(path, "SELECT activity FROM runs WHERE state = 'running'")[0][0]
-            assert "charge 12s, call 2 of 12" in lines(live.engine, LEASES)
+            assert "charge 12s, attempt 2 of 12" in lines(live.engine, LEASES)
             detail = seen(live.engine, Want(task_id=task_id)).task
             assert detail is not None
             assert detail.in_progress == (step,)

@@ -96,7 +96,7 @@ def test_cancel_compares_run_and_token(engine: DurableEngine, clock: ManualClock
     engine.fail_run(run_id=task.run_id, reason={})
     before = dump(path)
     error = refused(lambda: engine.cancel_task(task.task_id, seen_run_id=task.run_id), "pending")
-    assert "attempt 2" in str(error)
+    assert "run 2" in str(error)
     assert dump(path) == before
     again = claim(engine)
     engine.cancel_task(task.task_id, seen_run_id=again.run_id, seen_claim_token=again.claim_token)

@@ -150,7 +150,7 @@ def test_requeue_compares_the_run_that_was_seen(engine: DurableEngine, path: Add
     engine.requeue_task(task.task_id, seen_run_id=task.run_id)
     engine.fail_run(run_id=claim(engine).run_id, reason={}, retryable=False)
     before = dump(path)
-    with pytest.raises(ActionRefused, match="attempt 2") as refused:
+    with pytest.raises(ActionRefused, match="run 2") as refused:
         engine.requeue_task(task.task_id, seen_run_id=task.run_id)
     assert refused.value.present == "failed"
     assert dump(path) == before
