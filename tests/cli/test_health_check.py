@@ -53,8 +53,8 @@ def test_the_exit_code_follows_the_worst_problem(dura: Command, store: DurableEn
 
 def test_notices_are_well(capsys: pytest.CaptureFixture[str]) -> None:
     found = [problem(Severity.NOTICE, "1 question waits")]
-    report(found, cell("✓ all is well  "))
-    assert (health_of(found), capsys.readouterr().out) == (0, "OK: all is well\nnotice: 1 question waits\n")
+    report(found, cell("○ no alarm  "))
+    assert (health_of(found), capsys.readouterr().out) == (0, "OK: no alarm\nnotice: 1 question waits\n")
 
 
 def test_the_first_line_has_the_worst_problem_and_no_performance_data(

@@ -24,11 +24,11 @@ def test_an_exceeded_alert_is_a_problem_in_every_view(
     store.fail_run(run_id=run.run_id, reason={"type": "TimeoutError"})
     quiet = printed("--once")
     assert "alert:" not in quiet
-    assert ("has only failed so far" in quiet) is not bool(view)
+    assert ("no alarm" in quiet) is not bool(view)
 
     text = printed("--once", "--alert", "failures>0")
     assert text.startswith("! alert: failures/min 0.2, limit 0")
-    assert "has only failed so far" not in text
+    assert "no alarm" not in text
     first, *others = json.loads(printed("--json", "--alert", "failures>0"))["problems"]
     assert (first["kind"], first["severity"], first["view"]) == ("alert", "warning", "failures")
     assert "alert" not in {problem["kind"] for problem in others}

@@ -51,7 +51,7 @@ def test_a_task_that_waits_for_a_message_is_healthy_and_waits_for_no_event(engin
         snapshot = monitor.snapshot(with_verdict(Want(awaited=10, approvals=10, known=True)))
     assert (snapshot.awaited, snapshot.approvals, snapshot.waiting, snapshot.known.events) == ((), (), 0, ())
     [line] = verdict(snapshot, snapshot.taken_at)
-    assert plain(line).startswith("○ idle  ")
+    assert plain(line).startswith("○ no alarm  ")
 
 
 def test_tokens_are_joined_by_stream_and_step_and_withdrawn_ones_are_gone(engine, path) -> None:

@@ -48,7 +48,7 @@ def test_a_healthy_store_has_no_alarm(shop, seed):
     for seconds in (10, 100, 7200):
         shop.let_time_pass(seconds)
         assert alarms(shop.problems()) == []
-        assert first_line(shop).startswith(("✓ all is well  ", "○ idle  ", "? not known yet", "? no alarm"))
+        assert first_line(shop).startswith("○ no alarm  ")
 
 
 @pytest.mark.parametrize("seed", range(ROUNDS))

@@ -11,6 +11,7 @@ import pytest
 from dura import Context, Dura, RetryStrategy
 from dura.cli import main as dura
 from dura.presentation.cells import plain
+from dura.presentation.headline import headline
 from dura.presentation.verdict import alarms, problems, verdict, with_verdict
 from dura.records import Want
 from dura.store.upkeep import series
@@ -173,22 +174,30 @@ def test_a_name_that_only_fails_shows_at_once_and_alarms_within_two_minutes(site
         site.spawn(retry=RetryStrategy(kind="fixed", base_seconds=600, jitter_factor=0), max_attempts=9)
         site.minute(59)
         site.fail()
-        assert site.first_line() == "? mail has only failed so far: TimeoutError: no answer"
+        assert [plain(line) for line in verdict(site.look(), site.clock())] == [
+            "○ no alarm  0 done  1 failure in 10m  oldest unfinished: mail 59s",
+            "· mail: 1 task is failing, TimeoutError: no answer",
+        ]
         for _ in range(119):
             site.minute(1)
         assert site.first_line() == "! mail: 1 task has been failing for 1m, TimeoutError: no answer"
         site.clock.advance(600)
         site.complete()
-        assert site.first_line().startswith("✓ all is well")
+        assert site.first_line().startswith("○ no alarm")
 
 
 def test_the_check_is_ok_for_an_idle_store_and_for_one_that_has_shown_nothing_yet(path, capsys):
     engine = Dura(path).engine
-    assert (dura(["status", str(path), "--check"]), capsys.readouterr().out[:8]) == (0, "OK: idle")
+    assert (dura(["status", str(path), "--check"]), capsys.readouterr().out) == (
+        0,
+        "OK: no alarm  0 done  0 failures in 10m\n",
+    )
     engine.spawn_task(name="mail", params=None)
     claim(engine, timeout_secs=3_600)
     assert dura(["status", str(path), "--check"]) == 0
-    assert capsys.readouterr().out.startswith("OK: not known yet: 1 running")
+    assert capsys.readouterr().out.startswith(
+        "OK: no alarm  0 done  0 failures in 10m  oldest unfinished: mail "
+    )
     engine.close()
 
 
@@ -379,9 +388,9 @@ def test_pools_that_do_not_record_are_no_evidence(site):
             site.spawn()
             site.complete()
             site.clock.advance(seconds)
-        assert site.first_line().startswith("? no problem found, but the pools do not record")
+        assert site.first_line().startswith("? no alarm, but the pools do not record")
         site.recorder.turn()
-        assert site.first_line().startswith("✓ all is well")
+        assert site.first_line().startswith("○ no alarm")
 
 
 def test_ran_leaves_out_the_wait_for_a_person(server):
@@ -399,3 +408,31 @@ def test_ran_leaves_out_the_wait_for_a_person(server):
         handle.result()
         [times] = seen(app.engine, Want(times=True)).times
         assert times.run_p95 < 60
+
+
+def test_the_first_line_has_the_usual_of_the_hours_before_and_then_of_this_hour_on_earlier_days(site):
+    def hours(count, tasks):
+        for _ in range(count):
+            site.spawn(tasks, max_attempts=2)
+            site.complete(tasks)
+            site.minute(1800)
+            site.minute(1800)
+
+    site.minute(-site.clock().timestamp() % 3600 + 900)
+    hours(1, 1)
+    assert site.first_line() == "○ no alarm  0 done  0 failures in 10m"
+    hours(3, 12)
+    assert site.first_line() == "○ no alarm  0 done  0 failures in 10m (usually 2 and 0)"
+    hours(20, 0)
+    assert site.first_line().endswith("(usually 0 and 0)")
+    hours(2, 0)
+    assert site.first_line().endswith("(usually 2 and 0)")
+
+
+def test_the_first_line_has_the_two_names_with_the_oldest_unfinished_tasks(site):
+    site.spawn(name="finished")
+    site.complete()
+    for name in ("trial", "order", "trial", "mail"):
+        site.spawn(name=name)
+        site.clock.advance(3600)
+    assert plain(headline(site.look(), site.clock())).endswith("  oldest unfinished: trial 4h, order 3h")

@@ -22,23 +22,23 @@ from dura.text.display import plural, printable
 
 
 def health_of(found: Sequence[Problem]) -> Health:
-    """The result of the check. Notices are well."""
+    """The result of the check. Notices are no alarm."""
     severity = worst(found)
     if severity is Severity.CRITICAL:
         return Health.CRITICAL
     return Health.WARNING if severity is Severity.WARNING else Health.OK
 
 
-def report(found: Sequence[Problem], well: Cell) -> None:
+def report(found: Sequence[Problem], headline: Cell) -> None:
     """Print the result with the worst problem in the first line, then the other problems.
 
     Args:
         found: The problems, the worst first.
-        well: The verdict's line for a store without alarms, which begins with a sign and a space.
+        headline: The verdict's line for a store without alarms, which begins with a sign and a space.
     """
     health = health_of(found)
     if health is Health.OK:
-        _say(f"OK: {plain(well)[2:].rstrip()}")
+        _say(f"OK: {plain(headline)[2:].rstrip()}")
     else:
         more = len(alarms(found)) - 1
         _say(

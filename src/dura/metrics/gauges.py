@@ -217,7 +217,7 @@ GAUGES: Final = (
 Measured = list[tuple[Gauge, Samples]]
 
 UNREADABLE: Final[Measured] = [(_UP, {(): 0})]
-"""The metrics of a store that cannot be read. Zeros for the others would say that all is well."""
+"""The metrics of a store that cannot be read. Zeros for the others would look like a store without problems."""
 
 
 def measure(snapshot: Snapshot) -> Measured:

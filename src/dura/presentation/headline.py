@@ -1,58 +1,57 @@
-"""The first line for a store without alarms. It says that all is well only if tasks complete and everything was read."""
+"""The first line for a store without alarms. It claims nothing more, and gives the figures with which an operator can disagree."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from datetime import datetime
 from math import ceil
 from typing import Final
 
-from dura.presentation.cells import FAINT, Cell
-from dura.presentation.steps import tasks_waiting
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.problem import bound
 from dura.presentation.summary import settled
-from dura.records import FailingTasks, Snapshot
-from dura.records.pools import living
+from dura.presentation.text import ago, compact
+from dura.records import Cause, FailingTasks, Snapshot
+from dura.records.pools import LOST_SECONDS, MOST_LOST, living, lost_lately
 from dura.records.rows import strangers
 from dura.states import State
-from dura.text.display import number, printable
+from dura.text.display import printable
+from dura.text.durations import duration
 
 _LATELY_SECONDS: Final = 600.0
 
 _JUDGED: Final = ("counts", "holdups", "open_failures", "failing", "symptoms")
 """The parts of a snapshot in which a problem could hide."""
 
+_OLDEST_NAMES: Final = 2
+"""The first may only be a long sleep, which would hide every other name."""
 
-def all_is_well(snapshot: Snapshot) -> Cell:
-    """That all is well, that the store is idle, or what is not known yet. The first piece is its sign."""
-    completed, failed = _lately(snapshot)
-    running = snapshot.totals().get(State.RUNNING, 0)
-    done = settled(snapshot.throughput) if snapshot.throughput is not None else ()
-    if failing := only_failing(snapshot):
-        error = printable(failing[0].error) or "no error was given"
-        return (
-            ("? ", "yellow"),
-            (printable(failing[0].name), "bold"),
-            (" has only failed so far: ", "yellow"),
-            (error, ""),
-        )
+
+def headline(snapshot: Snapshot, now: datetime) -> Cell:
+    """For example `○ no alarm  58 done  1 failure in 10m (usually 60 and 0)  oldest unfinished: order 7h`."""
+    first, *others = headline_parts(snapshot, now)
+    return (*first, *(piece for part in others for piece in (("  ", ""), *part)))
+
+
+def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
+    """The parts of the headline, between which a line may break. The first begins with a sign and a space."""
     if any(part in snapshot.truncated for part in _JUDGED):
-        head: Cell = (("? ", "yellow"), ("no problem found, but not all tasks could be read  ", "yellow"))
-    elif completed and snapshot.recording_lags:
-        head = (
-            ("? ", "yellow"),
-            ("no problem found, but the pools do not record; their log says why  ", "yellow"),
-        )
-    elif completed and failed <= completed:
-        head = (("✓ ", "green"), ("all is well  ", "green"))
-    elif completed:
-        head = (("? ", "yellow"), ("no alarm, but most attempts fail  ", "yellow"))
-    elif running or snapshot.ready or snapshot.holdups or snapshot.retrying:
-        busy = ((running, "running"), (snapshot.ready, "ready"))
-        work = ", ".join(f"{number(count)} {what}" for count, what in busy if count) or "tasks wait"
-        head = (("? ", ""), (f"not known yet: {work}, and nothing has completed lately  ", ""))
+        yield cell("? no alarm, but not all tasks could be read", "yellow")
+    elif snapshot.recording_lags:
+        yield cell("? no alarm, but the pools do not record; their log says why", "yellow")
     else:
-        head = (("○ ", FAINT), ("idle  ", ""))
-    if snapshot.retrying:
-        return (*head, *tasks_waiting(snapshot.retrying[0]), ("  ", ""), *done)
-    return (*head, *done, ("  no worker is running" if has_no_worker(snapshot) else "", "yellow"))
+        yield (("○ ", FAINT), ("no alarm", ""))
+    if has_no_worker(snapshot) and not any(each.end.cause is Cause.NO_POOL for each in snapshot.holdups):
+        yield cell("no worker is running", "yellow")
+    if lost := len(lost_lately(snapshot.pools, now)):
+        many = f"{bound(lost, capped=lost >= MOST_LOST)} {'process' if lost == 1 else 'processes'}"
+        yield cell(f"{many} lost in {duration(LOST_SECONDS)}", "yellow")
+    if snapshot.throughput is not None:
+        usual = " and ".join(compact(round(each)) for each in snapshot.usual_throughput or ())
+        yield (*settled(snapshot.throughput), (usual and f" (usually {usual})", FAINT))
+    if oldest := snapshot.unfinished_since[:_OLDEST_NAMES]:
+        ages = ", ".join(f"{printable(name)} {ago(since, now)}" for name, since in oldest)
+        yield (("oldest unfinished: ", FAINT), (ages, ""))
 
 
 def only_failing(snapshot: Snapshot) -> list[FailingTasks]:

@@ -72,7 +72,7 @@ class Page:
         self.line((title, "bold"), (f"  {remark}" if remark else "", FAINT))
 
     def verdict(self, snapshot: Snapshot) -> None:
-        """Print what is wrong, or that all is well, and an empty line."""
+        """Print what is wrong, or that there is no alarm, and an empty line."""
         for pieces in verdict(snapshot, snapshot.taken_at):
             self.line(*pieces)
         self.line()

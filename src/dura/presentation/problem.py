@@ -17,7 +17,7 @@ class Severity(StrEnum):
     """How much a problem matters. The values are part of the JSON, and never change."""
 
     NOTICE = "notice"
-    """Worth knowing, while all is well."""
+    """Worth knowing, but no alarm."""
     WARNING = "warning"
     CRITICAL = "critical"
     """Tasks cannot finish until somebody acts."""

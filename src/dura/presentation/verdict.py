@@ -15,8 +15,7 @@ from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.crash_loop import crash_loop
 from dura.presentation.discrepancies import discrepancy_problems
 from dura.presentation.failure_problems import failure_problems
-from dura.presentation.headline import all_is_well as all_is_well
-from dura.presentation.headline import has_no_worker
+from dura.presentation.headline import has_no_worker, headline
 from dura.presentation.holdups import blocked_loop, fate, holdup_problems
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.schedule_problems import schedule_problems
@@ -109,7 +108,7 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
 
 
 def alarms(found: Sequence[Problem]) -> list[Problem]:
-    """Those problems that keep all from being well."""
+    """The warnings and the critical problems."""
     return [problem for problem in found if problem.severity is not Severity.NOTICE]
 
 
@@ -121,7 +120,7 @@ def signed(problem: Problem) -> Cell:
 def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
     """Lines for each problem and what helps, after the headline if there is no alarm."""
     found = problems(snapshot, now)
-    lines = [] if alarms(found) else [all_is_well(snapshot)]
+    lines = [] if alarms(found) else [headline(snapshot, now)]
     for problem in found:
         lines.append(signed(problem))
         if problem.advice and problem.severity is not Severity.NOTICE:

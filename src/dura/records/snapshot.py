@@ -175,6 +175,10 @@ class Snapshot:
     registered: tuple[RegisteredTask, ...] = ()
     holdups: tuple[Holdup, ...] = ()
     """Why unfinished tasks are not finished. Only reasons that need an operator, or that other tasks wait for, are included."""
+    unfinished_since: tuple[tuple[str, datetime], ...] = ()
+    """For each name with unfinished tasks, when the oldest of them was spawned. The oldest comes first. It is filled if you ask for
+    `holdups`.
+    """
     write_faults: tuple[WriteFault, ...] = ()
     """What keeps the store from being written. It is filled if you ask for `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
@@ -201,6 +205,10 @@ class Snapshot:
     `schedules` and `pools` together.
     """
     throughput: Throughput | None = None
+    usual_throughput: tuple[float, float] | None = None
+    """The usual numbers of completed tasks and of failed attempts in `Want.period`, or None if the store has too little history. It
+    is filled if you ask for `throughput` and `symptoms` together.
+    """
     times: tuple[TaskTimes, ...] = ()
     history: History | None = None
     tasks: TaskPage | None = None

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from dura.filters import parse, why_nothing
 from dura.presentation.documents import problem_document, status_document
+from dura.presentation.headline import headline
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
@@ -17,7 +18,7 @@ from dura.presentation.printing import Page
 from dura.presentation.problem import Problem, Severity
 from dura.presentation.summary import summary
 from dura.presentation.table import Table, together, want_all
-from dura.presentation.verdict import all_is_well, signed, verdict, with_verdict
+from dura.presentation.verdict import signed, verdict, with_verdict
 from dura.records import TASK_SORTS, Snapshot, Want
 from dura_tui.settings.bookmark import InvalidBookmark
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
@@ -96,7 +97,7 @@ def print_lists(snapshot: Snapshot, view: str | None = None, alerts: Sequence[Pr
     lines = [signed(alert) for alert in alerts]
     if view in (None, "overview"):
         judged = verdict(snapshot, snapshot.taken_at)
-        if alerts and judged[0] == all_is_well(snapshot):
+        if alerts and judged[0] == headline(snapshot, snapshot.taken_at):
             lines += judged[1:]
         else:
             lines = judged + lines

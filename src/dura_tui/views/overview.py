@@ -14,13 +14,14 @@ from textual.widget import Widget
 from dura.presentation import summary
 from dura.presentation.cells import FAINT, GLYPHS, STYLES, Cell, cell
 from dura.presentation.changes import Change, changes
+from dura.presentation.headline import headline_parts
 from dura.presentation.lists.queues import NAMES, NameTotal
 from dura.presentation.lists.workers import WORKERS
 from dura.presentation.printing import to_text
 from dura.presentation.problem import Problem, Severity
 from dura.presentation.table import CellContext, Column
 from dura.presentation.text import ago, at_least, compact
-from dura.presentation.verdict import alarms, all_is_well, problems
+from dura.presentation.verdict import alarms, problems
 from dura.records import Snapshot, Want, WorkerRow
 from dura.records.requests import Period
 from dura.states import State
@@ -151,15 +152,23 @@ class OverviewView(View):
         well = self._lines["well"]
         well.display = not alarms(found)
         if well.display:
-            text = Text.assemble(*all_is_well(snapshot))
-            lines = text.wrap(self.app.console, max(self.size.width - 2, 10))[:_MOST_WELL_LINES]
-            well.put(Text("\n").join(Text(" ") + line for line in lines))
+            well.put(self._headline(snapshot, now))
         if table.has_focus and not table.keys:
             self.name_table.focus()
         elif table.keys and not self._was_drawn and self.screen.focused is self.name_table:
             # The worst problem is what enter opens first. Later the cursor stays where it is.
             self.screen.set_focus(table)
         self._was_drawn = True
+
+    def _headline(self, snapshot: Snapshot, now: datetime) -> Text:
+        """The headline in as many lines as it needs, so that no figure is parted from its words."""
+        room, lines = max(self.size.width - 2, 10), list[Text]()
+        for part in (Text.assemble(*each) for each in headline_parts(snapshot, now)):
+            if lines and lines[-1].cell_len + 2 + part.cell_len <= room:
+                lines[-1] += Text("  ") + part
+            else:
+                lines += (Text("  " if lines else "") + part).wrap(self.app.console, room)
+        return Text("\n").join(Text(" ") + line for line in lines[:_MOST_WELL_LINES])
 
     def _arrange(self) -> None:
         """Give each part its lines, and show the remedy of the problem under the cursor."""

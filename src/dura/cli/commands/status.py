@@ -14,6 +14,7 @@ from dura.cli.health_check import health_of, report
 from dura.cli.output import abandon_result, note, say_json
 from dura.cli.showing import read_snapshot
 from dura.presentation.documents import status_document
+from dura.presentation.headline import headline
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILED_ATTEMPTS
 from dura.presentation.lists.queues import COUNTS
@@ -21,7 +22,7 @@ from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.workers import without_ended
 from dura.presentation.summary import summary
 from dura.presentation.table import Table
-from dura.presentation.verdict import all_is_well, problems, with_verdict
+from dura.presentation.verdict import problems, with_verdict
 from dura.records import Snapshot, Want
 from dura.text.shell import quoted_path
 
@@ -34,7 +35,7 @@ def _status_arguments(parser: ArgumentParser) -> None:
         "in JSON, counts and problems are always complete"
     )
     arguments.add(parser, "--limit", "N", help_text, values.count)
-    help_text = "print only the problems, and exit with 0 if all is well, 1 for a warning, 2 if critical, 3 if unknown"
+    help_text = "print only the problems, and exit with 0 without an alarm, 1 for a warning, 2 if critical, 3 if unknown"
     parser.add_argument("--check", action="store_true", help=help_text)
     arguments.reveal(parser)
 
@@ -86,7 +87,7 @@ def _check(snapshot: Snapshot, args: Namespace) -> Exit:
         if args.json:
             say_json({"check": health.name.lower(), **_document(snapshot, args.limit)})
         else:
-            report(found, all_is_well(snapshot))
+            report(found, headline(snapshot, snapshot.taken_at))
         sys.stdout.flush()
     except BrokenPipeError:  # After `| head -1`, the exit code must still be the result.
         abandon_result()

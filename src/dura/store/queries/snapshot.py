@@ -23,6 +23,7 @@ from dura.store.queries.events import (
 )
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import failed_tasks, failures
+from dura.store.queries.headline import unfinished_since, usual_throughput
 from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
 from dura.store.queries.open_failures import open_failures
@@ -56,7 +57,6 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
 
     read("counts", counts)
     read("ready", ready, parts["counts"])
-    read("oldest_due", oldest_due)
     with tx.part("paused"):
         parts["paused"], parts["queue_limits"], mark = restrictions(tx)
         if mark is not None:
@@ -110,8 +110,13 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("registered", registered_tasks)
     if want.queues or reasons:
         read("queues", queues, parts["counts"], parts["pools"], parts["workers"])
+    if "queues" in parts and "queues" not in tx.truncated_parts:
+        parts["oldest_due"] = min(filter(None, (each.oldest_due for each in parts["queues"])), default=None)
+    else:
+        read("oldest_due", oldest_due)
     if want.holdups:
         read("holdups", holdups, _surroundings(parts))
+        read("unfinished_since", unfinished_since, parts["counts"])
     if want.symptoms:
         read("failing", failing_tasks, parts["counts"], SAMPLE)
         read("symptoms", symptoms, parts["counts"], parts["pools"], parts["failing"])
@@ -133,6 +138,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("removed_schedules", removed_schedules, parts["pools"])
     if want.throughput:
         read("throughput", throughput, want.period)
+    if want.throughput and want.symptoms:
+        read("usual_throughput", usual_throughput, parts["throughput"])
     if want.times:
         read("times", task_times, want.period)
     if want.history is not None:
