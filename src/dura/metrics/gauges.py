@@ -46,7 +46,7 @@ class _Store:
 
     @cached_property
     def _problems(self) -> list[Problem]:
-        return problems(self.snapshot, self.snapshot.taken_at)
+        return problems(self.snapshot, self.snapshot.taken_at, merged=False)
 
     def by_problem(self, value: Callable[[Problem], int]) -> Samples:
         found: dict[tuple[str, ...], float] = dict.fromkeys(product(map(str, Kind), map(str, Severity)), 0)

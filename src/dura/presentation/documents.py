@@ -87,7 +87,9 @@ def status_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, A
         oldest_due=snapshot.oldest_due,
         paused=snapshot.paused,
         queue_limits=snapshot.queue_limits,
-        problems=[problem_document(problem) for problem in problems(snapshot, snapshot.taken_at)],
+        problems=[
+            problem_document(problem) for problem in problems(snapshot, snapshot.taken_at, merged=False)
+        ],
         **more,
     )
 

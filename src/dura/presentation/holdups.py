@@ -13,6 +13,7 @@ from dura.presentation.text import ago, countdown, worker_process
 from dura.records import Cause, Holdup, PoolRow, Snapshot, StackFrame
 from dura.records.pools import living
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
+from dura.records.rows import strangers
 from dura.text.display import number, plural, printable
 from dura.text.durations import duration
 
@@ -70,7 +71,7 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         tasks=holdup.tasks + holdup.waiting,
         advice=why.advice(end),
         actions=("resume",) if end.cause is Cause.PAUSED else why.actions(end),
-        subject=end.queue if end.cause is Cause.PAUSED else "",
+        subject="" if end.cause is Cause.NO_POOL and not end.count else end.queue,
     )
 
 
@@ -134,7 +135,9 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         )
         return Severity.CRITICAL, text, "leases", ""
     runs = "its run" if tasks == 1 else f"its {number(tasks)} runs"
-    others_live = any(each.presence != "gone" for each in snapshot.workers) or bool(living(snapshot.pools))
+    others_live = bool(strangers(snapshot.workers, snapshot.pools)) or any(
+        pool.serves(end.queue) for pool in living(snapshot.pools)
+    )
     when = f"within {countdown(end.until, now)}" if end.until and end.until > now else "now"
     then = (
         f"{runs} can be taken over {when}"
@@ -151,7 +154,17 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
 
 
 def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
-    end, tasks = holdup.end, number(holdup.tasks)
+    end = holdup.end
+    # Without a pool, the holdup also has the tasks that sleep, and may have those of several queues.
+    rows = [
+        each
+        for each in snapshot.queues
+        if each.queue == end.queue
+        or (end.cause is Cause.NO_POOL and not end.count and each.paused_at is None)
+    ]
+    due = min(holdup.tasks, sum(each.ready for each in rows))
+    is_capped = any(each.ready_capped for each in rows)
+    tasks = bound(due, capped=is_capped)
     queue, of_queue = (printable(end.queue), "bold"), text_filter(end.queue)
     is_late = seconds_since(end.since, now) >= LATE_SECONDS
     oldest = f"{tasks} waiting, the oldest {ago(end.since, now)}"
@@ -175,6 +188,8 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     nobody = "no worker is running" if snapshot.pools else "no worker takes up tasks"
     head: Cell = (("no worker serves ", "bold red"), queue) if end.count else ((nobody, "bold red"),)
     need = oldest if is_late else f"{plural(holdup.tasks, 'task')} will need one"
+    if is_late and due < holdup.tasks and not is_capped:
+        need += f", and {number(holdup.tasks - due)} not due yet"
     # A pool that was stopped is usually started again before anything is due.
     unexpected = last is None or last.presence == "gone"
     severity = Severity.CRITICAL if is_late else Severity.WARNING if unexpected else Severity.NOTICE

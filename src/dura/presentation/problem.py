@@ -81,7 +81,7 @@ class Problem:
     actions: tuple[str, ...] = ()
     """The names of the monitor's actions that follow the advice."""
     subject: str = ""
-    """The queue, schedule or type of error that the actions apply to, if the problem is about exactly one."""
+    """The queue, schedule, process or type of error that the problem is about, if there is one. The actions apply to it."""
 
 
 def worst(problems: Iterable[Problem]) -> Severity | None:

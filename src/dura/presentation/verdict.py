@@ -16,7 +16,8 @@ from dura.presentation.crash_loop import crash_loop
 from dura.presentation.discrepancies import discrepancy_problems
 from dura.presentation.failure_problems import failure_problems
 from dura.presentation.headline import has_no_worker, headline
-from dura.presentation.holdups import blocked_loop, fate, holdup_problems
+from dura.presentation.holdups import blocked_loop, holdup_problems
+from dura.presentation.no_worker import no_worker, with_consequences_merged
 from dura.presentation.problem import Kind, Problem, Severity, bound, field_filter, seconds_since, text_filter
 from dura.presentation.schedule_problems import schedule_problems
 from dura.presentation.serving_problems import serving_problems
@@ -66,12 +67,14 @@ def with_verdict(want: Want) -> Want:
     )
 
 
-def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
+def problems(snapshot: Snapshot, now: datetime, *, merged: bool = True) -> list[Problem]:
     """What an operator should know, the worst first. Notices are no alarm.
 
     Args:
         snapshot: What was read; parts of `with_verdict` that it does not hold are not judged.
         now: The engine's time.
+        merged: Whether the problems that a missing worker causes are one. JSON and metrics keep them apart, since a program
+            may look for any of their kinds.
     """
     if snapshot.moved is not None:
         # Nothing else can be helped here.
@@ -101,6 +104,8 @@ def problems(snapshot: Snapshot, now: datetime) -> list[Problem]:
         *_store(snapshot),
     ]
     found = with_symptoms(found, snapshot, now)
+    if merged:
+        found = with_consequences_merged(found, snapshot, now)
     order = list(Severity)
     return sorted(
         found, key=lambda problem: (-order.index(problem.severity), -problem.weight, -problem.tasks)
@@ -177,15 +182,7 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             )
     is_told = causes & {Cause.NO_POOL, Cause.WORKER_DIED}
     if has_no_worker(snapshot) and snapshot.pools[0].presence == "gone" and not is_told:
-        yield Problem(
-            kind=Kind.NO_POOL,
-            severity=Severity.WARNING,
-            weight=850,
-            key="no pool",
-            text=(("no worker is running", "bold red"), (fate(snapshot.pools[0], now), "")),
-            view="workers",
-            advice="start a worker",
-        )
+        yield no_worker(snapshot, now)
     for lost in takeovers(snapshot, now, _TAKEOVER_SECONDS) if Cause.WORKER_DIED not in causes else ():
         if lost.gone:
             yield Problem(
@@ -196,6 +193,7 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 text=(*lost.text, (f" {ago(lost.at, now)} ago", "")),
                 view="workers",
                 filter=text_filter(lost.process),
+                subject=lost.process,
             )
 
 

@@ -1,0 +1,97 @@
+"""The lack of a worker is one line for people, with figures that were measured, and a problem of each kind for programs."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from dura import Dura, DurableEngine
+from dura.presentation.cells import plain
+from dura.presentation.documents import status_document
+from dura.presentation.verdict import problems, verdict, with_verdict
+from dura.records import Snapshot, Want
+from dura.store.operations.pools import SILENT_SECONDS
+from dura.workers.registration import Registration
+from dura.workers.worker import WorkerOptions
+from support.claims import claim
+from support.clocks import ManualClock
+from support.pools import seen
+
+
+def register(engine: DurableEngine, worker: str, *queues: str) -> None:
+    """A pool without a lock, which is dead once it has been silent for long enough."""
+    options = WorkerOptions(engine=engine, handlers={"job": print}, queues=queues or None)
+    Registration(options, [worker], "").renew()
+
+
+def look(engine: DurableEngine) -> Snapshot:
+    return seen(engine, with_verdict(Want()))
+
+
+def lines(engine: DurableEngine) -> list[tuple[str, str]]:
+    snapshot = look(engine)
+    process = f"{snapshot.pools[0].host}:{snapshot.pools[0].pid}"
+    found = problems(snapshot, snapshot.taken_at)
+    return [(each.severity, plain(each.text).replace(process, "web1")) for each in found]
+
+
+def test_tasks_that_sleep_are_not_said_to_wait(engine: DurableEngine, clock: ManualClock) -> None:
+    register(engine, "a")
+    for queue in ("default", "mail"):
+        engine.spawn_task(name="job", params=None, queue=queue)
+        for _ in range(2):
+            engine.spawn_task(name="job", params=None, queue=queue, available_after=timedelta(days=14))
+    clock.advance(600)
+    assert lines(engine) == [
+        ("critical", "no worker is running: 2 waiting, the oldest 10m, and 4 not due yet; web1 has died")
+    ]
+
+
+def test_a_death_is_one_line_and_keeps_its_kinds_in_the_json(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    register(engine, "a")
+    for _ in range(2):
+        engine.spawn_task(name="job", params=None)
+    claim(engine, worker_id="a")
+    clock.advance(600)
+    assert lines(engine) == [
+        ("critical", "no worker is running: 1 waiting, the oldest 10m; web1 has died; 1 run is interrupted")
+    ]
+    kinds = {each["kind"] for each in status_document(look(engine))["problems"]}
+    assert kinds > {"no_pool"}
+
+
+def test_the_death_of_the_only_pool_of_a_queue_is_one_line(engine: DurableEngine, clock: ManualClock) -> None:
+    register(engine, "a", "default")
+    for _ in range(2):
+        engine.spawn_task(name="job", params=None)
+    claim(engine, worker_id="a", timeout_secs=3_600)
+    clock.advance(600)
+    register(engine, "b", "mail")
+    [(severity, text)] = lines(engine)
+    assert (severity, text.partition(":")[0]) == ("critical", "no worker serves default")
+    assert text.endswith("web1 has died; 1 run is interrupted")
+
+
+def test_schedules_without_a_worker_share_its_line(engine: DurableEngine, clock: ManualClock) -> None:
+    app = Dura("unused.db", name="shop")
+    app.use(engine)
+
+    @app.task
+    def job() -> None: ...
+
+    register(engine, "a")
+    app.add_schedule("often", 60, job)
+    clock.advance(600)
+    assert lines(engine) == [("critical", "no worker is running; web1 has died; scheduled work is overdue")]
+
+
+def test_the_first_line_counts_a_process_that_was_lost_and_replaced(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    register(engine, "a")
+    clock.advance(SILENT_SECONDS + 1)
+    register(engine, "b")
+    assert [plain(line) for line in verdict(look(engine), clock())] == [
+        "○ no alarm  1 process lost in 1h  0 done  0 failures in 10m"
+    ]
