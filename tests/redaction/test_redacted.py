@@ -138,7 +138,7 @@ NAMES = {
     "needs", "unknown", "description", "error_type", "subject", "pool_id", "worker_ids", "queues", "task_names", "async_names",
     "schedules", "function", "notice_of", "task_ids", "removed_schedules", "topic", "stream", "sent_by",
     "given_by", "replaced_by",
-    "child_id", "latest_step", "left_names",
+    "child_id", "latest_step", "left_names", "unfinished_since",
 }  # fmt: skip
 """Fields that hold ids, names, or words of the engine's own."""
 
