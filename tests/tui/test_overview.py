@@ -51,6 +51,16 @@ async def test_seven_problems_fit_on_a_small_screen_and_no_table_is_squeezed(
         assert "CHANGED" not in text(pilot)
 
 
+async def test_the_first_line_breaks_between_its_figures(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for name in ("reconcile_invoices", "send_reminder"):
+        started(engine, name=name, params=None)
+    async with running(path, clock) as pilot:
+        await says(pilot, "oldest unfinished: reconcile_invoices 0s, send_reminder 0s")
+        assert line_of(pilot, "○ no alarm  0 done") + 1 == line_of(pilot, "oldest unfinished")
+
+
 async def test_each_severity_has_a_sign_of_its_own(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
@@ -187,8 +197,8 @@ async def test_tab_reaches_the_names_that_many_problems_have_displaced(
 
 @pytest.mark.parametrize(("wide", "tall"), list(product((False, True), repeat=2)))
 def test_the_parts_fit_and_a_table_has_five_rows_or_all_or_none(wide: bool, tall: bool) -> None:
-    for lines, problems, rows in product(range(6, 60), (0, 1, 7, 40), (0, 2, 8, 30)):
-        contents = Contents(problems=problems, remedy=3, names=rows, changes=rows, workers=rows)
+    for lines, count, rows in product(range(6, 60), (0, 1, 7, 40), (0, 2, 8, 30)):
+        contents = Contents(problems=count, remedy=3, names=rows, changes=rows, workers=rows)
         got = lay_out(lines, contents, wide=wide, tall=tall)
         right = got.changes + got.workers + bool(got.workers)
         tables = max(got.names, right) if wide else got.names + right + bool(got.changes)
@@ -196,5 +206,5 @@ def test_the_parts_fit_and_a_table_has_five_rows_or_all_or_none(wide: bool, tall
         numbers = got.gap + got.totals + chart + got.facts + got.table_gap
         assert got.problems + got.more + got.remedy + numbers + tables <= lines
         assert all(each == 0 or each > min(rows, 5) for each in (got.names, got.changes, got.workers))
-        assert bool(got.more) == (problems > max(got.problems - 1, 0))
+        assert bool(got.more) == (count > max(got.problems - 1, 0))
         assert lay_out(lines, contents, wide=wide, tall=tall, focused="names").names > 1
