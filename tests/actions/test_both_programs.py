@@ -25,7 +25,7 @@ from dura.store.core.marks import Mark, set_mark
 from dura_tui.actions.bulk import BulkOrder, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS, OFFERED
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from support.claims import claim
 from support.shells import split
 from support.stores import Address, rows
@@ -55,7 +55,7 @@ def test_a_task_that_has_moved_on_is_skipped_and_one_that_does_not_fit_is_refuse
     engine.requeue_task(targets[1].task_id)
     engine.requeue_task(targets[2].task_id)
     engine.cancel_task(targets[2].task_id)  # The state that was seen, but another run.
-    requests = tuple(ActionRequest(action="requeue", target=target) for target in targets)
+    requests = tuple(Requeue(target=target) for target in targets)
     operator = Operator(engine.db_path)
     if program == "command":
         assert main(split(operator.command(requests))[1:]) == 1

@@ -17,11 +17,12 @@ import pytest
 
 from cli.shop import Command, Shop
 from dura import DurableEngine
+from dura.actions.events import Emit
 from dura.cli import input as reading
 from dura.cli.exits import CommandFailed
 from dura.system.shells import is_windows_shell
 from dura.text.shell import quoted
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands
 from support.waiting import wait_until
 
@@ -135,10 +136,10 @@ def test_the_null_device_is_not_asked_for_a_confirmation(
 def test_a_copied_command_stores_its_value(dura: Command, tmp_path: Path) -> None:
     path, value = tmp_path / "R&D (1) 5%.db", {"a b": f'"{TEXT}" & $HOME | %OS% ^ \\'}
     DurableEngine(path).close()
-    request = ActionRequest(action="emit", event_name="paid: 1", payload=value, reason='the "bank" took $5')
-    assert paste(commands([request], str(path)) or "").returncode == 0
+    request, reason = Emit(target=Target(event_name="paid: 1"), payload=value), 'the "bank" took $5'
+    assert paste(commands([request], str(path), reason=reason) or "").returncode == 0
     assert json.dumps(value) in json.dumps(dura("events", path, "--json").json)
-    assert dura("audit", path, "--json").json["audit"][0]["value"]["reason"] == request.reason
+    assert dura("audit", path, "--json").json["audit"][0]["value"]["reason"] == reason
 
 
 def test_the_task_of_a_killed_worker_is_replayed_and_debugged_by_the_path_of_its_file(tmp_path: Path) -> None:

@@ -17,8 +17,6 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import DurableEngine
-from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import Outcome
 from dura_tui.screen.hints import hints
 from hostile.pressing import drive, show
 from support.clocks import ManualClock
@@ -65,19 +63,20 @@ def _offered(pilot: Screen) -> list[str]:
 
 
 async def _drive(path: Path, clock: ManualClock, shop: Shop, views: tuple[str, ...]) -> dict[str, Any]:
-    tried: list[tuple[str, bool, bool, str]] = []
+    tried: list[tuple[str, str]] = []
     offered: list[str] = []
     pressed = 0
     async with running(path, clock) as pilot:
         app = monitor(pilot)
-        told = app.main.report
+        act = app.main.action_act
 
-        def note(outcome: Outcome) -> None:
-            if outcome.action in ACTIONS:
-                tried.append((outcome.action, outcome.done, outcome.refused, outcome.text))
-            told(outcome)
+        def note(name: str) -> None:
+            app.main._outcome = None
+            act(name)
+            told = app.main._outcome
+            tried.append((name, "it was not refused" if told is None or told[0].done else told[0].text))
 
-        app.main.report = note  # type: ignore[method-assign]
+        app.main.action_act = note  # type: ignore[method-assign]
         for number in views:
             await show(pilot, number, shop.running)
             offered += _offered(pilot)

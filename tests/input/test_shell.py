@@ -17,7 +17,10 @@ from typing import Any
 
 import pytest
 
+from dura.actions.events import Send
+from dura.actions.request import Request
 from dura.actions.spawning import SpawnOptions
+from dura.actions.state import DeleteState
 from dura.cli import main
 from dura.cli.commands import COMMANDS
 from dura.cli.input import read_value
@@ -26,7 +29,7 @@ from dura.store.core.marks import Mark
 from dura.text.display import printable
 from dura.text.shell import command
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands
 from dura_tui.command.arguments import make_parser
 from dura_tui.settings.bookmark import Bookmark, bookmark_command
@@ -71,7 +74,7 @@ def test_printable_words_need_only_a_posix_shell() -> None:
     assert seen_by_shell([command("dura", *meant)], "sh") == [meant]
 
 
-def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, Any]]:
+def request_of(action: str, chance: Random) -> tuple[Request, dict[str, Any]]:
     """A request with odd names, and the arguments that its command must have."""
     a, b, value = odd_text(chance), odd_text(chance), odd_value(chance)
     option = f"-{b}x"  # Never `--`, for which there is no command.
@@ -90,8 +93,12 @@ def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, An
         asked_at=NOW,
         expires_at=None,
     )
+    options = SpawnOptions(key=option, priority=-1, delay=90.5)
     cases: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
-        "emit": ({"event_name": a, "payload": value}, {"event": a, "payload": json.dumps(value)}),
+        "emit": (
+            {"target": Target(event_name=a), "payload": value},
+            {"event": a, "payload": json.dumps(value)},
+        ),
         "answer": (
             {"target": Target(task_id="task", question=question), "value": f"{a}x"},
             {"task": "task", "answer": f"{a}x", "question": option},
@@ -101,17 +108,17 @@ def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, An
         "cancel": ({"target": task, "undo": False}, {"ids": ["run@3"], "no_undo": True}),
         "acknowledge": ({"target": task}, {"ids": ["run"]}),
         "set-result": (
-            {"target": Target(task_id="task", run_id="run", step=f"{a}x"), "value": value},
+            {"target": Target(task_id="task", run_id="run"), "step": f"{a}x", "value": value},
             {"id": "run", "step": f"{a}x", "value": json.dumps(value)},
         ),
         "stack": ({"target": task}, {"id": "run"}),
         "spawn": (
-            {"task_name": a, "params": value, "options": SpawnOptions(key=option, priority=-1, delay=90.5)},
+            {"target": Target(name=a), "tasks": [{"name": a, "params": value} | options.arguments()]},
             {"name": a, "params": json.dumps(value), "key": option, "priority": -1, "delay": 90.5},
         ),
         "rerun": ({"target": task, "params": value}, {"id": "task", "params": json.dumps(value)}),
         "send": (
-            {"target": task, "value": a, "topic": f"x{b}"},
+            {"target": task, "message": a, "topic": f"x{b}"},
             {"task": "task", "text": a, "topic": f"x{b}"},
         ),
         "wake": ({"target": task}, {"ids": ["run"]}),
@@ -124,10 +131,10 @@ def request_of(action: str, chance: Random) -> tuple[ActionRequest, dict[str, An
             {"namespace": a, "key": b, "value": json.dumps(value), "seen_at": NOW},
         ),
         "delete": ({"target": key}, {"namespace": a, "key": b, "seen_at": NOW}),
-        "cleanup": ({"before": NOW}, {"before": NOW}),
+        "cleanup": ({"target": Target(), "before": NOW}, {"before": NOW}),
     }
     fields, arguments = cases[action]
-    return ActionRequest(action=action, reason=f"x{b}", **fields), arguments | {"reason": f"x{b}"}
+    return ACTIONS[action].request(**fields), arguments | {"reason": f"x{b}"}
 
 
 def test_the_command_of_every_action_has_the_values_of_its_request() -> None:
@@ -135,7 +142,7 @@ def test_the_command_of_every_action_has_the_values_of_its_request() -> None:
     for action in list(ACTIONS) * 30:
         request, arguments = request_of(action, chance)
         path, actor = f"/{odd_text(chance)}", f"{odd_text(chance)}x"
-        lines.append(commands([request], path, actor) or "")
+        lines.append(commands([request], path, actor, arguments["reason"]) or "")
         meant.append(arguments | {"path": path, "actor": actor})
     for words, arguments in zip(seen_by_shell(lines), meant, strict=True):
         found = parsed(words)
@@ -146,14 +153,14 @@ def test_the_command_of_every_action_has_the_values_of_its_request() -> None:
 
 @pytest.mark.parametrize("names", [("--", "a"), ("a", "--"), ("--", "--"), ("--a=--", "-")])
 def test_two_dashes_can_be_a_name(names: tuple[str, str]) -> None:
-    request = ActionRequest(action="delete", target=Target(namespace=names[0], key=names[1]))
+    request = DeleteState(target=Target(namespace=names[0], key=names[1]))
     [words] = seen_by_shell([commands([request], "/s.db") or ""])
     assert (parsed(words)["namespace"], parsed(words)["key"]) == names
 
 
 @pytest.mark.parametrize("text", ["--", "-x", "--topic=a"])
 def test_a_message_can_look_like_an_option(text: str) -> None:
-    request = ActionRequest(action="send", target=Target(task_id="task"), value=text)
+    request = Send(target=Target(task_id="task"), message=text)
     [words] = seen_by_shell([commands([request], "/s.db") or ""])
     assert parsed(words)["text"] == text
 

@@ -12,10 +12,12 @@ from random import Random
 
 import pytest
 
+from dura.actions.events import Emit
+from dura.actions.tasks import Wake
 from dura.cli.commands import COMMANDS
 from dura.text import shell
 from dura.text.windows_shell import LONGEST_LINE
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands
 from support.odd_values import odd_text, odd_value
 from support.shells import split
@@ -83,7 +85,7 @@ def test_powershell_reads_every_word_back(tmp_path: Path) -> None:
 def test_every_json_value_can_be_copied() -> None:
     chance = Random(2)
     for value in ['$(x) `y` %OS% "z" \\', *(odd_value(chance) for _ in range(200))]:
-        line = commands([ActionRequest(action="emit", event_name="paid", payload=value)], r"C:\a b\s.db")
+        line = commands([Emit(target=Target(event_name="paid"), payload=value)], r"C:\a b\s.db")
         *words, payload = split(line or "")
         assert words == ["dura", "emit", r"C:\a b\s.db", "paid"]
         assert json.loads(payload.removeprefix("--payload=")) == value
@@ -91,12 +93,12 @@ def test_every_json_value_can_be_copied() -> None:
 
 @pytest.mark.parametrize("reason", ["$(calc)", "a`b", "two\nlines", "x" * LONGEST_LINE], ids=range(4))
 def test_no_command_is_copied_that_one_of_them_would_misread(reason: str) -> None:
-    assert commands([ActionRequest(action="wake", target=Target(run_id="r"), reason=reason)], "s.db") is None
+    assert commands([Wake(target=Target(run_id="r"))], "s.db", reason=reason) is None
 
 
 def test_many_runs_are_divided_into_lines_that_cmd_takes() -> None:
     runs = [f"{number:050}" for number in range(200)]
-    requests = [ActionRequest(action="wake", target=Target(run_id=run)) for run in runs]
+    requests = [Wake(target=Target(run_id=run)) for run in runs]
     lines = (commands(requests, "s.db") or "").splitlines()
     assert max(map(len, lines)) <= LONGEST_LINE
     assert [word for line in lines for word in split(line) if word.isdigit()] == runs

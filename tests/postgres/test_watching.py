@@ -11,6 +11,7 @@ import pytest
 
 from cli.shop import run_command, stock
 from dura import DurableEngine
+from dura.actions.events import Emit
 from dura.clock import system_clock
 from dura.errors import StoreBusy, StoreNotFound, StoreTooNew
 from dura.filters import parse
@@ -18,7 +19,7 @@ from dura.monitor import Monitor
 from dura.records import StoreServer, Want
 from dura.store.queries.read_transaction import ReadTransaction
 from dura_tui import cli
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.app import DuraApp
 from dura_tui.reading.preload import OVERVIEW
 from postgres.server import LocalServer, Standby
@@ -192,7 +193,7 @@ async def test_the_screen_outlives_a_restart_and_never_shows_the_password(
         await pilot.press("y")
         await says(pilot, "✓")
         app = harness.monitor(pilot)
-        copied = app.operator.command([ActionRequest(action="emit", event_name="go")])
+        copied = app.operator.command([Emit(target=Target(event_name="go"))])
     assert "ann@" in str(copied)
     assert SECRET not in f"{shown} {copied} {app.path} {app.snapshot} {dump(address)}"
 

@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,12 @@ import pytest
 
 from cli.shop import stock
 from dura import DurableEngine
+from dura.actions.events import Emit, Send
+from dura.actions.request import Request
+from dura.actions.scheduling import Pause, Resume, RunSchedule
+from dura.actions.spawning import AS_STORED, Rerun, Spawn, SpawnOptions, task_arguments
+from dura.actions.state import DeleteState, SetState
+from dura.actions.tasks import Cancel, CleanUp, Extend, Release, Requeue, Wake
 from dura.actor import present_actor
 from dura.cli import main
 from dura.clock import from_text, system_clock
@@ -25,7 +30,7 @@ from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura_tui.actions.bulk import BulkOrder, carry_out_all
 from dura_tui.actions.operators import Operator
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target, seen
 from dura_tui.views.targets import target_of
 from support.scheduling import scheduled
 from support.shells import split
@@ -97,31 +102,34 @@ def _kept(text: str, known: set[str]) -> str:
     return text if text in known else "…"
 
 
-Make = Callable[[Path], ActionRequest]
+Make = Callable[[Path], Request]
 
 ORDERS: dict[str, Make] = {
-    "emit": lambda path: ActionRequest(
-        action="emit", target=target(path, "sleeping", "charge_order"), event_name="approved:ord_1", payload={"by": "o'neil", "n": [1, None]}
+    "emit": lambda path: Emit(
+        target=Target(event_name="approved:ord_1", waiting_run_id=target(path, "sleeping", "charge_order").run_id), payload={"by": "o'neil", "n": [1, None]}
     ),
-    "emit another": lambda path: ActionRequest(action="emit", event_name="nobody:waits", payload=None),
-    "extend": lambda path: ActionRequest(
-        action="extend", target=target(path, "running", "nightly"), until=system_clock() + timedelta(days=2)
+    "emit another": lambda path: Emit(target=Target(event_name="nobody:waits"), payload=None),
+    "extend": lambda path: Extend(target=target(path, "running", "nightly"), until=system_clock() + timedelta(days=2)
     ),
-    "send": lambda path: ActionRequest(action="send", target=target(path, "running", "nightly"), value="-it's \"so\"", topic="chat"),
-    "send a value": lambda path: ActionRequest(action="send", target=target(path, "running", "nightly"), value={"n": [1, None]}),
-    "requeue": lambda path: ActionRequest(action="requeue", target=target(path, "failed", "*")),
-    "requeue from a step": lambda path: ActionRequest(action="requeue", target=target(path, "failed", "*"), from_step="parse"),
-    "requeue from scratch": lambda path: ActionRequest(action="requeue", target=target(path, "failed", "*"), keep_checkpoints=False),
-    "cancel": lambda path: ActionRequest(action="cancel", target=target(path, "running", "nightly")),
-    "wake": lambda path: ActionRequest(action="wake", target=target(path, "sleeping", "sync")),
-    "release": lambda path: ActionRequest(action="release", target=target(path, "running", "nightly")),
-    "pause": lambda path: ActionRequest(action="pause", target=Target(queue="default")),
-    "resume": lambda path: ActionRequest(action="resume", target=paused(path)),
-    "pause a schedule": lambda path: ActionRequest(action="pause", target=schedule(path)),
-    "run a schedule": lambda path: ActionRequest(action="run-schedule", target=schedule(path)),
-    "set": lambda path: ActionRequest(action="set", target=key(path), value={"page": "two\n", "ü": 1e3}),
-    "delete": lambda path: ActionRequest(action="delete", target=key(path)),
-    "cleanup": lambda path: ActionRequest(action="cleanup", before=system_clock()),
+    "send": lambda path: Send(target=target(path, "running", "nightly"), message="-it's \"so\"", topic="chat"),
+    "send a value": lambda path: Send(target=target(path, "running", "nightly"), message={"n": [1, None]}),
+    "requeue": lambda path: Requeue(target=target(path, "failed", "*")),
+    "requeue from a step": lambda path: Requeue(target=target(path, "failed", "*"), from_step="parse"),
+    "requeue from scratch": lambda path: Requeue(target=target(path, "failed", "*"), keep_checkpoints=False),
+    "cancel": lambda path: Cancel(target=target(path, "running", "nightly")),
+    "wake": lambda path: Wake(target=target(path, "sleeping", "sync")),
+    "release": lambda path: Release(target=target(path, "running", "nightly")),
+    "pause": lambda path: Pause(target=Target(queue="default")),
+    "resume": lambda path: Resume(target=paused(path)),
+    "pause a schedule": lambda path: Pause(target=schedule(path)),
+    "run a schedule": lambda path: RunSchedule(target=schedule(path)),
+    "set": lambda path: SetState(target=key(path), value={"page": "two\n", "ü": 1e3}),
+    "delete": lambda path: DeleteState(target=key(path)),
+    "spawn": lambda path: Spawn(
+        target=Target(name="job"), tasks=[task_arguments("job", {"n": 1}, SpawnOptions(key="k", queue="mail", priority=-1, delay=90.5), None)]
+    ),
+    "rerun": lambda path: Rerun(target=target(path, "failed", "*"), params=AS_STORED, changes={"n": 2}, options=SpawnOptions(priority=3)),
+    "cleanup": lambda path: CleanUp(target=Target(), before=system_clock()),
 }  # fmt: skip
 
 
@@ -131,36 +139,36 @@ def test_the_command_of_an_action_leaves_what_the_action_leaves(
     name: str, stale: bool, tmp_path: Path, template: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = copied(template, tmp_path / "before")
-    request = replace(ORDERS[name](before), reason='it\'s stuck: "again"')
+    request, reason = ORDERS[name](before), 'it\'s stuck: "again"'
     if stale:
         move_on(before, request)
     ours, theirs = copied(before, tmp_path / "ours"), copied(before, tmp_path / "theirs")
-    if request.action == "cleanup":
-        order = BulkOrder("cleanup", (request,), 1)
+    if request.name == "cleanup":
+        order = BulkOrder("cleanup", (request,), 1, reason=reason)
         tally = carry_out_all(Operator(str(ours)), order, progress=lambda _: None, stopped=lambda: False)
         done = not tally.trouble
     else:
-        done = Operator(str(ours)).carry_out(request).done
-    command = Operator(str(theirs)).command([request])
+        done = Operator(str(ours)).carry_out(request, reason).done
+    command = Operator(str(theirs)).command([request], reason)
     assert command is not None
     code = main(split(command)[1:])
     assert "Traceback" not in capsys.readouterr().err
     assert (code == 0) is done, command
     assert alike(ours, before) == alike(theirs, before)
     reasons = [entry["reason"] for entry in entries(ours) if entry["actor"] == present_actor()]
-    assert reasons == [request.reason] * done
-    seen = name not in ("emit another", "cleanup", "send", "send a value")
-    assert done is not (stale and seen), "what has moved on is refused"
+    assert reasons == [reason] * done
+    compares = name not in ("emit another", "spawn", "rerun", "cleanup", "send", "send a value")
+    assert done is not (stale and compares), "what has moved on is refused"
 
 
-def move_on(path: Path, request: ActionRequest) -> None:
+def move_on(path: Path, request: Request) -> None:
     """Somebody else was quicker."""
     engine = DurableEngine(path)
-    target = request.target
-    if request.action in ("extend", "cancel", "requeue", "wake", "release"):
+    target = seen(request)
+    if request.name in ("extend", "cancel", "requeue", "wake", "release"):
         assert target.task_id is not None
-        if request.action in ("requeue", "wake"):
-            call = engine.requeue_task if request.action == "requeue" else engine.wake_task
+        if request.name in ("requeue", "wake"):
+            call = engine.requeue_task if request.name == "requeue" else engine.wake_task
             call(target.task_id)
         else:
             engine.cancel_task(target.task_id)
@@ -171,8 +179,8 @@ def move_on(path: Path, request: ActionRequest) -> None:
         engine.delete_schedule(target.schedule)
     elif target.queue is not None:
         (engine.resume_queue if target.paused else engine.pause_queue)(target.queue)
-    elif request.event_name == "approved:ord_1":
-        engine.emit_event(event_name=request.event_name)
+    elif request.name == "emit" and target.event_name == "approved:ord_1":
+        engine.emit_event(event_name=target.event_name)
     engine.close()
 
 
@@ -187,13 +195,15 @@ def test_a_real_shell_takes_every_name_as_it_is(tmp_path: Path) -> None:
     path = tmp_path / "-a $(store)'s.db"
     DurableEngine(path).close()
     requests = [
-        ActionRequest(action="emit", event_name=name, payload={name: name}, reason=name)
+        Emit(target=Target(event_name=name), payload={name: name})
         if number % 2
-        else ActionRequest(action="set", target=Target(namespace=name, key=name), value=[name], reason=name)
+        else SetState(target=Target(namespace=name, key=name), value=[name])
         for number, name in enumerate(NAMES)
     ]
-    commands = Operator(str(path), actor="ann's host").command(requests)
-    assert commands is not None
+    operator = Operator(str(path), actor="ann's host")
+    commands = "\n".join(
+        operator.command([each], name) or "" for each, name in zip(requests, NAMES, strict=True)
+    )
     assert commands.count("\n") == len(requests) - 1
     assert all(character.isprintable() or character == "\n" for character in commands)
     script = f'set -e; dura() {{ {shlex.quote(sys.executable)} -m dura "$@"; }}\n{commands}\n'
@@ -214,22 +224,17 @@ def test_a_real_shell_takes_every_name_as_it_is(tmp_path: Path) -> None:
 def test_many_runs_are_one_command_where_all_else_is_the_same(template: Path) -> None:
     operator = Operator(STORE)
     targets = [Target(task_id=f"t{n}", run_id=f"r{n}", claim_token=n) for n in range(450)]
-    commands = operator.command(
-        [ActionRequest(action="requeue", target=each, from_step="load") for each in targets]
-    )
+    commands = operator.command([Requeue(target=each, from_step="load") for each in targets])
     assert commands is not None
     first, *rest = commands.split("\n")
     assert first.startswith(f"dura requeue {STORE} r0 r1 ")
     assert first.endswith(" r199 --from-step=load --yes")
     assert len(rest) == 2
-    cancel = operator.command([ActionRequest(action="cancel", target=each) for each in targets[:2]])
+    cancel = operator.command([Cancel(target=each) for each in targets[:2]])
     assert cancel == f"dura cancel {STORE} r0@0 r1@1 --yes"
     until = from_text("2026-01-01T00:01:00+00:00")
     extend = operator.command(
-        [
-            ActionRequest(action="extend", target=each, until=until + timedelta(seconds=n))
-            for n, each in enumerate(targets[:2])
-        ]
+        [Extend(target=each, until=until + timedelta(seconds=n)) for n, each in enumerate(targets[:2])]
     )
     assert extend == (
         f"dura extend {STORE} r0@0 --until=2026-01-01T00:01:00.000000+00:00\n"
@@ -238,16 +243,14 @@ def test_many_runs_are_one_command_where_all_else_is_the_same(template: Path) ->
 
 
 def test_the_actor_is_named_only_where_the_command_would_name_another() -> None:
-    request = ActionRequest(action="emit", event_name="x")
+    request = Emit(target=Target(event_name="x"))
     assert Operator(STORE).command([request]) == f"dura emit {STORE} x --payload=null"
     assert Operator(STORE, actor=present_actor()).command([request]) == f"dura emit {STORE} x --payload=null"
     assert str(Operator(STORE, actor="cron").command([request])).endswith("--actor=cron")
 
 
 def test_what_no_command_line_can_hold_has_no_command() -> None:
-    assert Operator(STORE).command([ActionRequest(action="emit", event_name="a\0b")]) is None
-    assert Operator(STORE).command([ActionRequest(action="emit", event_name="\ud800")]) is None
-    assert Operator(STORE).command([ActionRequest(action="emit", event_name="x", reason="--")]) is None
-    assert (
-        Operator(STORE).command([ActionRequest(action="emit", event_name="x", payload="é" * 70_000)]) is None
-    )
+    assert Operator(STORE).command([Emit(target=Target(event_name="a\0b"))]) is None
+    assert Operator(STORE).command([Emit(target=Target(event_name="\ud800"))]) is None
+    assert Operator(STORE).command([Emit(target=Target(event_name="x"))], "--") is None
+    assert Operator(STORE).command([Emit(target=Target(event_name="x"), payload="é" * 70_000)]) is None

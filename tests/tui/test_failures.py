@@ -5,13 +5,13 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from textual.widgets import Static
 
 from dura import Context, DurableEngine, GiveUp
 from dura.actions import perform as performing
+from dura.actions.tasks import Requeue
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import FailureGroups, FailureKey, TaskQuery, Want
@@ -19,7 +19,7 @@ from dura_tui.actions import bulk as bulks
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from dura_tui.views.failures import _conditions
 from support import stalled
 from support.claims import claim
@@ -277,12 +277,8 @@ def seen(path: Address) -> tuple[Target, ...]:
     return tuple(Target(task_id=task, run_id=run, name=name, state=state) for task, run, name, state in found)
 
 
-def bulk(action: str, targets: tuple[Target, ...], **chosen: Any) -> BulkOrder:
-    return BulkOrder(
-        action,
-        tuple(ActionRequest(action=action, target=target, **chosen) for target in targets),
-        len(targets),
-    )
+def bulk(action: str, targets: tuple[Target, ...], reason: str | None = None) -> BulkOrder:
+    return BulkOrder(action, tuple(Requeue(target=target) for target in targets), len(targets), reason=reason)
 
 
 def do(

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from dura import Handle
+from dura.actions.events import Answer
 from dura.cli import main
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.testing import Sandbox
 from dura_tui.actions.operators import Operator
-from dura_tui.actions.requests import ActionRequest
 from dura_tui.views.targets import target_of
 from support import asking
 from support.clocks import ManualClock
@@ -151,9 +151,7 @@ def test_the_command_of_an_answer_gives_the_same_answer(
         [row] = looking.snapshot(Want(questions=9)).questions
     target = target_of(row)
     assert target is not None
-    command = Operator(str(path), clock=clock).command(
-        [ActionRequest(action="answer", target=target, value=answer)]
-    )
+    command = Operator(str(path), clock=clock).command([Answer(target=target, value=answer)])
     assert command is not None
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dura.checks.system_clock", clock)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import MISSING, fields
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_specs import VIEW_SPECS
 from support.clocks import ManualClock
@@ -168,9 +169,9 @@ def test_the_operator_itself_refuses_whoever_asks(
 ) -> None:
     before = dump(path)
     target = Target(task_id=shop.running, run_id="r", state="running", name="resize_image")
-    outcome = Operator(str(path), read_only=True).carry_out(
-        ActionRequest(action=action, target=target, event_name="x")
-    )
+    kind = ACTIONS[action].request
+    needed = {each.name: None for each in fields(kind) if each.default is MISSING}
+    outcome = Operator(str(path), read_only=True).carry_out(kind(**needed | {"target": target}))
     assert not outcome.done
     assert "read-only" in outcome.text
     assert dump(path) == before

@@ -8,10 +8,14 @@ import pytest
 from textual.widgets import Input, TextArea
 
 from dura import DurableEngine
+from dura.actions.events import Emit, Send
+from dura.actions.request import Status
+from dura.actions.state import SetState
+from dura.actions.tasks import SetResult
 from dura.redaction import MARK, Redaction
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.payload import parse_payload
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from dura_tui.cli import main
 from dura_tui.settings.view_specs import VIEW_SPECS
 from support.clocks import ManualClock
@@ -175,11 +179,13 @@ def test_no_order_writes_the_mark_whatever_dialog_it_comes_from(
     before = dump(path)
     operator = Operator(str(path), actor="test")
     for request in (
-        ActionRequest(action="emit", target=Target(), event_name="login:2", payload=value),
-        ActionRequest(action="set", target=Target(namespace="stripe", key="account"), value=value),
+        Emit(target=Target(event_name="login:2"), payload=value),
+        SetState(target=Target(namespace="stripe", key="account"), value=value),
+        Send(target=Target(task_id="t", state="pending"), message=value),
+        SetResult(target=Target(task_id="t", state="failed", step="s"), step="s", value=value),
     ):
         outcome = operator.carry_out(request)
-        assert (outcome.done, outcome.refused) == (False, True)
+        assert outcome.status is Status.REFUSED
         assert MARK in outcome.text
     assert dump(path) == before
 

@@ -10,7 +10,7 @@ import pytest
 from textual.message import Message
 
 from dura import DurableEngine
-from dura_tui.actions.requests import Outcome
+from dura.actions.request import Outcome
 from dura_tui.app import DuraApp
 from dura_tui.reading.messages import ActionDone
 from support.clocks import ManualClock
@@ -80,7 +80,7 @@ def test_an_action_that_ends_just_after_the_monitor_is_not_an_error(
                 return True
 
             monkeypatch.setattr(DuraApp, "check_message_enabled", enabled)
-            done = ActionDone(Outcome("wake", done=True, text="woke it"))
+            done = ActionDone(Outcome("woke it"))
             acting = threading.Thread(target=lambda: taken.append(app.post_message(done)))
             acting.start()
             assert posts.wait(60)

@@ -6,9 +6,10 @@ import pytest
 from textual.widgets import TextArea
 
 from dura import DurableEngine
+from dura.actions.tasks import CleanUp
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
 from dura_tui.actions.operators import Operator
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.harness import Screen, fill, go_to, gone, monitor, running, says, table, text, until
@@ -168,8 +169,8 @@ def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
     for _ in range(7):
         engine.cancel_task(engine.spawn_task(name="job", params=None).task_id)
     clock.advance(1)
-    request = ActionRequest(action="cleanup", before=clock(), reason="disk")
-    bulk = BulkOrder("cleanup", (request,), 7)
+    request = CleanUp(target=Target(), before=clock())
+    bulk = BulkOrder("cleanup", (request,), 7, reason="disk")
     told: list[Tally] = []
     operator = Operator(str(path), clock=clock)
     tally = carry_out_all(operator, bulk, progress=told.append, stopped=lambda: len(told) == 2)

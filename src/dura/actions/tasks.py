@@ -314,3 +314,27 @@ class RequestStack(TaskRequest):
         target = self.target
         asked_at = engine.request_stack(self.task_id, actor=actor, reason=reason, seen_run_id=target.run_id)
         return Outcome(f"asked where {target.title} is: its page shows the answer", asked_at=asked_at)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CleanUp(Request):
+    """Remove the tasks that ended before a time. Its target is empty, since it is about the whole store."""
+
+    name = "cleanup"
+
+    before: datetime
+    progress: Callable[[int], object] | None = None
+    """Is told after each batch how many tasks have been removed so far."""
+    stopped: Callable[[], bool] | None = None
+    """Is asked between two batches whether to leave the rest."""
+
+    def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
+        """Events that nobody needs are removed too."""
+        removed = engine.cleanup(
+            before=self.before,
+            actor=person(actor),
+            reason=reason,
+            progress=self.progress,
+            stopped=self.stopped,
+        )
+        return Outcome(f"removed {plural(removed, 'task')}")

@@ -1,4 +1,4 @@
-"""What every action of an operator has: its key and texts, the targets that it applies to, and how it is done."""
+"""What every action of an operator has: its key and texts, the targets that it applies to, and its command."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import json
 from datetime import datetime
 from typing import Any, ClassVar
 
-from dura.actions.request import Outcome, Request
+from dura.actions.request import Outcome
 from dura.presentation.documents import escaped
 from dura.states import State
 from dura.stored_json.bounds import with_deep_stack
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 
 
 class Action:
@@ -18,6 +18,8 @@ class Action:
 
     name: ClassVar[str]
     """As the audit calls it."""
+    request: ClassVar[type[Any]]
+    """The subclass of `Request` that does it. `told` and `arguments` take a request of that class."""
     hotkey: ClassVar[str]
     label: ClassVar[str]
     """Two words at most, for the key line."""
@@ -84,15 +86,11 @@ class Action:
         """What it does to a target, if that is not obvious."""
         return ""
 
-    def prepare(self, request: ActionRequest) -> Request:
-        """The request of `dura.actions` that does it, with what was chosen in the dialog."""
-        raise NotImplementedError
-
-    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
+    def told(self, request: Any, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
         """What to tell the operator once it is done."""
         return outcome.text
 
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: Any) -> tuple[list[str], list[str]]:
         """What its `dura` command takes: positional arguments after the path, and options."""
         raise NotImplementedError
 

@@ -6,13 +6,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dura.actions.perform import Counts, perform_all
-from dura.actions.request import Outcome, Status
+from dura.actions.perform import Counts, perform, perform_all
+from dura.actions.request import Outcome, Request, Status
+from dura.actions.tasks import CleanUp
 from dura.errors import EngineError
 from dura_tui import format as fmt
-from dura_tui.actions.operators import Operator, shortened
+from dura_tui.actions.operators import Operator, checked, shortened
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target, seen
 
 BATCH: Final = 50
 """Targets between two reports of progress."""
@@ -29,13 +30,15 @@ class BulkOrder:
     """An action on many targets, or on the whole store."""
 
     action: str
-    requests: tuple[ActionRequest, ...]
+    requests: tuple[Request, ...]
     """One for each target, as it was seen."""
     total: int
     """As many as there are requests; for a cleanup, the number of tasks that it would remove."""
     noun: str = "task"
     about: str = ""
     """What the targets have in common, for the audit; printable."""
+    reason: str | None = None
+    """Why it is done, for the audit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +136,7 @@ def _one_by_one(
 
     def report(outcome: Outcome, new_counts: Counts) -> None:
         nonlocal counts
-        target = order.requests[counts.tried].target
+        target = seen(order.requests[counts.tried])
         counts = new_counts
         if not outcome.done:
             _note(reasons, shortened(outcome.text, target), target, moved=outcome.status is Status.SKIPPED)
@@ -142,7 +145,7 @@ def _one_by_one(
         if counts.tried % BATCH == 0:
             progress(so_far())
 
-    requests = [operator.prepare(each, action.why_not_one_of_many(each.target)) for each in order.requests]
+    requests = [checked(each, action.why_not_one_of_many(seen(each))) for each in order.requests]
     what = fmt.plural(order.total, order.noun)
     try:
         with operator.engine() as engine:
@@ -150,7 +153,7 @@ def _one_by_one(
                 engine,
                 requests,
                 operator.actor,
-                order.requests[0].reason if requests else None,
+                order.reason,
                 about=f"{what}: {order.about}" if order.about else what,
                 report=report,
                 stopped=stopped,
@@ -168,6 +171,7 @@ def _clean_up(
     stopped: Callable[[], bool],
 ) -> Tally:
     [request] = order.requests
+    assert isinstance(request, CleanUp)
 
     def report(removed: int) -> None:
         nonlocal tally
@@ -176,13 +180,7 @@ def _clean_up(
 
     try:
         with operator.engine() as engine:
-            engine.cleanup(
-                before=request.before,
-                actor=operator.actor,
-                reason=request.reason,
-                progress=report,
-                stopped=stopped,
-            )
+            perform(engine, replace(request, progress=report, stopped=stopped), operator.actor, order.reason)
     except (EngineError, OSError) as error:
         return replace(tally, trouble=fmt.printable(f"{ACTIONS[order.action].label} failed: {error}"))
     return replace(tally, stopped=stopped())
@@ -190,7 +188,8 @@ def _clean_up(
 
 def _note(reasons: dict[str, Reason], text: str, target: Target, *, moved: bool, warns: bool = False) -> None:
     """Count a reason, without the names that differ from target to target."""
-    for part in (target.title, *map(fmt.short_id, (target.task_id or "", target.run_id or ""))):
+    ids = (target.task_id, target.run_id, target.waiting_run_id)
+    for part in (target.title, *(fmt.short_id(each) for each in ids if each)):
         # A command in backticks must stay whole.
         words, *rest = text.split("`")
         text = "`".join([words.replace(part, "…") if part else words, *rest])

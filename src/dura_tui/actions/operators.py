@@ -11,10 +11,12 @@ from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from dura.actions.events import Answer, Emit, Send
 from dura.actions.perform import perform
 from dura.actions.permission import write_objection
-from dura.actions.request import Request, Status
-from dura.actions.tasks import PlannedRequest, read_plans
+from dura.actions.request import Outcome, Request, Status
+from dura.actions.state import SetState
+from dura.actions.tasks import PlannedRequest, SetResult, read_plans
 from dura.actor import present_actor
 from dura.address import without_password
 from dura.checks import absolute
@@ -27,7 +29,7 @@ from dura_tui import format as fmt
 from dura_tui.actions import shell_commands as commands
 from dura_tui.actions.action import Action
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import ActionRequest, Outcome, Selection, Target
+from dura_tui.actions.requests import Selection, Target, seen
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
@@ -87,38 +89,32 @@ class Operator:
             return action.why_not_many(subject.state)
         return None if subject is None else action.why_not(subject)
 
-    def command(self, requests: Sequence[ActionRequest]) -> str | None:
+    def command(self, requests: Sequence[Request], reason: str | None = None) -> str | None:
         """The `dura` commands that do the same, one per line; None if no command line can hold the names."""
         actor = None if self.actor == present_actor() else self.actor
-        return commands.commands(requests, absolute(self.path), actor)
+        return commands.commands(requests, absolute(self.path), actor, reason)
 
     def read_plans(
-        self, requests: Sequence[ActionRequest], goes_on: Callable[[int], bool]
+        self, requests: Sequence[PlannedRequest], goes_on: Callable[[int], bool]
     ) -> list[Plan | ActionRefused | None]:
         """What each request would do, as `dura.actions.tasks.read_plans` reads it."""
-        planned = [each for each in map(self.prepare, requests) if isinstance(each, PlannedRequest)]
-        return read_plans(self._address, planned, self._clock or system_clock, goes_on)
+        return read_plans(self._address, requests, self._clock or system_clock, goes_on)
 
-    def carry_out(self, request: ActionRequest) -> Outcome:
-        """Open an engine, do the action, and return the outcome. Never raises: an error is an outcome too."""
-        action = ACTIONS[request.action]
+    def carry_out(self, request: Request, reason: str | None = None) -> Outcome:
+        """Open an engine, do the action, and return the outcome in printable words. Never raises: an error is an outcome too."""
+        action, target = ACTIONS[request.name], seen(request)
         self.check_permission()
-        if reason := self.why_not(action, request.target):
-            return Outcome(action.name, done=False, text=reason, refused=True)
+        if objection := self.why_not(action, target):
+            return Outcome(objection, Status.REFUSED)
         try:
             with self.engine() as engine:
-                outcome = perform(engine, self.prepare(request), self.actor, request.reason)
-                if outcome.done:
-                    text = fmt.printable(action.told(request, outcome, (self._clock or system_clock)()))
-                    warning = fmt.printable(outcome.warning)
-                    return Outcome(action.name, done=True, text=text, warning=warning)
+                outcome = perform(engine, checked(request), self.actor, reason)
         except (EngineError, OSError) as error:
-            text = f"{action.label} failed: {shortened(str(error), request.target)}"
-            return Outcome(action.name, done=False, text=text)
-        text = f"{action.label} refused: {shortened(outcome.text, request.target)}"
-        return Outcome(
-            action.name, done=False, text=text, refused=True, moved=outcome.status is Status.SKIPPED
-        )
+            return Outcome(f"{action.label} failed: {shortened(str(error), target)}", Status.REFUSED)
+        if not outcome.done:
+            return replace(outcome, text=f"{action.label} refused: {shortened(outcome.text, target)}")
+        text = action.told(request, outcome, (self._clock or system_clock)())
+        return replace(outcome, text=fmt.printable(text), warning=fmt.printable(outcome.warning))
 
     def engine(self) -> closing[DurableEngine]:
         """The store, opened for writing; closed at the end of a `with` block.
@@ -135,16 +131,28 @@ class Operator:
             )
         )
 
-    def prepare(self, request: ActionRequest, objection: str | None = None) -> Request:
-        """The request of `dura.actions`, which is refused if there is an `objection` or it holds a hidden value."""
-        if objection is None and holds_mark([request.payload, request.value]):
-            objection = f"{MARK} stands for a hidden value and cannot be written"
-        return replace(ACTIONS[request.action].prepare(request), objection=objection)
+
+def checked(request: Request, objection: str | None = None) -> Request:
+    """The request, which is refused if there is an `objection` or if it would write a hidden value."""
+    match request:
+        case (
+            Emit(payload=value)
+            | Send(message=value)
+            | Answer(value=value)
+            | SetResult(value=value)
+            | SetState(value=value)
+        ):
+            written = value
+        case _:
+            written = None
+    if objection is None and holds_mark(written):
+        objection = f"{MARK} stands for a hidden value and cannot be written"
+    return replace(request, objection=objection)
 
 
 def shortened(message: str, target: Target) -> str:
     """What went wrong, with short ids as on the screens: full ones leave no room for the reason."""
-    for identifier in (target.task_id, target.run_id):
+    for identifier in (target.task_id, target.run_id, target.waiting_run_id):
         if identifier:
             message = message.replace(identifier, identifier[-8:])
     return fmt.printable(message)

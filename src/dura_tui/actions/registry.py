@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
 from typing import Any, ClassVar, Final
 
 from dura.actions import events, tasks
@@ -22,14 +21,14 @@ from dura.states import LIVE, WAKEABLE, SleepCause, State
 from dura.text.shell import json_word
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action, as_json
-from dura_tui.actions.merging import merged
-from dura_tui.actions.requests import TITLE_CELLS, ActionRequest, Target
+from dura_tui.actions.requests import TITLE_CELLS, Target, seen
 from dura_tui.actions.scheduling import Pause, Resume, RunNow
 from dura_tui.actions.spawning import Rerun, Spawn
 
 
 class _Emit(Action):
     name = "emit"
+    request = events.Emit
     hotkey = "e"
     label = "emit event"
     help = "Emit an event and wake the runs that wait for it"
@@ -50,18 +49,15 @@ class _Emit(Action):
     def kind(self, target: Target) -> str:  # noqa: ARG002
         return "without an event"
 
-    def prepare(self, request: ActionRequest) -> Request:
-        event = Target(event_name=request.event_name, waiting_run_id=_seen_waiting(request))
-        return events.Emit(target=event, payload=request.payload, force=request.force)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        seen = _seen_waiting(request)
-        options = [f"--payload={as_json(request.payload)}", *([f"--run={seen}"] if seen else [])]
-        return [request.event_name], options + ["--force"] * request.force
+    def arguments(self, request: events.Emit) -> tuple[list[str], list[str]]:
+        run = request.target.waiting_run_id
+        options = [f"--payload={as_json(request.payload)}", *([f"--run={run}"] if run else [])]
+        return [request.target.event_name or ""], options + ["--force"] * request.force
 
 
 class _Answer(Action):
     name = "answer"
+    request = events.Answer
     hotkey = "i"
     label = "answer"
     help = "Answer a question that a task asks"
@@ -79,21 +75,11 @@ class _Answer(Action):
             return f"open {target.title} with enter to see and answer its question"
         return "no question under the cursor"
 
-    def prepare(self, request: ActionRequest) -> Request:
-        question = request.target.question
-        assert question is not None
-        return events.Answer(
-            target=request.target,
-            value=request.value,
-            step=question.step_name,
-            seen_event=question.event_name,
-        )
-
-    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
+    def told(self, request: events.Answer, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
         return f"{outcome.text}: {fmt.clip(as_json(request.value), TITLE_CELLS)}"
 
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        question = request.target.question
+    def arguments(self, request: events.Answer) -> tuple[list[str], list[str]]:
+        question = seen(request).question
         assert question is not None
         answer = _typed(json.loads(question.form), request.value)
         return [request.target.task_id or "", answer], [f"--question={question.event_name}"]
@@ -101,6 +87,7 @@ class _Answer(Action):
 
 class _Send(Action):
     name = "send"
+    request = events.Send
     hotkey = "m"
     label = "send message"
     help = "Send a message to a task"
@@ -114,18 +101,16 @@ class _Send(Action):
     def is_likely(self, target: Target) -> bool:
         return target.converses
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return events.Send(target=request.target, message=request.value, topic=request.topic)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: events.Send) -> tuple[list[str], list[str]]:
         names, topic = [request.target.task_id or ""], f"--topic={request.topic}"
-        if isinstance(request.value, str) and request.value:
-            return [*names, request.value], [topic]
-        return names, [f"--value={as_json(request.value)}", topic]
+        if isinstance(request.message, str) and request.message:
+            return [*names, request.message], [topic]
+        return names, [f"--value={as_json(request.message)}", topic]
 
 
 class _Extend(Action):
     name = "extend"
+    request = tasks.Extend
     hotkey = "x"
     label = "extend lease"
     help = "Give the worker more time before its lease expires"
@@ -134,20 +119,18 @@ class _Extend(Action):
     states = frozenset({State.RUNNING})
     needs = "only a running task has a lease"
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Extend(target=request.target, until=request.until)
-
-    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:
+    def told(self, request: tasks.Extend, outcome: Outcome, now: datetime) -> str:
         """With the time of day, since a countdown would be out of date while it is shown."""
         expires = fmt.at_with_zone(outcome.lease_ends_at, now)
         return f"extended the lease of {request.target.title}: it now expires at {expires}"
 
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_claim(request.target)], [f"--until={to_text(request.until)}"] if request.until else []
+    def arguments(self, request: tasks.Extend) -> tuple[list[str], list[str]]:
+        return [_claim(request)], [f"--until={to_text(request.until)}"] if request.until else []
 
 
 class _Requeue(Action):
     name = "requeue"
+    request = tasks.Requeue
     hotkey = "R"
     label = "requeue"
     help = "Give a failed or cancelled task a new run"
@@ -156,25 +139,17 @@ class _Requeue(Action):
     states = frozenset({State.FAILED, State.CANCELLED})
     needs = "only a failed or cancelled task can be requeued"
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Requeue(
-            target=request.target,
-            keep_checkpoints=request.keep_checkpoints,
-            from_step=request.from_step,
-            children=request.failed_children,
-            seen_plan=request.seen_plan,
-        )
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: tasks.Requeue) -> tuple[list[str], list[str]]:
         options = [] if request.keep_checkpoints else ["--from-scratch"]
         if request.from_step is not None:
             options = [f"--from-step={request.from_step}"]
-        options += {"all": ["--with-children"], "none": ["--alone"]}.get(request.failed_children, [])
-        return [_run(request.target)], options
+        options += {"all": ["--with-children"], "none": ["--alone"]}.get(request.children, [])
+        return [_run(request)], options
 
 
 class _SetResult(Action):
     name = "set-result"
+    request = tasks.SetResult
     hotkey = "H"
     label = "set result"
     help = "Give a step its result by hand, on a task's page"
@@ -196,20 +171,13 @@ class _SetResult(Action):
         how = "is requeued" if target.state == State.FAILED else "resumes"
         return f"The task {how}, and does not call the step again."
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.SetResult(
-            target=request.target,
-            step=request.target.step or "",
-            value=request.value,
-            seen_plan=request.seen_plan,
-        )
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_run(request.target), request.target.step or ""], [f"--value={as_json(request.value)}"]
+    def arguments(self, request: tasks.SetResult) -> tuple[list[str], list[str]]:
+        return [_run(request), request.step], [f"--value={as_json(request.value)}"]
 
 
 class _Acknowledge(Action):
     name = "acknowledge"
+    request = tasks.Acknowledge
     hotkey = "K"
     label = "acknowledge"
     help = "Take a failed task off the list of problems"
@@ -229,15 +197,13 @@ class _Acknowledge(Action):
     def effect(self, target: Target) -> str:  # noqa: ARG002
         return "It stays failed, and is reported again only if it fails again."
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Acknowledge(target=request.target)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_run(request.target)], []
+    def arguments(self, request: tasks.Acknowledge) -> tuple[list[str], list[str]]:
+        return [_run(request)], []
 
 
 class _Cancel(Action):
     name = "cancel"
+    request = tasks.Cancel
     hotkey = "c"
     label = "cancel"
     help = "Cancel a task that has not ended"
@@ -254,18 +220,14 @@ class _Cancel(Action):
             return "Its worker has died."
         return "Its worker is stopped at its next step. What it does until then is not stored."
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Cancel(
-            target=request.target, undo=request.undo, children=request.children, seen_plan=request.seen_plan
-        )
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: tasks.Cancel) -> tuple[list[str], list[str]]:
         options = {"--no-undo": not request.undo, "--keep-children": not request.children}
-        return [_claim(request.target)], [option for option, is_given in options.items() if is_given]
+        return [_claim(request)], [option for option, is_given in options.items() if is_given]
 
 
 class _Wake(Action):
     name = "wake"
+    request = tasks.Wake
     hotkey = "w"
     label = "wake"
     help = "Make a delayed, backed-off or deferred task due now"
@@ -303,15 +265,13 @@ class _Wake(Action):
             else f", instead of when its {target.sleep_cause} ends."
         )
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Wake(target=request.target)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_run(request.target)], []
+    def arguments(self, request: tasks.Wake) -> tuple[list[str], list[str]]:
+        return [_run(request)], []
 
 
 class _Release(Action):
     name = "release"
+    request = tasks.Release
     hotkey = "X"
     label = "release"
     help = "Take a running task away from a worker that hangs"
@@ -327,15 +287,13 @@ class _Release(Action):
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         return False
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.Release(target=request.target)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_claim(request.target)], []
+    def arguments(self, request: tasks.Release) -> tuple[list[str], list[str]]:
+        return [_claim(request)], []
 
 
 class _Stack(Action):
     name = "stack"
+    request = tasks.RequestStack
     hotkey = "W"
     label = "where"
     help = "Ask in which line of code a running task is"
@@ -352,11 +310,8 @@ class _Stack(Action):
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         return False
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return tasks.RequestStack(target=request.target)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [_run(request.target)], []
+    def arguments(self, request: tasks.RequestStack) -> tuple[list[str], list[str]]:
+        return [_run(request)], []
 
 
 class _StateAction(Action):
@@ -377,14 +332,15 @@ class _StateAction(Action):
     def kind(self, target: Target) -> str:  # noqa: ARG002
         return "the engine's own"
 
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: Any) -> tuple[list[str], list[str]]:
         target = request.target
-        seen = [f"--seen-at={to_text(target.written_at)}"] if target.written_at else []
-        return [target.namespace or "", target.key or ""], seen
+        options = [f"--seen-at={to_text(target.written_at)}"] if target.written_at else []
+        return [target.namespace or "", target.key or ""], options
 
 
 class _SetValue(_StateAction):
     name = "set"
+    request = SetState
     hotkey = "E"
     label = "edit value"
     help = "Edit the value of a state key"
@@ -392,17 +348,14 @@ class _SetValue(_StateAction):
     command = "set-state"
     allows_many = False
 
-    def prepare(self, request: ActionRequest) -> Request:
-        merge = partial(merged, request.base, request.value) if request.merges else None
-        return SetState(target=request.target, value=request.value, merge=merge)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        names, seen = super().arguments(request)
-        return names, [f"--value={as_json(request.value)}", *seen]
+    def arguments(self, request: SetState) -> tuple[list[str], list[str]]:
+        names, options = super().arguments(request)
+        return names, [f"--value={as_json(request.value)}", *options]
 
 
 class _DeleteKey(_StateAction):
     name = "delete"
+    request = DeleteState
     hotkey = "D"
     label = "delete key"
     help = "Delete a state key"
@@ -412,14 +365,12 @@ class _DeleteKey(_StateAction):
     def effect(self, target: Target) -> str:  # noqa: ARG002
         return "It cannot be undone; the audit keeps the first 500 characters."
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return DeleteState(target=request.target)
-
 
 class _CleanUp(Action):
     """Carried out by `bulk`, which reports how far it is."""
 
     name = "cleanup"
+    request = tasks.CleanUp
     hotkey = "C"
     label = "clean up"
     help = "Remove tasks that ended long ago"
@@ -431,8 +382,8 @@ class _CleanUp(Action):
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         return False
 
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        return [], [f"--before={to_text(request.before)}"] if request.before else []
+    def arguments(self, request: tasks.CleanUp) -> tuple[list[str], list[str]]:
+        return [], [f"--before={to_text(request.before)}"]
 
 
 ACTIONS: Final[dict[str, Action]] = {
@@ -474,17 +425,12 @@ OFFERED: Final[dict[str, tuple[str, ...]]] = {
 """By the name of a view, the actions that it offers for marked rows and for all that match its filter."""
 
 
-def _seen_waiting(request: ActionRequest) -> str | None:
-    """The run that was seen waiting for the event that is emitted."""
-    return request.target.waiting_run_id if request.target.event_name == request.event_name else None
+def _run(request: Request) -> str:
+    return request.target.run_id or request.target.task_id or ""
 
 
-def _run(target: Target) -> str:
-    return target.run_id or target.task_id or ""
-
-
-def _claim(target: Target) -> str:
-    run = _run(target)
+def _claim(request: Request) -> str:
+    target, run = request.target, _run(request)
     return f"{run}@{target.claim_token}" if target.run_id and target.claim_token is not None else run
 
 

@@ -1,23 +1,14 @@
-"""Requests of an operator: the target as the screen showed it, what was chosen, and the outcome.
-
-The registry turns them into requests of `dura.actions`.
-"""
+"""The targets of requests, as the screen showed them: one row, or many that have to be looked up."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from dataclasses import dataclass
+from typing import Final
 
 from dura.actions import request
-from dura.actions.spawning import SpawnOptions
-from dura.actions.tasks import Children
 from dura.records import Question, RegisteredTask, Snapshot, Want
 from dura_tui import format as fmt
-
-if TYPE_CHECKING:
-    from dura.records.plans import Plan
 
 TITLE_CELLS: Final = 60
 """Longer names are cut in the middle."""
@@ -48,6 +39,8 @@ class Target(request.Target):
     """The value of the state key in one line, as it is shown."""
     paused: bool = False
     """Whether the queue or the schedule is paused."""
+    registered: RegisteredTask | None = None
+    """How pools know the task that is to be spawned; None if no pool has registered it."""
     many: Selection | None = None
     """The tasks that the row stands for, if it stands for several."""
 
@@ -61,6 +54,12 @@ class Target(request.Target):
         if self.schedule is not None:
             return f"schedule {_clipped(self.schedule)}"
         return f"queue {_clipped(self.queue)}" if self.queue else _clipped(self.event_name or "")
+
+
+def seen(asked: request.Request) -> Target:
+    """The target of a request that a dialog has built, with all that the screen showed of it."""
+    assert isinstance(asked.target, Target)
+    return asked.target
 
 
 def _clipped(text: str) -> str:
@@ -102,65 +101,3 @@ class Selection:
     def quantity(self) -> str:
         """`all 251`, or `all` if the number is not known."""
         return "all" if self.count is None else f"all {fmt.number(self.count)}"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ActionRequest:
-    """An action to carry out, with what was chosen in its dialog."""
-
-    action: str
-    target: Target = Target()
-    reason: str | None = None
-    """For the audit entry."""
-    event_name: str = ""
-    payload: Any = None
-    """Of the event."""
-    force: bool = False
-    """Whether to emit it although it fits the type of no waiting task."""
-    until: datetime | None = None
-    """When the lease should expire."""
-    keep_checkpoints: bool = True
-    from_step: str | None = None
-    failed_children: Children = "causes"
-    """Which of them are requeued with a task."""
-    undo: bool = True
-    """Whether a task that is cancelled undoes its steps first, if it can."""
-    children: bool = True
-    """Whether its children are cancelled with it."""
-    seen_plan: Plan | None = field(default=None, compare=False)
-    """What the dialog showed that the action would do."""
-    value: Any = None
-    """The new value of the state key, the answer, the message, or the step's result."""
-    topic: str = "default"
-    """Of the message."""
-    merges: bool = False
-    """Whether to keep what others have changed in it since `base`."""
-    base: Any = None
-    """The value that was shown."""
-    before: datetime | None = None
-    """Clean up tasks that ended before this time."""
-    task_name: str = ""
-    """Of the task to spawn."""
-    params: Any = None
-    """Of the new task."""
-    changes_only: bool = False
-    """Whether `params` has only those that differ from the original's."""
-    options: SpawnOptions = field(default_factory=SpawnOptions)
-    registered: RegisteredTask | None = None
-    """How pools know the new task."""
-
-
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """How an action ended."""
-
-    action: str
-    done: bool
-    text: str
-    """One printable line for the operator."""
-    refused: bool = False
-    """Whether it was not done because the target has changed, or does not fit."""
-    moved: bool = False
-    """Whether the target has changed since it was seen."""
-    warning: str = ""
-    """What the operator must not overlook, although it was done; printable."""

@@ -7,7 +7,7 @@ from typing import ClassVar
 from dura.actions import scheduling
 from dura.actions.request import Request
 from dura_tui.actions.action import Action
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 
 
 class _PauseOrResume(Action):
@@ -28,7 +28,7 @@ class _PauseOrResume(Action):
     def command_for(self, target: Target) -> str:
         return "schedule" if target.schedule else self.name
 
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: Request) -> tuple[list[str], list[str]]:
         target = request.target
         return [self.name, target.schedule] if target.schedule else [target.queue or ""], []
 
@@ -37,6 +37,7 @@ class Pause(_PauseOrResume):
     """Pauses a queue or a schedule."""
 
     name = "pause"
+    request = scheduling.Pause
     hotkey = "z"
     label = "pause"
     help = "Let no worker start tasks of a queue; pause a schedule"
@@ -44,14 +45,12 @@ class Pause(_PauseOrResume):
     button = "Yes, pause"
     paused = False
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return scheduling.Pause(target=request.target)
-
 
 class Resume(_PauseOrResume):
     """Resumes a queue or a schedule."""
 
     name = "resume"
+    request = scheduling.Resume
     hotkey = "Z"
     label = "resume"
     help = "Resume a paused queue or schedule"
@@ -62,14 +61,12 @@ class Resume(_PauseOrResume):
     def effect(self, target: Target) -> str:
         return "The times that have passed during the pause get no tasks." if target.schedule else ""
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return scheduling.Resume(target=request.target)
-
 
 class RunNow(Action):
     """Spawns the task of a schedule."""
 
     name = "run-schedule"
+    request = scheduling.RunSchedule
     hotkey = "N"
     label = "run now"
     help = "Spawn the task of a schedule now"
@@ -84,8 +81,5 @@ class RunNow(Action):
     def effect(self, target: Target) -> str:  # noqa: ARG002
         return "It spawns one more task. The next due time stays as it is."
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return scheduling.RunSchedule(target=request.target)
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
+    def arguments(self, request: scheduling.RunSchedule) -> tuple[list[str], list[str]]:
         return ["run", request.target.schedule or ""], []

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from itertools import groupby
 from typing import Final
 
+from dura.actions.request import Request
 from dura.command_line import without_value
 from dura.records import TaskDetail
 from dura.text.shell import can_be_passed, is_too_long, json_word, quoted
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import seen
 
 _MOST_IDS: Final = 200
 """Runs in one command: some shells do not take a longer line."""
@@ -26,25 +26,33 @@ _APP: Final = re.compile(r"\w[\w.-]*:\w+")
 """An import name that neither a shell nor the command takes for something else."""
 
 
-def commands(requests: Sequence[ActionRequest], path: str, actor: str | None = None) -> str | None:
+def commands(
+    requests: Sequence[Request], path: str, actor: str | None = None, reason: str | None = None
+) -> str | None:
     """The commands that do all of the requests, one per line: one for many runs if everything else is the same.
 
     Args:
         requests: The actions, and what was chosen for them.
         path: The store's absolute path.
         actor: Who acts, if it is not who the command itself would name.
+        reason: Why, for the audit.
 
     Returns:
         The lines; None if a word cannot be written on a command line: it has a NUL, is not UTF-8 or is too long, or it
         is the value `--` of an option; or if cmd.exe and PowerShell would read it differently.
     """
-    groups: list[list[ActionRequest]] = []
-    for _, group in groupby(requests, key=lambda request: replace(request, target=Target())):
-        alike = list(group)
-        most = 1 if ACTIONS[alike[0].action].many_options is None else _MOST_IDS
-        groups += [alike[start : start + most] for start in range(0, len(alike), most)]
+    audit = [f"--reason={reason}"] if reason else []
+    if actor is not None:
+        audit.append(f"--actor={actor}")
+    groups: list[list[Request]] = []
     try:
-        return "\n".join(line for group in groups for line in _lines(group, path, actor))
+        for (name, _), group in groupby(
+            requests, key=lambda each: (each.name, ACTIONS[each.name].arguments(each)[1])
+        ):
+            alike = list(group)
+            most = 1 if ACTIONS[name].many_options is None else _MOST_IDS
+            groups += [alike[start : start + most] for start in range(0, len(alike), most)]
+        return "\n".join(line for group in groups for line in _lines(group, path, audit))
     except ValueError:
         return None
 
@@ -55,31 +63,28 @@ def debug_command(detail: TaskDetail, path: str) -> str:
     return f"dura replay {app} --store {quoted(path)} --task {quoted(detail.task.task_id)} --pdb"
 
 
-def _lines(requests: Sequence[ActionRequest], path: str, actor: str | None) -> list[str]:
-    if not is_too_long(line := _line(requests, path, actor)):
+def _lines(requests: Sequence[Request], path: str, audit: list[str]) -> list[str]:
+    if not is_too_long(line := _line(requests, path, audit)):
         return [line]
     if not (half := len(requests) // 2):
         raise ValueError("the command is too long for the shell")
-    return [*_lines(requests[:half], path, actor), *_lines(requests[half:], path, actor)]
+    return [*_lines(requests[:half], path, audit), *_lines(requests[half:], path, audit)]
 
 
-def _line(requests: Sequence[ActionRequest], path: str, actor: str | None) -> str:
+def _line(requests: Sequence[Request], path: str, audit: list[str]) -> str:
     request = requests[0]
-    action = ACTIONS[request.action]
+    action = ACTIONS[request.name]
     positional = [path, *(word for each in requests for word in action.arguments(each)[0])]
     options = [
         json_word(each) if each.startswith(_JSON_OPTIONS) else each for each in action.arguments(request)[1]
     ]
     if len(requests) > 1:
         options += action.many_options or ()
-    if request.reason:
-        options.append(f"--reason={request.reason}")
-    if actor is not None:
-        options.append(f"--actor={actor}")
+    options += audit
     if any(word.startswith("-") for word in positional):
         words = [*options, "--", *positional]
     else:
         words = [*positional, *options]
     if without_value(words) or not all(map(can_be_passed, (*positional[1:], *options))):
         raise ValueError("a command line cannot hold one of these words")
-    return " ".join(["dura", action.command_for(request.target), *map(quoted, words)])
+    return " ".join(["dura", action.command_for(seen(request)), *map(quoted, words)])

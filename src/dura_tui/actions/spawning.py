@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
+from typing import Any
 
 from dura.actions import spawning
 from dura.actions.request import Outcome, Request
 from dura.states import LIVE, State
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action, as_json
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target, seen
 
 
 class _NewTask(Action):
@@ -18,10 +20,11 @@ class _NewTask(Action):
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         return False
 
-    def told(self, request: ActionRequest, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
+    def told(self, request: Request, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
         assert outcome.task is not None
         text = outcome.text.replace(outcome.task.task_id, fmt.short_id(outcome.task.task_id))
-        unserved = request.registered is not None and not request.registered.served
+        registered = seen(request).registered
+        unserved = registered is not None and not registered.served
         return text + "; no pool that knows it is running" * unserved
 
 
@@ -29,6 +32,7 @@ class Spawn(_NewTask):
     """Spawns a task by its name."""
 
     name = "spawn"
+    request = spawning.Spawn
     hotkey = "o"
     label = "start task"
     help = "Start a new task, with a form for its parameters"
@@ -36,19 +40,19 @@ class Spawn(_NewTask):
     button = "Start"
     whole_store = True
 
-    def prepare(self, request: ActionRequest) -> Request:
-        task = spawning.task_arguments(request.task_name, request.params, request.options, request.registered)
-        return spawning.Spawn(target=Target(name=request.task_name), tasks=[task])
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        force = ["--force"] if request.registered is None else []
-        return [request.task_name], [f"--params={as_json(request.params)}", *_options(request), *force]
+    def arguments(self, request: spawning.Spawn) -> tuple[list[str], list[str]]:
+        [task], registered = request.tasks, seen(request).registered
+        usual = {} if registered is None else {"queue": registered.queue, "priority": registered.priority}
+        chosen = {name: value for name, value in task.items() if (name, value) not in usual.items()}
+        force = ["--force"] if registered is None else []
+        return [task["name"]], [f"--params={as_json(task['params'])}", *_options(chosen), *force]
 
 
 class Rerun(_NewTask):
     """Spawns a copy of a task, with edited parameters."""
 
     name = "rerun"
+    request = spawning.Rerun
     hotkey = "O"
     label = "run again"
     help = "Run a task again as a new one, with edited parameters"
@@ -66,22 +70,21 @@ class Rerun(_NewTask):
     def effect(self, target: Target) -> str:
         return "It has not ended, so both will run." if target.state in LIVE else ""
 
-    def prepare(self, request: ActionRequest) -> Request:
-        return spawning.Rerun(
-            target=request.target,
-            params=spawning.AS_STORED if request.changes_only else request.params,
-            changes=request.params if request.changes_only else None,
-            form=None if request.registered is None else request.registered.form,
-            options=request.options,
-        )
-
-    def arguments(self, request: ActionRequest) -> tuple[list[str], list[str]]:
-        given = f"--{'changes' if request.changes_only else 'params'}={as_json(request.params)}"
-        return [request.target.task_id or ""], [given, *_options(request)]
+    def arguments(self, request: spawning.Rerun) -> tuple[list[str], list[str]]:
+        if request.params is spawning.AS_STORED:
+            given = f"--changes={as_json(request.changes)}"
+        else:
+            given = f"--params={as_json(request.params)}"
+        return [request.task_id], [given, *_options(request.options.arguments())]
 
 
-def _options(request: ActionRequest) -> list[str]:
-    options = request.options
-    delay = None if options.delay is None else f"{options.delay:f}".rstrip("0").rstrip(".")
-    given = {"key": options.key, "queue": options.queue, "priority": options.priority, "delay": delay}
+def _options(arguments: Mapping[str, Any]) -> list[str]:
+    """The command's options for these arguments of the engine."""
+    delay = arguments.get("available_after")
+    given = {
+        "key": arguments.get("idempotency_key"),
+        "queue": arguments.get("queue"),
+        "priority": arguments.get("priority"),
+        "delay": None if delay is None else f"{delay.total_seconds():f}".rstrip("0").rstrip("."),
+    }
     return [f"--{name}={value}" for name, value in given.items() if value is not None]

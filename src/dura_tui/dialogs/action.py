@@ -24,6 +24,7 @@ from textual.events import DescendantFocus, Key
 from textual.widget import Widget
 from textual.widgets import Button, Input, OptionList, TextArea
 
+from dura.actions.request import Outcome, Request
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines, to_text
@@ -31,7 +32,7 @@ from dura.records import Snapshot, Want
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
 from dura_tui.actions.bulk import BulkOrder
-from dura_tui.actions.requests import ActionRequest, Found, Outcome, Selection, Target
+from dura_tui.actions.requests import Found, Selection, Target
 from dura_tui.dialogs.dialog import Dialog, DialogButton, Paragraph, put
 from dura_tui.dialogs.progress import ProgressDialog
 from dura_tui.reading.messages import ActionDone, CopyAsked
@@ -156,9 +157,10 @@ class ActionDialog(Dialog[bool]):
         """Whether it is known what the action would do."""
         return True
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        """Add what was chosen to the request for one target."""
-        return request
+    def request(self, target: Target) -> Request:
+        """The request for one target, with what was chosen. It is only asked for if there is no `fault`."""
+        kind: type[Request] = self.act.request
+        return kind(target=target)
 
     @property
     def now(self) -> datetime:
@@ -172,7 +174,7 @@ class ActionDialog(Dialog[bool]):
     @property
     def worth_keeping(self) -> bool:
         """Whether closing it would lose typed text. If not, a refusal closes it and is shown above the keys."""
-        return self._has_fields or bool(self._reason.value.strip())
+        return self._has_fields or self.reason is not None
 
     @property
     def _has_fields(self) -> bool:
@@ -252,15 +254,16 @@ class ActionDialog(Dialog[bool]):
         del self.targets[MOST:]
         self.found = full or part.following is None
 
-    def requests(self, most: int | None = None) -> tuple[ActionRequest, ...]:
+    def requests(self, most: int | None = None) -> tuple[Request, ...]:
         """What would be done now, one request for each of the first `most` targets; none while something is missing."""
         if not self.found or self.fault():
             return ()
-        reason = self._reason.value.strip() or None
-        return tuple(
-            self.complete(ActionRequest(action=self.act.name, target=target, reason=reason))
-            for target in self.targets[:most]
-        )
+        return tuple(map(self.request, self.targets[:most]))
+
+    @property
+    def reason(self) -> str | None:
+        """What was typed for the audit."""
+        return self._reason.value.strip() or None
 
     # --- drawing -----------------------------------------------------------------------------------------------------
 
@@ -323,7 +326,7 @@ class ActionDialog(Dialog[bool]):
 
     def _draw_command(self) -> None:
         requests = self.requests(1) if self.ready else ()
-        has_command = bool(requests) and self.store.operator.command(requests) is not None
+        has_command = bool(requests) and self.store.operator.command(requests, self.reason) is not None
         put(self._command, Text("^o copies this as a dura command" if has_command else "", "bright_black"))
 
     def _draw_keys(self) -> None:
@@ -431,7 +434,7 @@ class ActionDialog(Dialog[bool]):
 
     def command(self) -> str | None:
         requests = self.requests()
-        return self.store.operator.command(requests) if requests else None
+        return self.store.operator.command(requests, self.reason) if requests else None
 
     def action_copy_command(self) -> None:
         if text := self.command():
@@ -458,21 +461,21 @@ class ActionDialog(Dialog[bool]):
             return
 
         noun, about = (self.selection.noun, self.selection.title) if self.selection else ("task", "")
-        order = BulkOrder(self.act.name, requests, self.number or 0, noun, about)
+        order = BulkOrder(self.act.name, requests, self.number or 0, noun, about, self.reason)
         self.open_over(ProgressDialog(order), self._follow)
 
-    def carry_out(self, request: ActionRequest) -> None:
+    def carry_out(self, request: Request) -> None:
         """Have a request carried out on a thread of its own, unless one is being carried out."""
         if self._acting:
             return
         self._acting = True
         self._refuse("")
-        store = self.store
+        store, reason = self.store, self.reason
 
         def act() -> None:
-            store.post(ActionDone(store.operator.carry_out(request), self.ended))
+            store.post(ActionDone(store.operator.carry_out(request, reason), self.ended))
 
-        Thread(target=act, name=f"dura-tui-{request.action}", daemon=True).start()
+        Thread(target=act, name=f"dura-tui-{request.name}", daemon=True).start()
 
     def ended(self, outcome: Outcome) -> None:
         """Close if it is done; else say why not."""

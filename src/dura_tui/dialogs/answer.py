@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
 from itertools import pairwise
 from typing import Any, ClassVar, Final, cast
@@ -19,6 +18,7 @@ from textual.widget import Widget
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
+from dura.actions.events import Answer
 from dura.errors import InvalidValue
 from dura.forms import check_answer, describe, fit_answer, read_answer, shown_answer, shown_choices
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
@@ -28,7 +28,7 @@ from dura.presentation.text import details, json_lines
 from dura.text.display import prose_lines
 from dura.text.shown_time import as_typed
 from dura_tui import format as fmt
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.widgets.editor import JsonEditor
@@ -98,8 +98,11 @@ class AnswerDialog(ActionDialog):
     def go_to_fault(self) -> None:
         self._answer.go_to_fault()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(request, value=self._value)
+    def request(self, target: Target) -> Answer:
+        question = self._question
+        return Answer(
+            target=target, value=self._value, step=question.step_name, seen_event=question.event_name
+        )
 
     # --- the keys -----------------------------------------------------------------------------------------------------
 

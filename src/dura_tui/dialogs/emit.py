@@ -21,6 +21,7 @@ from textual.suggester import SuggestFromList
 from textual.widget import Widget
 from textual.widgets import Input
 
+from dura.actions.events import Emit
 from dura.forms import describe
 from dura.forms.payloads import describe_payload, payload_objection
 from dura.presentation.cells import Cell, cell
@@ -29,7 +30,7 @@ from dura.records import AwaitedEvent, EventRow, PayloadTemplate, Snapshot, Wait
 from dura.text.letters import contains
 from dura_tui import format as fmt
 from dura_tui.actions.payload import GAP, beginnings, first_gap, keys_of, values_of
-from dura_tui.actions.requests import ActionRequest, Target
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.answer import _answer_for, _Choices, _Json, _Line, _line_after, _Rows
 from dura_tui.dialogs.dialog import Paragraph
@@ -165,9 +166,13 @@ class EmitDialog(ActionDialog):
         else:
             self._input.go_to_fault()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        name = self._event_name if self.selection is None else request.target.event_name or ""
-        return replace(request, event_name=name, payload=self._payload, force=self._force)
+    def request(self, target: Target) -> Emit:
+        """The run that was seen waiting only counts for its own event."""
+        name = self._event_name if self.selection is None else target.event_name
+        event = Target(
+            event_name=name, waiting_run_id=target.waiting_run_id if name == target.event_name else None
+        )
+        return Emit(target=event, payload=self._payload, force=self._force)
 
     # --- the form ----------------------------------------------------------------------------------------------------
 

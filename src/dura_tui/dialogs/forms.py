@@ -11,6 +11,7 @@ from textual import on
 from textual.widget import Widget
 from textual.widgets import Input, OptionList
 
+from dura.actions.tasks import Cancel, CleanUp, Extend
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines
 from dura.records import Removable, Snapshot, Want
@@ -18,7 +19,7 @@ from dura.states import State
 from dura.text.durations import parse_duration
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
-from dura_tui.actions.requests import ActionRequest, Selection, Target
+from dura_tui.actions.requests import Selection, Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.answer import AnswerDialog
 from dura_tui.dialogs.dialog import Paragraph
@@ -99,10 +100,10 @@ class _CancelDialog(PlanDialog):
             found.append(cell("tab goes to the choice about its children", "bright_black"))
         return found
 
-    def choose(self, request: ActionRequest) -> ActionRequest:
+    def choose(self, target: Target) -> Cancel:
         if self.selection is not None:
-            return request
-        return replace(request, undo=self._ways.highlighted != 1, children=self._family.highlighted != 1)
+            return Cancel(target=target)
+        return Cancel(target=target, undo=self._ways.highlighted != 1, children=self._family.highlighted != 1)
 
 
 class _ExtendDialog(ActionDialog):
@@ -133,14 +134,14 @@ class _ExtendDialog(ActionDialog):
     def go_to_fault(self) -> None:
         self._line.focus()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
+    def request(self, target: Target) -> Extend:
         """Added to what is left of the lease: an operator who sees 90 s left and adds 60 means 150."""
-        begin = max(request.target.expires_at or self.now, self.now)
-        return replace(request, until=begin + timedelta(seconds=self._seconds() or 0.0))
+        begin = max(target.expires_at or self.now, self.now)
+        return Extend(target=target, until=begin + timedelta(seconds=self._seconds() or 0.0))
 
     @property
     def worth_keeping(self) -> bool:
-        return bool(self._reason.value.strip()) or self._line.value != _DEFAULT_SECS
+        return self.reason is not None or self._line.value != _DEFAULT_SECS
 
 
 class _StackDialog(ActionDialog):
@@ -200,9 +201,10 @@ class _CleanupDialog(ActionDialog):
         removable = self._removable
         return removable.tasks if removable and (removable.tasks or removable.events) else None
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
+    def request(self, target: Target) -> CleanUp:
         """Up to the time for which the tasks were counted."""
-        return replace(request, before=self._before)
+        assert self._before is not None
+        return CleanUp(target=target, before=self._before)
 
     def draw_fields(self) -> None:
         self._counts.update(lines(self._removable_lines()))

@@ -17,6 +17,8 @@ from textual.containers import VerticalScroll
 from textual.message import Message
 from textual.widget import Widget
 
+from dura.actions.request import Outcome
+from dura.actions.tasks import PlannedRequest, Requeue
 from dura.checks import absolute
 from dura.errors import ActionRefused, EngineError
 from dura.presentation.cells import Cell, cell
@@ -25,7 +27,7 @@ from dura.presentation.printing import lines
 from dura.records.plans import Fate, Plan, TaskPlan
 from dura_tui import format as fmt
 from dura_tui.actions.operators import shortened
-from dura_tui.actions.requests import ActionRequest, Outcome, Target
+from dura_tui.actions.requests import Target, seen
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.running_app import dura_app
@@ -74,7 +76,7 @@ class PlanDialog(ActionDialog):
             super().__init__()
             self.reading = reading
 
-    _choice: ActionRequest | None = None
+    _choice: PlannedRequest | None = None
     """The request for the first target, which the plan is about; None if there is no plan to read."""
     _reading: _Reading | None = None
     _abandon: Event | None = None
@@ -89,9 +91,9 @@ class PlanDialog(ActionDialog):
 
     # --- what an action adds -----------------------------------------------------------------------------------------
 
-    def choose(self, request: ActionRequest) -> ActionRequest:
-        """Add the options that the plan depends on."""
-        return request
+    def choose(self, target: Target) -> PlannedRequest:
+        """The request for one target, with the options that the plan depends on."""
+        raise NotImplementedError
 
     @property
     def has_plan(self) -> bool:
@@ -106,7 +108,7 @@ class PlanDialog(ActionDialog):
         self._draw_plan()
 
     def _follow_choice(self) -> None:
-        choice = self._request(self.targets[0]) if self.found and self.targets and self.has_plan else None
+        choice = self.choose(self.targets[0]) if self.found and self.targets and self.has_plan else None
         if choice != self._choice:
             self._choice, self._reading, self._confirmed_at = choice, None, None
             self._planned, self._was_early = 0, False
@@ -114,18 +116,15 @@ class PlanDialog(ActionDialog):
                 self._abandon.set()
             self.read_plan()
 
-    def _request(self, target: Target) -> ActionRequest:
-        return self.choose(ActionRequest(action=self.act.name, target=target))
-
     def read_plan(self) -> None:
         """Read the plan anew. The one that is shown stays until then."""
         self._reads_again = self._abandon is not None
         if self._choice is not None and not self._reads_again:
             self._abandon = abandon = Event()
-            requests = [self._request(target) for target in self.targets]
+            requests = [self.choose(target) for target in self.targets]
             Thread(target=self._read, args=(requests, abandon), name="dura-tui-plan", daemon=True).start()
 
-    def _read(self, requests: Sequence[ActionRequest], abandon: Event) -> None:
+    def _read(self, requests: Sequence[PlannedRequest], abandon: Event) -> None:
         def goes_on(count: int) -> bool:
             if count and count % _PROGRESS_EVERY == 0:
                 self.post_message(self.Progress(count))
@@ -140,7 +139,7 @@ class PlanDialog(ActionDialog):
         self.post_message(self.Read(reading))
 
     def _worded(
-        self, requests: Sequence[ActionRequest], found: Sequence[Plan | ActionRefused | None]
+        self, requests: Sequence[PlannedRequest], found: Sequence[Plan | ActionRefused | None]
     ) -> _Reading:
         plans = [each for each in found if isinstance(each, Plan)]
         told = sentences(plans, absolute(self.store.path), self.store.now())
@@ -252,9 +251,9 @@ class PlanDialog(ActionDialog):
             self._was_early = False
             self.begin()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        """Add the options, and the plan that is shown for them."""
-        request, reading, target = self.choose(request), self._reading, request.target
+    def request(self, target: Target) -> PlannedRequest:
+        """The request with the plan that is shown for its options."""
+        request, reading = self.choose(target), self._reading
         if reading is None or reading.has_failed:
             return request
         return replace(request, seen_plan=reading.plans.get(target.task_id or "") or _unchanged(target))
@@ -271,11 +270,11 @@ class PlanDialog(ActionDialog):
 
 
 def _without_plan(
-    requests: Sequence[ActionRequest], found: Sequence[Plan | ActionRefused | None]
+    requests: Sequence[PlannedRequest], found: Sequence[Plan | ActionRefused | None]
 ) -> list[Cell]:
     """The targets that the action would leave as they are."""
     refusals = [
-        shortened(str(each), request.target)
+        shortened(str(each), seen(request))
         for request, each in zip(requests, found, strict=True)
         if isinstance(each, ActionRefused)
     ]
@@ -284,7 +283,8 @@ def _without_plan(
     else:
         texts = [f"{fmt.plural(len(refusals), 'task')} will be refused: {text}" for text in refusals[:1]]
         if count := found.count(None):
-            undoing = ", or began to undo steps" if requests[0].from_step else ""
+            from_step = isinstance(requests[0], Requeue) and requests[0].from_step
+            undoing = ", or began to undo steps" if from_step else ""
             texts.append(
                 f"{fmt.plural(count, 'task')} changed or got replaced{undoing}, and will be left out."
             )

@@ -12,10 +12,10 @@ from textual.widget import Widget
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.actions.tasks import Children
+from dura.actions.tasks import Children, Requeue
 from dura.records import Snapshot, StepCount, TaskDetail, TaskRow, Want
 from dura_tui import format as fmt
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.plan import PlanDialog
 
 _ASKED: Final = 2_000
@@ -154,8 +154,8 @@ class RequeueDialog(PlanDialog):
             bool(family and (family.failed or family.cancelled)) and self._way() != _SCRATCH
         )
 
-    def choose(self, request: ActionRequest) -> ActionRequest:
+    def choose(self, target: Target) -> Requeue:
         way = self._way()
         step = way.removeprefix(_STEP) if way.startswith(_STEP) else None
         children = list(_CHILDREN)[self._family.highlighted or 0]
-        return replace(request, keep_checkpoints=way != _SCRATCH, from_step=step, failed_children=children)
+        return Requeue(target=target, keep_checkpoints=way != _SCRATCH, from_step=step, children=children)

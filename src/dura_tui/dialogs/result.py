@@ -10,6 +10,7 @@ from typing import Any
 from textual.widget import Widget
 
 from dura.actions.parameters import read_parameters
+from dura.actions.tasks import SetResult
 from dura.errors import InvalidValue
 from dura.forms import describe
 from dura.forms.payloads import describe_payload, payload_objection
@@ -19,7 +20,7 @@ from dura.presentation.steps import givable_steps
 from dura.records import Snapshot, Want
 from dura.states import State
 from dura_tui import format as fmt
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.plan import PlanDialog
 from dura_tui.widgets.editor import JsonEditor
@@ -86,5 +87,9 @@ class ResultDialog(PlanDialog):
     def go_to_fault(self) -> None:
         self._editor.go_to_fault()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(super().complete(request), value=self._value())
+    def choose(self, target: Target) -> SetResult:
+        """The plan does not depend on the value, so typing does not read it anew."""
+        return SetResult(target=target, step=target.step or "", value=None)
+
+    def request(self, target: Target) -> SetResult:
+        return replace(self.choose(target), value=self._value(), seen_plan=super().request(target).seen_plan)

@@ -10,13 +10,14 @@ from textual.binding import Binding, BindingType
 from textual.containers import Horizontal
 from textual.widget import Widget
 
+from dura.actions.events import Send
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.conversation import awaited_topics, likely_topics
 from dura.presentation.printing import to_text
 from dura.records import Snapshot, TaskDetail, Want
 from dura.stored_json.typed_json import InvalidJson, read_json
 from dura_tui import format as fmt
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.widgets.entry import Entry
@@ -105,5 +106,5 @@ class SendDialog(ActionDialog):
     def go_to_fault(self) -> None:
         (self._topic if self._line.value and not self._topic.value else self._line).focus()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(request, value=self._message(), topic=self._topic.value)
+    def request(self, target: Target) -> Send:
+        return Send(target=target, message=self._message(), topic=self._topic.value)

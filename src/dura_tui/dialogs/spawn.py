@@ -17,7 +17,7 @@ from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
 from dura.actions.parameters import read_parameters, with_hints
-from dura.actions.spawning import SpawnOptions, nearest_names, task_arguments
+from dura.actions.spawning import AS_STORED, Rerun, Spawn, SpawnOptions, nearest_names, task_arguments
 from dura.errors import InvalidValue
 from dura.forms import describe
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
@@ -27,7 +27,7 @@ from dura.redaction import MARK
 from dura.stored_json.jsontext import laid_out
 from dura.stored_json.typed_json import InvalidJson
 from dura_tui import format as fmt
-from dura_tui.actions.requests import ActionRequest
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.answer import _Json, _Rows
 from dura_tui.dialogs.dialog import Paragraph, put
@@ -197,10 +197,10 @@ class SpawnDialog(_NewTaskDialog):
         else:
             self.focus_next() if by > 0 else self.focus_previous()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(
-            request, task_name=self._chosen_name or "", params=self._read()[0], options=self.options(), registered=self._registered,
-        )  # fmt: skip
+    def request(self, target: Target) -> Spawn:  # noqa: ARG002
+        name, registered = self._chosen_name or "", self._registered
+        task = task_arguments(name, self._read()[0], self.options(), registered)
+        return Spawn(target=Target(name=name, registered=registered), tasks=[task])
 
 
 def _fields_for(form: str | None) -> _Rows | _Json | None:
@@ -272,16 +272,25 @@ class RerunDialog(_NewTaskDialog):
         return params, EMPTY
 
     def fault(self) -> Cell:
-        return (self._read()[1] or self._options.read()[1]) if self.ready else EMPTY
+        if not self.ready:
+            return EMPTY
+        if fault := self._read()[1] or self._options.read()[1]:
+            return fault
+        try:
+            self.options().arguments()
+        except InvalidValue as error:
+            return cell(f"✗ {fmt.printable(str(error))}", "red")
+        return EMPTY
 
     def go_to_fault(self) -> None:
         (self._editor if self._read()[1] else self._options).go_to_fault()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        return replace(
-            request,
-            params=self._read()[0],
-            changes_only=self._is_too_long,
+    def request(self, target: Target) -> Rerun:
+        typed, registered = self._read()[0], (self._known or {}).get(target.name)
+        return Rerun(
+            target=replace(target, registered=registered),
+            params=AS_STORED if self._is_too_long else typed,
+            changes=typed if self._is_too_long else None,
+            form=None if registered is None else registered.form,
             options=self.options(),
-            registered=(self._known or {}).get(request.target.name),
         )

@@ -12,10 +12,13 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from textual.widget import Widget
 
+from dura.actions.request import Outcome, Request, Status
+from dura.actions.state import DeleteState, SetState
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines
 from dura.presentation.text import value_line
@@ -24,7 +27,7 @@ from dura.stored_json.bounds import with_deep_stack
 from dura.stored_json.jsontext import laid_out
 from dura_tui import format as fmt
 from dura_tui.actions.merging import absent, differences, merged
-from dura_tui.actions.requests import ActionRequest, Outcome
+from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.widgets.editor import JsonEditor
@@ -55,14 +58,12 @@ class DeleteDialog(ActionDialog):
     def fill_in(self, snapshot: Snapshot) -> None:
         self._read, self._present = True, snapshot.entry
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
-        """The time when the shown value was written, for the comparison."""
-        if self.selection is not None or not self._read:
-            return request
-        compared = self._present if self._refusals < _PATIENCE else None
-        return replace(
-            request, target=replace(request.target, written_at=compared.updated_at if compared else None)
-        )
+    def request(self, target: Target) -> Request:
+        """The store compares the time when the shown value was written."""
+        if self.selection is None and self._read:
+            compared = self._present if self._refusals < _PATIENCE else None
+            target = replace(target, written_at=compared.updated_at if compared else None)
+        return DeleteState(target=target)
 
     def facts(self) -> list[Cell]:
         if self.selection is not None:
@@ -80,7 +81,7 @@ class DeleteDialog(ActionDialog):
 
     def ended(self, outcome: Outcome) -> None:
         """After a refusal, the current value is read at once."""
-        self._refusals += outcome.moved
+        self._refusals += outcome.status is Status.SKIPPED
         super().ended(outcome)
 
     @property
@@ -126,27 +127,24 @@ class EditDialog(DeleteDialog):
     def go_to_fault(self) -> None:
         self._editor.go_to_fault()
 
-    def complete(self, request: ActionRequest) -> ActionRequest:
+    def request(self, target: Target) -> SetState:
         """Keep what others have changed in an object. Replace any other value, even if it has changed."""
         mine, begun, present = self._editor.read()[0], self._begun, self._present
         if isinstance(mine, dict) and begun is not None and present is not None:
             with suppress(ValueError, RecursionError):
                 base, theirs = json.loads(begun.value), json.loads(present.value)
-                target = replace(request.target, written_at=present.updated_at)
-                return replace(
-                    request, target=target, value=merged(base, mine, theirs), base=theirs, merges=True
-                )
-        return replace(request, target=replace(request.target, written_at=None), value=mine)
+                value = merged(base, mine, theirs)
+                target = replace(target, written_at=present.updated_at)
+                return SetState(target=target, value=value, merge=partial(merged, theirs, value))
+        return SetState(target=replace(target, written_at=None), value=mine)
 
     def draw_fields(self) -> None:
         """Describe what others have changed in the meantime, and show the value that will be stored."""
         self._label.update(lines([self._state()]))
         written = self._begun is not None and self._present != self._begun
-        becomes = (
-            [with_deep_stack(value_line, request.value, _SHOWN) for request in self.requests()]
-            if written
-            else []
-        )
+        becomes = []
+        if written and not self.fault():
+            becomes = [with_deep_stack(value_line, self.request(self.targets[0]).value, _SHOWN)]
         self._becomes.update(lines([(("becomes ", "bright_black"), (line, "green")) for line in becomes]))
         self._becomes.display = bool(becomes)
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from textual.message import Message
 
+from dura.actions.request import Outcome
 from dura.records import Snapshot, Want
-from dura_tui.actions.requests import Outcome
 
 if TYPE_CHECKING:
     from dura.presentation.problem import Problem
