@@ -28,7 +28,6 @@ from dura.redaction import BUILT_IN, Redaction
 from dura.system.terminal import POSIX_TERMINAL
 from dura.text.shown_time import show_local
 from dura_tui.actions.operators import Operator
-from dura_tui.actions.requests import Outcome
 from dura_tui.dialogs.dialog import Dialog
 from dura_tui.format import printable
 from dura_tui.reading.messages import (
@@ -424,9 +423,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         tally = message.tally
         message.on_progress(tally)
         if tally.ended:
-            self._screens[message.sender].report(
-                Outcome(tally.action, done=not tally.trouble, text=tally.line)
-            )
+            self._screens[message.sender].tell(tally.line, done=not tally.trouble)
             self._sender(message).feed.read_now()
 
     # --- copying -----------------------------------------------------------------------------------------------------

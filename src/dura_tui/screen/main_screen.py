@@ -14,6 +14,7 @@ from textual.binding import Binding, BindingType
 from textual.screen import Screen
 from textual.widgets import Static
 
+from dura.actions.request import Outcome, Status
 from dura.address import short_name
 from dura.checks import absolute
 from dura.errors import InvalidFilter
@@ -23,7 +24,7 @@ from dura.text import shown_time
 from dura_tui import dialogs, views
 from dura_tui import format as fmt
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import Outcome, Target
+from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import debug_command
 from dura_tui.dialogs.dialog import Dialog, Result
 from dura_tui.reading.messages import CopyAsked
@@ -230,7 +231,7 @@ class MainScreen(Screen[None]):
 
     def tell(self, text: str, *, done: bool = True) -> None:
         """Show a message in the same line."""
-        self.report(Outcome("", done=done, text=text))
+        self.report(Outcome(text, Status.DONE if done else Status.REFUSED))
 
     def _open(self, dialog: Dialog[Result], then: Callable[[Result], object]) -> None:
         """Open a dialog, and do something with its result, if it has one."""
@@ -455,7 +456,7 @@ class MainScreen(Screen[None]):
         marks = None if action.whole_store else self.view.marked()
         subject = Target() if action.whole_store else marks or target.many or target
         if reason := self.dura_app.operator.why_not(action, subject):
-            self.report(Outcome(name, done=False, text=reason))
+            self.tell(reason, done=False)
             return
 
         filtered = self.view.all_filtered() if marks is None and name in self.view.acts else None
