@@ -42,7 +42,7 @@ def test_each_command_takes_the_matches_that_it_can_change(dura: Command, shop: 
     assert act("requeue", "state:cancelled,completed") == [shop.cancelled]
     assert act("cancel", "name:charge_order,nightly") == [shop.waiting, shop.running]
     entry = dura("audit", shop.path, "--json").json["audit"][0]["value"]
-    assert entry["target"] == "2 tasks to cancel that match name:charge_order,nightly"
+    assert entry["target"] == "2 tasks that match name:charge_order,nightly"
 
 
 @pytest.mark.parametrize("action", ["requeue", "cancel", "wake"])

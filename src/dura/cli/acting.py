@@ -87,7 +87,7 @@ def act_on_tasks(
             if matching is None:
                 targets = _find_targets(monitor, action.name, args.ids, claims, results)
             else:
-                targets = _all_matching(monitor, matching)
+                targets = _all_matching(monitor, action.name, matching)
             requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
             requests = _confirmed(args, engine, requests, list(targets.values()))
             named = list(targets.items())
@@ -153,7 +153,7 @@ def _find_targets(
     return targets
 
 
-def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
+def _all_matching(monitor: Monitor, name: str, matching: Matching) -> dict[str, Found]:
     """The tasks by id, the oldest first, so that parents come before their children.
 
     They are all read first, so that those that match later, or again, are left alone.
@@ -161,7 +161,7 @@ def _all_matching(monitor: Monitor, matching: Matching) -> dict[str, Found]:
     found = filter(matching.applies, matching_tasks(monitor, matching.query))
     targets = {task.task_id: Found(task, task.run_id) for task in found}
     if not targets:
-        raise CommandFailed(f"{monitor.path} has no tasks {matching.about}: nothing was done")
+        raise CommandFailed(f"{monitor.path} has no tasks to {name} {matching.about}: nothing was done")
     return dict(sorted(targets.items()))
 
 

@@ -106,9 +106,7 @@ def requeue(args: Namespace) -> Exit:
     return act_on_tasks(
         args,
         Requeue,
-        matching=_matching(
-            args, states, "to requeue", lambda task: not (task.undo and task.undo.replaced_by)
-        ),
+        matching=_matching(args, states, lambda task: not (task.undo and task.undo.replaced_by)),
         keep_checkpoints=not args.from_scratch,
         from_step=args.from_step,
         children=args.children or "causes",
@@ -207,7 +205,7 @@ def acknowledge(args: Namespace) -> Exit:
         raise CommandFailed("give either the ids of tasks, or --all or --filter", Exit.USAGE)
     if args.ids:
         return act_on_tasks(args, Acknowledge)
-    about = "with a new failure" + (f" that match {to_line(args.filter)}" if args.filter else "")
+    about = f"that match {to_line(args.filter)}" if args.filter else "with a new failure"
     failed = TaskQuery(state=State.FAILED, where=args.filter)
     return act_on_tasks(
         args, Acknowledge, matching=Matching(failed, lambda task: not task.acknowledged, about)
@@ -247,7 +245,7 @@ def _cancel_arguments(parser: ArgumentParser) -> None:
 def cancel(args: Namespace) -> Exit:
     """Cancel live tasks."""
     matching = _matching(
-        args, LIVE, "to cancel", lambda task: args.no_undo or task.ending is None, goal=(State.CANCELLED,)
+        args, LIVE, lambda task: args.no_undo or task.ending is None, goal=(State.CANCELLED,)
     )
     return act_on_tasks(
         args,
@@ -284,9 +282,7 @@ def wake(args: Namespace) -> Exit:
     """Make delayed, backed-off or deferred tasks due now."""
     args.yes = args.yes or not args.filter
     awake = (State.PENDING, State.RUNNING, State.COMPLETED)
-    matching = _matching(
-        args, [State.SLEEPING], "to wake", lambda task: task.sleep_cause in WAKEABLE, goal=awake
-    )
+    matching = _matching(args, [State.SLEEPING], lambda task: task.sleep_cause in WAKEABLE, goal=awake)
     return act_on_tasks(args, Wake, matching=matching)
 
 
@@ -318,7 +314,6 @@ def release(args: Namespace) -> Exit:
 def _matching(
     args: Namespace,
     states: Sequence[State],
-    purpose: str,
     applies: Callable[[TaskRow], bool],
     *,
     goal: tuple[State, ...] = (),
@@ -329,4 +324,4 @@ def _matching(
     if args.ids:
         return None
     query = TaskQuery(where=(*args.filter, Condition(field="state", values=tuple(states))))
-    return Matching(query, applies, f"{purpose} that match {to_line(args.filter)}", goal)
+    return Matching(query, applies, f"that match {to_line(args.filter)}", goal)
