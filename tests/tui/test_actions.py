@@ -12,6 +12,7 @@ from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.terminal import typeahead
+from hostile.pressing import acting
 from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock
@@ -149,18 +150,18 @@ async def test_extending_the_leases_of_dead_workers_warns(
         runs.append(claim(engine, worker_id=worker, timeout_secs=60 + len(runs)).run_id)
     async with running(path, clock) as pilot:
         await go_to(pilot, "2", runs[0])
-        await pilot.press("x", "enter")
+        await pilot.press("x", "enter", "y")
         await says(pilot, "✓ extended the lease", "! the worker of resize", "has died")
         for run in runs:
             await go_to(pilot, "2", run)
             await pilot.press("space")
         await pilot.press("x")
         await says(pilot, "Type 2 to go on")
-        await pilot.press("2", "enter")
+        await pilot.press("2", "y")
         await says(pilot, "changed 2, 1 with a warning", "warning for 1: the worker of … has died")
 
 
-async def test_extend_adds_to_what_is_left_without_a_question(
+async def test_extend_adds_to_what_is_left(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     before = str(run_of(path, shop.running)["claim_expires_at"])
@@ -172,7 +173,7 @@ async def test_extend_adds_to_what_is_left_without_a_question(
         await type_over(pilot, "-3")
         await says(pilot, "✗ seconds, or a duration such as 1h 30m")
         await type_over(pilot, "2min")
-        await pilot.press("enter")
+        await pilot.press("enter", "y")
         await says(pilot, "✓ extended the lease of resize_image", "3m 00s")
     assert before == "2026-01-01T00:01:00.000000+00:00"
     assert run_of(path, shop.running)["claim_expires_at"] == "2026-01-01T00:03:00.000000+00:00"
@@ -206,7 +207,7 @@ async def test_requeue_offers_which_steps_to_keep(
         await says(pilot, forecast)
         await pilot.press("enter")
         await says(pilot, "y does it", forecast)
-        await pilot.press("r", *"fixed", "enter", "enter")
+        await pilot.press("r", *"fixed", "enter", "y")
         await says(pilot, "✓ requeued import_catalog", "run 2 is pending", "○ pending")
     assert (run_of(path, shop.failed)["state"], run_of(path, shop.failed)["attempt"]) == ("pending", 2)
     found = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? ORDER BY 1", shop.failed)
@@ -244,7 +245,7 @@ async def test_cancel_asks_with_cancel_focused_and_escape_changes_nothing(
     assert run_of(path, shop.waiting)["state"] == "cancelled"
 
 
-async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_button_that_acts(
+async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_buttons(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
@@ -252,10 +253,10 @@ async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_button_that_acts
         await pilot.press("c")
         await says(pilot, "r reason · y does it · n or esc leaves")
         await pilot.press("r")
-        await says(pilot, "enter goes on to the button · esc leaves")
+        await says(pilot, "enter goes on · esc leaves")
         await pilot.press(*"yesterday", "enter")
-        await says(pilot, "r reason · y does it · n or esc leaves")
-        await pilot.press("enter")
+        await says(pilot, "r reason · y does it · n or esc goes back")
+        await pilot.press("y")
         await says(pilot, "✓ cancelled charge_order")
     assert [entry["reason"] for entry in audit(path)] == ["yesterday"]
 
@@ -333,7 +334,7 @@ async def test_an_action_on_a_claim_that_moved_on_is_refused_with_the_present_st
         assert claim(engine, worker_id="web2:1:1").run_id == run_id
         await pilot.press("x")
         await says(pilot, "Extend the lease")
-        await pilot.press("enter")
+        await pilot.press("enter", "y")
         await says(pilot, "✗ extend lease refused: cannot extend the lease of run ", ": it has been")
     assert run_of(path, shop.running)["state"] == "running"
     assert audit(path) == []
@@ -434,20 +435,15 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
             await pilot.press("1")
         elif name == "answer":
             await pilot.press("enter", "enter", "down")
-        if ACTIONS[name].confirms:
-            await pilot.press("ctrl+s")
+        await pilot.press("ctrl+s")
         focused = pilot.app.focused
         assert focused is not None
-        assert focused.id == {
-            "extend": "seconds",
-            "send": "message",
-            "answer": "yes",
-            "stack": "yes",
-            "cleanup": "count",
-        }.get(name, "no")
+        assert focused.id == "no"
         dialog = pilot.app.screen
         assert isinstance(dialog, ActionDialog)
         assert str(dialog.command()).startswith("dura ")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: pilot.app.clipboard == dialog.command())
+        await pilot.press("enter", "enter", "enter")  # No dialog takes it for a confirmation.
+        await until(pilot, lambda: not acting())
     assert audit(path) == []

@@ -17,13 +17,13 @@ from tui.harness import ask, go_to, running, says, text
 pytestmark = pytest.mark.sqlite
 
 FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}}
-SENDS, GOES_ON = "enter or y does it", "enter goes to Answer"
+SENDS, GOES_ON = "y does it", "enter goes on"
 
 WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
-    "yes or no": ({"type": "boolean"}, [("enter", "y or n chooses"), ("n", SENDS)], False),
+    "yes or no": ({"type": "boolean"}, [("enter", "y or n chooses"), ("y y n", GOES_ON), ("enter", SENDS)], False),
     "choices": (
         {"enum": ["red", "yellow"]},
-        [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", SENDS), ("left", "enter or esc goes back"),
+        [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", SENDS),
          ("enter", GOES_ON), ("enter r", GOES_ON), ("enter", SENDS)],
         "red",
     ),
@@ -35,15 +35,15 @@ WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
     ),
     "defaults": (
         FIELDS,
-        [("enter", "enter goes to the buttons"), ("enter", "enter or esc goes back"), ("enter enter right", SENDS)],
+        [("enter", GOES_ON), ("enter", SENDS), ("enter enter", SENDS)],
         {},
     ),
     "json": ({}, [("[", "enter begins a line"), ("enter ]", GOES_ON), ("enter", SENDS)], []),
 }  # fmt: skip
-"""By kind of form: the form, keys with the hint that follows them, and the answer that one more Enter sends."""
+"""By kind of form: the form, keys with the hint that follows them, and the answer that `y` then sends."""
 
 
-async def test_enter_does_what_the_hint_says_and_sends_only_from_the_button(
+async def test_enter_does_what_the_hint_says_and_only_y_sends(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     events = {
@@ -59,7 +59,7 @@ async def test_enter_does_what_the_hint_says_and_sends_only_from_the_button(
                 await pilot.press(*keys.split())
                 await says(pilot, hint)
             assert rows(path, *stored) == []
-            await pilot.press("enter")
+            await pilot.press("y")
             [(payload,)] = rows(path, *stored)
             assert json.loads(payload)["answer"] == answer
 

@@ -152,7 +152,7 @@ async def test_an_action_on_many_is_one_entry_that_leads_to_its_tasks(
         await until(pilot, lambda: rows_shown(pilot) == 3)
         await pilot.press("asterisk", "c")
         await says(pilot, "Type 3 to go on")
-        await pilot.press("3", "enter")
+        await pilot.press("3", "y")
         await says(pilot, "ended")
         await pilot.press("escape", "a")
         await says(pilot, "6 entries", "3 tasks: all tasks", "changed 3 of 3")

@@ -403,7 +403,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         assert states(path) == {"failed": 13}
         await pilot.press("R")
         await says(pilot, "Type 12", "again from step load")
-        await pilot.press("down", "1", "2", "enter")
+        await pilot.press("down", "1", "2", "y")
         await says(pilot, "12 of 12", "requeue: changed 12", "12 with a warning", "esc closes")
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
@@ -464,7 +464,7 @@ async def test_a_stop_key_ends_a_long_order(
             return outcome
 
         monkeypatch.setattr(performing, "perform", stop_at_the_third)
-        await pilot.press("4", "0", "enter")
+        await pilot.press("4", "0", "enter", "y")
         await says(pilot, "changed 3, not tried 37", "stopped · esc closes")
         for width in (40, 100):
             await pilot.resize_terminal(width, 24)

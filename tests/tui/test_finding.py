@@ -477,8 +477,10 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
         await pilot.press("enter")
         await says(pilot, "1 to 1 of 1", "filter state:failed name:import_*", "sort name")
         await pilot.press("f", "d")
-        await says(pilot, "d again deletes 'night shift'")
+        await says(pilot, "Delete 'night shift'?", "y does it")
         await pilot.press("d")
+        assert "night shift" in kept.read_text(), "a key that is pressed twice confirms nothing"
+        await pilot.press("d", "y")
         await until(pilot, lambda: json.loads(kept.read_text())["filters"] == [])
 
 
@@ -494,8 +496,10 @@ async def test_the_same_name_again_is_asked_about(
             if line == "state:pending":
                 await pilot.press("tab")
             await pilot.press(*"mine", "enter")
-        await says(pilot, "enter again replaces it")
+        await says(pilot, "'mine' exists. Replace it?")
         await pilot.press("enter")
+        assert "failed" in kept.read_text(), "a key that is pressed twice confirms nothing"
+        await pilot.press("tab", "enter", "y")
         await until(pilot, lambda: "pending" in kept.read_text())
         assert "failed" not in kept.read_text()
 

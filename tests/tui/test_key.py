@@ -202,7 +202,7 @@ async def test_what_was_typed_outlasts_a_refusal(
             monitor(pilot).screen.query_one("#age", Input).value = "1m"
             await says(pilot, "3 tasks that ended")
         if name == "many":
-            await says(pilot, "Type 1 to")
+            await says(pilot, "1 task.")
         monitor(pilot).screen.query_one("#reason", Input).value = "because of the bank"
         with _closed(path):
             await _confirm(pilot, name)
@@ -236,13 +236,7 @@ def _closed(path: Address) -> Iterator[None]:
 
 
 async def _confirm(pilot: Screen, name: str) -> None:
-    if name in ("cleanup", "many"):
-        screen = monitor(pilot).screen
-        screen.query_one("#count", Input).value = "3" if name == "cleanup" else "1"
-        screen.query_one("#count").focus()
-        await pilot.press("enter")
-    elif name == "extend":
-        await pilot.press("enter")
-    else:
-        monitor(pilot).screen.query_one("#no").focus()
-        await pilot.press("y")
+    if name == "cleanup":
+        monitor(pilot).screen.query_one("#count", Input).value = "3"
+    monitor(pilot).screen.query_one("#no").focus()
+    await pilot.press("y")

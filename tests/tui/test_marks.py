@@ -53,8 +53,8 @@ def stars(pilot: Screen) -> int:
 
 
 async def confirm(pilot: Screen, number: str) -> None:
-    await says(pilot, f"Type {number} to")
-    await pilot.press(*number, "enter")
+    await says(pilot, f"Type {number} to" if number else "r reason · y does it")
+    await pilot.press(*number, "y")
     await says(pilot, "ended · ")
     await pilot.press("escape")
     await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
@@ -117,8 +117,8 @@ async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is
         engine.requeue_task(many[1])
         await says(pilot, "* 3 marked, 2 of them not listed here")
         await pilot.press("w")
-        await says(pilot, "1 run. Type 1 to go on", "left out (changed since)", "1 pending, run 1")
-        await confirm(pilot, "1")
+        await says(pilot, "1 run.", "left out (changed since)", "1 pending, run 1")
+        await confirm(pilot, "")
     assert {task for task, state in states(path).items() if state == "sleeping"} == {many[1], *many[3:]}
     assert [entry["target"] for entry in audit(path)] == [many[2]]
 
@@ -136,7 +136,9 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
         await says(pilot, "✗ 99 is not 2")
         await pilot.press("backspace")
         await gone(pilot, "is not 2")
-        await pilot.press("backspace", "2", "enter")
+        await pilot.press("backspace", "2", "enter", "enter")
+        assert states(path)[many[1]] == "sleeping", "Enter does not confirm, also after the number"
+        await pilot.press("y")
         await says(
             pilot,
             "changed 1, skipped 1 (moved on)",
@@ -235,7 +237,7 @@ async def test_what_the_action_does_not_fit_is_left_out_before_it_is_counted(
         await pilot.press("asterisk", "R")
         await says(pilot, "2 tasks. Type 2 to go on", "left out (does not apply): 3 sleeping")
         await pilot.press("escape", "x")
-        await says(pilot, "1 task. Type 1 to go on", "left out")
+        await says(pilot, "1 task.", "left out")
         await pilot.press("escape")
 
 
@@ -275,9 +277,9 @@ async def test_waiting_runs_are_answered_together(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("space", "e")
-        await says(pilot, "Payload of each, as JSON", "Type 1 to go on")
-        await pilot.press("1", "enter", *"null", "ctrl+s", "backspace")
-        await confirm(pilot, "1")
+        await says(pilot, "Payload of each, as JSON", "1 event.")
+        await pilot.press("ctrl+s", *"null", "ctrl+s")
+        await confirm(pilot, "")
     assert rows(path, "SELECT payload FROM events WHERE event_name = ?", EVENT) == [("null",)]
     assert run_of(path, shop.waiting)["state"] == "pending"
 
@@ -315,6 +317,6 @@ async def test_groups_of_failures_are_requeued_together(
         await confirm(pilot, "3")
         await until(pilot, lambda: "7 Failures (1)" in text(pilot))
         await pilot.press("asterisk", "R")
-        await says(pilot, "all failed tasks", "1 task. Type 1 to go on")
+        await says(pilot, "all failed tasks", "1 task.")
         await pilot.press("escape")
     assert sorted(states(path).values()) == ["failed", "pending", "pending", "pending"]

@@ -129,8 +129,8 @@ async def test_requeueing_a_problem_leaves_acknowledged_failures_alone(
     async with running(path, clock) as pilot:
         await says(pilot, "K acknowledge")
         await pilot.press("K")
-        await says(pilot, "To confirm", "type 1")
-        await pilot.press("1", "enter")
+        await says(pilot, "1 task.", "y does it")
+        await pilot.press("y")
         await says(pilot, "ended · ")
     others = [fail(engine), fail(engine)]
     async with running(path, clock) as pilot:

@@ -205,7 +205,7 @@ async def test_many_are_answered_only_once_every_gap_is_filled(
         await pilot.press("2", "enter")
         await until(pilot, lambda: monitor(pilot).screen.query_one("#payload", TextArea).has_focus)
         assert payloads(path, "approved:_") == ['{"approved": true}']
-        await pilot.press(*"false", "ctrl+s", "enter")
+        await pilot.press(*"false", "ctrl+s", "y")
         await says(pilot, "changed 2")
         await pilot.press("escape")
     assert sorted(payloads(path, "approved:_")) == ['{"approved": false}'] * 2 + ['{"approved": true}']

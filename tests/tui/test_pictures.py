@@ -92,7 +92,7 @@ DIALOGS: Final = (
 QUESTIONS: Final = (
     Scene("questions", "8", wide=True),
     Scene("question", "", "Refund", "enter"),
-    Scene("question-answered", "n"),
+    Scene("question-answered", "n enter"),
     Scene("question-form", "escape escape", "hotel", "enter"),
     Scene("question-refused", "tab x"),
     Scene("detail-question", "escape t", wide=True),

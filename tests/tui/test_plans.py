@@ -185,17 +185,21 @@ async def test_a_waiting_key_and_a_stale_plan_do_not_pass_to_another_choice(
     assert orders.states() == ["failed"]
 
 
-async def test_a_digit_requeues_at_once_and_the_warning_follows(
-    orders: Shop, clock: ManualClock, gate: threading.Event
-) -> None:
+async def test_a_digit_only_chooses_a_step(orders: Shop, clock: ManualClock, gate: threading.Event) -> None:
     task_id = orders.run("plain")
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         type_ahead(pilot, "R")
         await shows(pilot, "again from step charge")
-        type_ahead(pilot, "1")
-        await says(pilot, "✓ requeued", "may run the finished step 'charge' again")
-        assert not gate.is_set()
+        type_ahead(pilot, "9", "y")
+        await until(pilot, lambda: not monitor(pilot).typing)
+        assert "known to be harmless" not in in_dialog(pilot), "it has no ninth step"
+        gate.set()
+        await pilot.press("home", "1")
+        await shows(pilot, "may run the finished step 'charge' again")
+        assert orders.states() == ["failed"]
+        await pilot.press("y")
+        await says(pilot, "✓ requeued")
 
 
 async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
@@ -206,16 +210,17 @@ async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
         await go_to(pilot, "4", first)
         type_ahead(pilot, "asterisk", "R")
         await shows(pilot, "Type 4")
-        type_ahead(pilot, "4", "enter")
+        type_ahead(pilot, "4", "y")
         await shows(pilot, "known to be harmless")
         gate.set()
-        await shows(pilot, f"2 tasks named refunding {REFUNDED}", "with new idempotency keys", "press enter")
+        await shows(pilot, f"2 tasks named refunding {REFUNDED}", "with new idempotency keys", "press y")
         await shows(pilot, "To confirm 4", "pgdn shows")
         assert set(orders.states()) == {"failed"}
         await pilot.press("pagedown", "pagedown")
         await shows(pilot, "will start from scratch under a new id")
-        await pilot.press("enter")
+        type_ahead(pilot, "y", "y")
         await shows(pilot, "changed 4", "3 with a warning", "although step 'refund' ran")
+        assert len(pilot.app.screen_stack) == 3, "the second key has begun nothing"
 
 
 def test_the_report_of_many_keeps_the_command_of_a_warning_whole() -> None:

@@ -73,7 +73,7 @@ async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock
         await says(pilot, "Ship order o1?", '"paid": "ch_o1"', "expires in 1h")
         await pilot.press("enter", "enter")
         await says(pilot, "Press y or n.")
-        await pilot.press("n")
+        await pilot.press("n", "enter")
         await says(pilot, "Answer no", "^o copies", "y does it")
         await pilot.press("y")
         await says(pilot, "✓ answered ship", ": false")

@@ -67,10 +67,10 @@ async def test_keys_for_a_row_wait_until_it_has_been_read(
     monkeypatch.setattr(typeahead, "_READING_SECONDS", LONGEST)
     shop = fill(engine)
     async with running(path, clock) as pilot:
-        for key in ("7", "R", "down", "down", "1", "enter"):
+        for key in ("7", "R", "down", "down", "y"):
             monitor(pilot).post_message(Key(key, key if len(key) == 1 else None))
         await says(pilot, "Nothing was done yet")
-        await pilot.press("enter")
+        await pilot.press("y")
         await says(pilot, "requeue: changed 1")
     assert rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", shop.failed) == [("load",)]
 

@@ -50,7 +50,7 @@ async def open_dialog(pilot: Screen, *words: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "shown", "keys", "result"),
     [
-        (bool, "Press y or n.", ["n"], "False"),
+        (bool, "Press y or n.", ["n", "enter"], "False"),
         (int, "Payload: a whole number", [*"12", "enter"], "12"),
         (
             Booking,

@@ -77,7 +77,7 @@ async def test_keys_are_deleted_one_or_several(path: Address, clock: ManualClock
         await until(pilot, lambda: table(pilot).row_count == 2 or table(pilot).ghost == "cursor")
         await pilot.press("asterisk", "D")
         await says(pilot, "all keys of feeds", "2 keys. Type 2 to go on", "feeds/etag, feeds/seen")
-        await pilot.press("2", "enter")
+        await pilot.press("2", "y")
         await says(pilot, "delete key: changed 2")
         await pilot.press("escape")
     assert rows(path, "SELECT * FROM state WHERE namespace = 'feeds'") == []
@@ -108,7 +108,7 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
         await says(pilot, "C clean up")
         await pilot.press("C")
         await says(pilot, "longer ago than", "Nothing to remove")
-        await pilot.press("1", "enter", "enter")
+        await pilot.press("1", "y", "enter")
         await gone(pilot, "longer ago than")
         await pilot.press("C")
         await says(pilot, "Nothing to remove")
@@ -122,7 +122,7 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
         )  # fmt: skip
         await pilot.press("tab", "4", "enter")
         await says(pilot, "✗ 4 is not 3")
-        await pilot.press("backspace", "3", "enter")
+        await pilot.press("backspace", "3", "y")
         await says(pilot, "3 of 3", "clean up: removed 3", "ended · esc closes")
         await pilot.press("escape")
         await says(pilot, "✓ clean up: removed 3")

@@ -32,14 +32,12 @@ class Action:
     """The `dura` command that does the same, if it has another name."""
     many_options: ClassVar[tuple[str, ...] | None] = None
     """Options with which that command takes several runs; None if it takes one target at a time."""
-    confirms: ClassVar[bool] = True
-    """Whether it must be confirmed with a button. If not, Enter carries it out."""
     allows_many: ClassVar[bool] = True
     """Whether it can be done to many targets at once."""
     whole_store: ClassVar[bool] = False
     """Whether it is about the store rather than a target, so that marks do not matter."""
     counts: ClassVar[bool] = False
-    """Whether it finds its many targets by itself, and their number must be typed."""
+    """Whether it finds its many targets by itself."""
 
     states: ClassVar[frozenset[State]] = frozenset()
     """The states of the tasks that it applies to; empty if it is not about tasks."""

@@ -93,7 +93,6 @@ class _Send(Action):
     help = "Send a message to a task"
     title = "Send a message"
     button = "Send"
-    confirms = False
     allows_many = False
     states = frozenset(LIVE)
     needs = "only a task that has not ended reads messages"
@@ -115,7 +114,6 @@ class _Extend(Action):
     label = "extend lease"
     help = "Give the worker more time before its lease expires"
     title = "Extend the lease"
-    confirms = False
     states = frozenset({State.RUNNING})
     needs = "only a running task has a lease"
 
@@ -299,7 +297,6 @@ class _Stack(Action):
     help = "Ask in which line of code a running task is"
     title = "Ask where this task is?"
     button = "Ask"
-    confirms = False
     allows_many = False
     states = frozenset({State.RUNNING})
     needs = "only a running task has a stack"

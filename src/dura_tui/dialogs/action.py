@@ -1,6 +1,7 @@
 """The dialog of every action, for one target or many.
 
-For one target, Back has the focus and `y` does it. For many, their number is typed first, and a report tells what became of each.
+`y` confirms every action. Enter only leads on, in the end to the button Back, so a key that is pressed twice or held down does
+nothing. For many targets, their number is typed first, and a report tells what became of each.
 An action with something to choose has a subclass that adds its fields. The dialog stays open until the action is done, so that
 nothing that was typed is lost when it is refused.
 """
@@ -47,6 +48,20 @@ _NAMED: Final = 4
 _KINDS_SHOWN: Final = 4
 
 
+class _Count(Entry):
+    """The line for the number of targets. No number has a `y`, so that key confirms here too."""
+
+    def check_consume_key(self, key: str, character: str | None) -> bool:
+        """The key after a `y` has to wait, or a second `y` would begin the action again."""
+        return key != "y" and super().check_consume_key(key, character)
+
+    async def on_key(self, event: Key) -> None:
+        if event.key == "y":
+            event.stop()
+            event.prevent_default()
+            await self.screen.run_action("yes")
+
+
 class ActionDialog(Dialog[bool]):
     """Has an action carried out. Returns True once it is done."""
 
@@ -85,15 +100,13 @@ class ActionDialog(Dialog[bool]):
         self.act = action
         self.selection = subject if isinstance(subject, Selection) else None
         self.heading = (
-            f"{action.label.capitalize()}: many at once"
-            if isinstance(subject, Selection)
-            else action.title_for(subject)
+            action.label.capitalize() if isinstance(subject, Selection) else action.title_for(subject)
         )
         self.targets: list[Target] = [subject] if isinstance(subject, Target) else []
         self.found = self.selection is None
         """Whether all targets are known."""
         self.counted = self.selection is not None or action.counts
-        """Whether a number must be typed, and progress is reported."""
+        """Whether the targets are counted first, and progress is reported."""
         self._filtered = filtered
         self._has_left_list = has_left_list
         self._following: str | None = None
@@ -109,7 +122,7 @@ class ActionDialog(Dialog[bool]):
         self.error = Paragraph()
         """Shows `fault`; `fields` includes it."""
         self._fields = tuple(self.fields())
-        self._count = Entry(id="count", compact=True, select_on_focus=False)
+        self._count = _Count(id="count", compact=True, select_on_focus=False)
         self._count_row = Horizontal(Paragraph("To confirm", classes="name"), self._count, classes="row")
         self._reason = Entry(placeholder="reason, for the audit (optional)", id="reason", compact=True)
         self._command = Paragraph(classes="command")
@@ -167,9 +180,19 @@ class ActionDialog(Dialog[bool]):
         return dura_app(self).now()
 
     @property
+    def noun(self) -> str:
+        """What is counted."""
+        return self.selection.noun if self.selection else "task"
+
+    @property
     def number(self) -> int | None:
-        """The number that must be typed; None if there is nothing to do, or that is not known yet."""
+        """How many targets it would change; None if there is nothing to do, or that is not known yet."""
         return len(self.targets) or None
+
+    @property
+    def asks_number(self) -> bool:
+        """Whether the targets are many, or may be, so that their number must be typed."""
+        return self.counted and not (self.found and self.ready and (self.number or 0) <= 1)
 
     @property
     def worth_keeping(self) -> bool:
@@ -285,18 +308,23 @@ class ActionDialog(Dialog[bool]):
         fault = self.fault()
         put(self.error, to_text(fault))
         self._count.placeholder = f"type {fmt.number(self.number)}" if self.found and self.number else ""
-        missing = self.counted and _number_in(self._count.value) != str(self.number)
+        if self._count.has_focus and not self.asks_number:
+            self._no.focus(scroll_visible=False)
+        self._count_row.display = self._count.display = self.asks_number
+        missing = self.number is None or (
+            self.asks_number and _number_in(self._count.value) != str(self.number)
+        )
         self._yes.disabled = bool(fault) or missing or not (self.ready and self.found)
         self._draw_command()
         self._draw_keys()
         if self.found and not self.targets:
-            for part in (*self._fields, self._count_row, self._count, self._reason, self._yes):
+            for part in (*self._fields, self._reason, self._yes):
                 part.display = False
             self._no.focus(scroll_visible=False)
 
     def facts(self) -> list[Cell]:
         if self.selection is not None:
-            return [cell(self.selection.title, "bold"), *self._found_lines(self.selection.noun)]
+            return [cell(self.selection.title, "bold"), *self._found_lines(self.noun)]
         [target] = self.targets
         lines = [cell(target.title, "bold")] if target.title else []
         if target.state and not self._has_fields:
@@ -318,7 +346,7 @@ class ActionDialog(Dialog[bool]):
             lines = [
                 (
                     (fmt.plural(count, noun), "bold yellow"),
-                    (f"{more}. Type {fmt.number(count)} to go on.", ""),
+                    (f"{more}." + f" Type {fmt.number(count)} to go on." * (count > 1), ""),
                 ),
                 cell(", ".join(target.title for target in self.targets[:_NAMED]) + rest, "bright_black"),
             ]
@@ -330,16 +358,19 @@ class ActionDialog(Dialog[bool]):
         put(self._command, Text("^o copies this as a dura command" if has_command else "", "bright_black"))
 
     def _draw_keys(self) -> None:
+        focused, leaves = self.focused, "goes back" if self._return_to else "leaves"
         if self.found and not self.targets:
             keys = "esc leaves"
-        elif self.counted:
-            keys = "type the number, enter does it · tab moves · esc leaves"
-        elif self.focused is self._reason:
-            keys = "enter goes on to the button · esc leaves"
-        elif self.focused in (self._no, self._yes):
-            keys = f"r reason · y does it · n or esc {'goes back' if self._return_to else 'leaves'}"
-        else:
+        elif focused is self._reason:
+            keys = f"enter goes on · esc {leaves}"
+        elif self._is_field(focused) and (isinstance(focused, Input | TextArea) or not self.counted):
             keys = self.field_keys
+        elif focused is self._count or (self.asks_number and self._yes.disabled):
+            keys = f"type the number, then y does it · tab moves · esc {leaves}"
+        elif self.error.display or self.number is None:
+            keys = f"tab moves · n or esc {leaves}"
+        else:
+            keys = f"r reason · y does it · n or esc {leaves}"
         self._foot.update(keys)
 
     def _refuse(self, text: str) -> None:
@@ -350,7 +381,7 @@ class ActionDialog(Dialog[bool]):
 
     def on_descendant_focus(self, event: DescendantFocus) -> None:
         """Show the keys of the field or button that has the focus."""
-        if self._is_field(event.widget):
+        if self._is_field(event.widget) or event.widget is self._return_to:
             self._return_to = None
         self._draw_keys()
 
@@ -361,7 +392,7 @@ class ActionDialog(Dialog[bool]):
     def on_key(self, event: Key) -> None:
         """Send digits to the number's field, unless another field has the focus."""
         typing = isinstance(self.focused, Input | TextArea)
-        if self.counted and self._count.display and not typing and (event.character or "").isdigit():
+        if self.asks_number and not typing and (event.character or "").isdigit():
             event.stop()
             self._count.focus()
             self._count.insert_text_at_cursor(event.character or "")
@@ -370,39 +401,27 @@ class ActionDialog(Dialog[bool]):
         """Go from the fields to the number or the buttons, or to what is missing or wrong."""
         if self.fault():
             self.go_to_fault()
-        elif self.counted:
-            self._count.focus()
-        elif not self.act.confirms:
-            self.action_yes()
+        elif self.asks_number and _number_in(self._count.value) != str(self.number):
+            self._ask_for_number()
         else:
-            if self._is_field(self.focused):
+            if self._is_field(self.focused) or (self._return_to is None and isinstance(self.focused, Input)):
                 self._return_to = self.focused
             self._no.focus(scroll_visible=False)
             self.query_one(".box").scroll_end(animate=False)
 
-    @on(JsonEditor.Entered)
-    @on(OptionList.OptionSelected)
-    def _chosen(self, event: JsonEditor.Entered | OptionList.OptionSelected) -> None:
-        event.stop()
-        self.action_go_on()
+    def _ask_for_number(self) -> None:
+        """Go to the number's line, and say so if it holds another number."""
+        self._count.focus()
+        typed = _number_in(self._count.value)
+        if typed and self.found and self.ready and self.number and typed != str(self.number):
+            self._refuse(f"{fmt.clip(fmt.printable(typed), 20)} is not {fmt.number(self.number)}")
 
     @on(Input.Submitted)
-    def _entered(self, event: Input.Submitted) -> None:
+    @on(JsonEditor.Entered)
+    @on(OptionList.OptionSelected)
+    def _entered(self, event: Input.Submitted | JsonEditor.Entered | OptionList.OptionSelected) -> None:
         event.stop()
-        typed = _number_in(self._count.value)
-        if self.counted and typed and not (self.found and self.ready):
-            return  # Typed ahead: the number is not known yet.
-        if self.counted and typed and self.number is not None and typed != str(self.number):
-            self._refuse(f"{fmt.clip(fmt.printable(typed), 20)} is not {fmt.number(self.number)}")
-            self._count.focus()
-        elif self._is_field(event.input) or (typed and self.fault()):
-            self.action_go_on()
-        elif event.input is self._count and typed and not self._yes.disabled:
-            self.action_yes()  # Nobody types their number by mistake.
-        elif not self.act.confirms and not self.counted:
-            self.action_yes()
-        else:
-            (self._no if self._yes.disabled else self._yes).focus(scroll_visible=False)
+        self.action_go_on()
 
     def action_button(self, step: int) -> None:
         """Go to the next button, or with -1 to the one before."""
@@ -444,8 +463,12 @@ class ActionDialog(Dialog[bool]):
 
     @on(Button.Pressed, "#yes")
     def action_yes(self) -> None:
+        """Do it, unless something is missing. For many targets, go there."""
+        self.redraw()  # The button is disabled until the last key has been drawn.
         if not self._yes.disabled:
             self.confirmed()
+        elif self.counted:
+            self.action_go_on()
 
     def confirmed(self) -> None:
         """The operator has said yes."""
@@ -460,8 +483,8 @@ class ActionDialog(Dialog[bool]):
             self.carry_out(requests[0])
             return
 
-        noun, about = (self.selection.noun, self.selection.title) if self.selection else ("task", "")
-        order = BulkOrder(self.act.name, requests, self.number or 0, noun, about, self.reason)
+        about = self.selection.title if self.selection else ""
+        order = BulkOrder(self.act.name, requests, self.number or 0, self.noun, about, self.reason)
         self.open_over(ProgressDialog(order), self._follow)
 
     def carry_out(self, request: Request) -> None:

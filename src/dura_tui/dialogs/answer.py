@@ -43,11 +43,7 @@ _BUTTON_CELLS: Final = 24
 
 
 class AnswerDialog(ActionDialog):
-    """Shows a question, and takes the answer.
-
-    Enter leads from field to field and then to the button, and only there does a key send the answer. The last line says
-    what Enter does now.
-    """
+    """Shows a question, and takes the answer. Enter leads from field to field, and the last line says what it does now."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("pagedown", "read_on(1)", show=False, priority=True),
@@ -128,36 +124,14 @@ class AnswerDialog(ActionDialog):
         else:
             self.action_go_on()
 
-    def action_go_on(self) -> None:
-        """Go to what is missing or wrong, else to a button."""
-        if self.fault():
-            self.go_to_fault()
-            return
-        if self._is_field(self.focused):
-            self._return_to = self.focused
-        self.redraw()  # The button is disabled until the last key has been drawn.
-        (self._no if self._is_untouched else self._yes).focus(scroll_visible=False)
-        self.query_one(".box").scroll_end(animate=False)
-
     def _next_line(self) -> Widget | None:
         """The line of a form below that with the focus."""
         return _line_after(self._answer, self.focused)
 
-    @property
-    def _is_untouched(self) -> bool:
-        """Whether all fields have their defaults. Enter alone, held down in the list, must not answer."""
-        return isinstance(self._answer, _Rows) and not any(line.value for line in self._answer.query(_Line))
-
     def _draw_keys(self) -> None:
-        back = "goes back" if self._return_to else "leaves"
-        if self.focused is self._yes:
-            keys = ["enter or y does it", "r reason", f"esc {back}"]
-        elif self.focused is self._no:
-            keys = ["" if self._yes.disabled else "y does it", "r reason", f"enter or esc {back}"]
-        else:
-            more = "PgDn reads on" if self.check_action("read_on", ()) else "tab moves"
-            keys = [self._keys_in_field(), more, f"esc {back}"]
-        self._foot.update(" · ".join(filter(None, keys)))
+        more = "PgDn reads on" if self.check_action("read_on", ()) else "tab moves"
+        self.field_keys = " · ".join(filter(None, (self._keys_in_field(), more, "esc leaves")))
+        super()._draw_keys()
 
     def _keys_in_field(self) -> str:
         focused = self.focused
@@ -168,7 +142,7 @@ class AnswerDialog(ActionDialog):
         if self._next_line() is not None:
             return "enter next field"
         if not self.fault():
-            return "enter goes to the buttons" if self._is_untouched else "enter goes to Answer"
+            return "enter goes on"
         if isinstance(focused, _Choices):
             return focused.KEYS
         at_fault = self._answer.faulty() if isinstance(self._answer, _Rows) else self._answer
@@ -246,9 +220,8 @@ class _YesOrNo(_Choices):
     ]
 
     def action_choose(self, place: int) -> None:
-        """Choose by the first letter."""
+        """Choose by the first letter. The focus stays here, so that a second `y` does not confirm the first."""
         self.highlighted = place
-        self.action_select()
 
 
 class _Line(Entry):

@@ -115,6 +115,11 @@ class EmitDialog(ActionDialog):
         """The name of one event is in its line."""
         return super().facts() if self.selection else []
 
+    @property
+    def noun(self) -> str:
+        """The rows may be runs, but their events are emitted."""
+        return "event"
+
     def unfit(self, target: Target) -> str:
         """Each event is emitted once, for all who wait for it."""
         if target.event_name in self._events:

@@ -107,9 +107,7 @@ class _CancelDialog(PlanDialog):
 
 
 class _ExtendDialog(ActionDialog):
-    """Asks for how many seconds more. Extending harms nobody, so Enter does it."""
-
-    field_keys = "enter extends · tab moves · esc leaves"
+    """Asks for how many seconds more."""
 
     def fields(self) -> Sequence[Widget]:
         self._line = Entry(_DEFAULT_SECS, id="seconds", compact=True)
@@ -144,15 +142,8 @@ class _ExtendDialog(ActionDialog):
         return self.reason is not None or self._line.value != _DEFAULT_SECS
 
 
-class _StackDialog(ActionDialog):
-    """Asking harms nobody, so Enter does it."""
-
-    def first_field(self) -> Widget:
-        return self._yes
-
-
 class _CleanupDialog(ActionDialog):
-    """Asks for how long ended tasks are kept, and for the number of tasks that would go."""
+    """Asks for how long ended tasks are kept, and shows what would go."""
 
     _before: datetime | None = None
     """Tasks that ended before this time go: what is counted is what is removed."""
@@ -225,7 +216,8 @@ class _CleanupDialog(ActionDialog):
                 "red" if found.failed else "",
             ),
             cell(
-                f"State is never touched. It cannot be undone. Type {fmt.number(found.tasks)} to remove them."
+                "State is never touched. A cleanup cannot be undone."
+                + f" Type {fmt.number(found.tasks)} to go on." * self.asks_number
             ),
         ]
 
@@ -238,7 +230,6 @@ _DIALOGS: Final[dict[str, type[ActionDialog]]] = {
     "extend": _ExtendDialog,
     "requeue": RequeueDialog,
     "set-result": ResultDialog,
-    "stack": _StackDialog,
     "spawn": SpawnDialog,
     "rerun": RerunDialog,
     "set": EditDialog,

@@ -212,8 +212,7 @@ class PlanDialog(ActionDialog):
         if self._confirmed_at is not None:
             notice = "It will be done as soon as the plan is known to be harmless."
         elif self._was_early:
-            key = "enter" if self.counted else "y"
-            notice = f"Nothing was done yet. Read the warning, then press {key}."
+            notice = "Nothing was done yet. Read the warning, then press y."
         put(self._notice, Text(notice, "bold"))
 
     def _draw_more(self) -> None:

@@ -17,6 +17,7 @@ from dura.records import Snapshot, StepCount, TaskDetail, TaskRow, Want
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.plan import PlanDialog
+from dura_tui.running_app import dura_app
 
 _ASKED: Final = 2_000
 """Tasks whose finished steps are counted."""
@@ -33,9 +34,9 @@ _CHILDREN: Final[dict[Children, str]] = {
 
 
 class RequeueDialog(PlanDialog):
-    """Asks which finished steps the new run keeps. For one task, `y` keeps all, and a digit begins again from a step."""
+    """Asks which finished steps the new run keeps. For one task, a digit chooses the step to begin again from."""
 
-    field_keys = "y does it · 1-9 from that step · enter goes on · esc leaves"
+    field_keys = "y does it · ↓ ↑ or 1-9 choose · r reason · esc leaves"
 
     _detail: TaskDetail | None = None
     """The task, if it is one."""
@@ -104,7 +105,7 @@ class RequeueDialog(PlanDialog):
             texts = {True: "begin from scratch as a new task", False: "go on undoing"}
             ways.add_option(Option(", or ".join(texts[each] for each in texts if each in done), id=_KEEP))
             ways.highlighted = 0
-            self.field_keys = "y does it · enter goes on · esc leaves"
+            self.field_keys = "y does it · r reason · esc leaves"
             self._draw_keys()
             return
         ways.add_option(Option("keep every finished step and go on", id=_KEEP))
@@ -119,14 +120,16 @@ class RequeueDialog(PlanDialog):
         ways.highlighted = ids.index(chosen) if chosen in ids else 0
 
     def on_key(self, event: Key) -> None:
-        """Begin again from the step with this digit. Like `--from-step`, it needs no confirmation."""
+        """Choose the step with this digit."""
         typing = isinstance(self.focused, Input)
         if self.selection is None and not typing and event.key in _DIGITS:
             event.stop()
             name = dict(enumerate(self._finished(), start=1)).get(int(event.key))
-            if name is not None:
+            if name is None:
+                # A `y` that was typed with the digit must not confirm another choice.
+                dura_app(self).drop_rest_of_text()
+            else:
                 self._ways.highlighted = self._ways.get_option_index(_STEP + name)
-                self.begin()
 
     def _without(self, step: StepCount) -> str:
         """How many tasks cannot begin again from a step."""

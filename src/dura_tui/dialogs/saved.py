@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from rich.text import Text
@@ -31,8 +33,8 @@ class SavedDialog(Dialog[Bookmark]):
         self._path = path
         self._present = present
         self._kept: tuple[Bookmark, ...] = ()
-        self._confirm = ""
-        """The name of a filter that the same key, pressed again, deletes or replaces."""
+        self._asked: Callable[[], None] | None = None
+        """What `y` does, while the dialog asks whether to delete or replace a filter."""
         self._list = OptionList(id="saved", compact=True, markup=False)
         self._message = Paragraph(id="message")
         self._entry = Entry(placeholder="a name for it", id="name", compact=True, max_length=LONGEST_NAME)
@@ -81,19 +83,36 @@ class SavedDialog(Dialog[Bookmark]):
         self._message.update(Text(fmt.printable(text), style))
         self._message.display = bool(text)
 
+    def _ask(self, question: str, then: Callable[[], None]) -> None:
+        """Wait for `y`. Nothing has the focus meanwhile, since the name's line would take that key as text."""
+        self._asked = then
+        self.set_focus(None)
+        self._tell(question, "yellow")
+        self._foot.update("y does it · any other key goes back")
+
+    def on_descendant_focus(self) -> None:
+        """A click into the list or the line withdraws the question."""
+        if self._asked is not None and self.focused is not None:
+            self._asked = None
+            self._tell("")
+            self._foot.update(self._keys())
+
     def on_key(self, event: Key) -> None:
-        """`d`, and `d` again, deletes the marked filter."""
+        """Take the answer to a question, or `d`, which asks whether to delete the marked filter."""
         place = self._list.highlighted
-        if event.character != "d" or not self._list.has_focus or place is None:
-            self._confirm = "" if self._list.has_focus else self._confirm
-            return
-        event.stop()
-        name = self._kept[place].name
-        if self._confirm != name:
-            self._confirm = name
-            self._tell(f"d again deletes {name!r}", "yellow")
-            return
-        self._confirm = ""
+        if self._asked is not None:
+            event.stop()
+            event.prevent_default()
+            confirmed, self._asked = self._asked, None
+            self._fill(place or 0)
+            if event.key == "y":
+                confirmed()
+        elif event.character == "d" and self._list.has_focus and place is not None:
+            event.stop()
+            name = self._kept[place].name
+            self._ask(f"Delete {name!r}?", partial(self._delete, name, place))
+
+    def _delete(self, name: str, place: int) -> None:
         try:
             saved.delete(self._path, name)
         except SavedFiltersError as error:
@@ -107,17 +126,19 @@ class SavedDialog(Dialog[Bookmark]):
         name = " ".join(event.value.split())
         if not name or self._present is None:
             return
-        if self._confirm != name and any(kept.name == name for kept in self._kept):
-            self._confirm = name
-            self._tell(f"{name!r} exists: enter again replaces it", "yellow")
-            return
-        self._confirm = ""
+        bookmark = replace(self._present, name=name)
+        if any(kept.name == name for kept in self._kept):
+            self._ask(f"{name!r} exists. Replace it?", partial(self._save, bookmark))
+        else:
+            self._save(bookmark)
+
+    def _save(self, bookmark: Bookmark) -> None:
         try:
-            saved.save(self._path, replace(self._present, name=name))
+            saved.save(self._path, bookmark)
         except SavedFiltersError as error:
             self._tell(str(error), "red")
             return
-        self.app.notify(f"kept: {fmt.printable(name)}", markup=False, timeout=3)
+        self.app.notify(f"kept: {fmt.printable(bookmark.name)}", markup=False, timeout=3)
         self.dismiss(None)
 
     @on(OptionList.OptionSelected)

@@ -24,16 +24,14 @@ from dura_tui.widgets.entry import Entry
 
 
 class SendDialog(ActionDialog):
-    """Asks for a text or a JSON value, and the topic. As in any chat, Enter sends."""
+    """Asks for a text or a JSON value, and the topic."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+t", "other_kind", show=False)]
 
-    field_keys = "enter sends · ^t text or JSON · tab moves · esc leaves"
+    field_keys = "enter goes on · ^t text or JSON · tab moves · esc leaves"
 
     _is_json = False
     _detail: TaskDetail | None = None
-    _is_entered = False
-    """Whether Enter was pressed before the topic was known."""
 
     def fields(self) -> Sequence[Widget]:
         self._kind = Paragraph(classes="label")
@@ -55,20 +53,10 @@ class SendDialog(ActionDialog):
         if self._detail is None and not self._topic.value:
             self._topic.value = likely_topics(snapshot.task)[0]
         self._detail = snapshot.task
-        if self._is_entered:
-            self._is_entered = False
-            self.call_later(self.action_go_on)
 
     @property
     def ready(self) -> bool:
         return self._detail is not None
-
-    def action_go_on(self) -> None:
-        """Send it, as soon as the topic is known."""
-        if self.ready:
-            super().action_go_on()
-        else:
-            self._is_entered = True
 
     def action_other_kind(self) -> None:
         """Switch between text and JSON."""
