@@ -27,7 +27,7 @@ WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
          ("enter", GOES_ON), ("enter r", GOES_ON), ("enter", SENDS)],
         "red",
     ),
-    "line": ({"type": "integer"}, [("enter tab", "enter goes to what is missing"), ("enter 7", GOES_ON), ("enter", SENDS)], 7),
+    "line": ({"type": "integer"}, [("enter tab", "enter goes on · esc leaves"), ("enter 7", GOES_ON), ("enter", SENDS)], 7),
     "fields": (
         FIELDS | {"required": ["a"]},
         [("", "enter next field"), ("enter", "enter goes to what is missing"), ("enter 1 enter", GOES_ON), ("enter", SENDS)],

@@ -248,7 +248,7 @@ async def test_a_dialog_about_none_offers_only_to_leave(
         await go_to(pilot, "4", many[0])
         await pilot.press("asterisk", "R")
         await says(pilot, "This action applies to none of them.", "esc leaves")
-        for word in ("keep every finished step", "To confirm", "reason", "Requeue ", "enter twice"):
+        for word in ("keep every finished step", "To confirm", "reason", " Requeue  ", "y does it"):
             assert word not in text(pilot)
         await pilot.press("6", "enter")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)

@@ -160,7 +160,7 @@ async def test_a_remedy_for_tasks_that_must_be_chosen_leads_to_their_list(
     async with running(path, clock) as pilot:
         await says(pilot, "2 tasks failed earlier", "enter, then R requeue")
         await pilot.press("enter", "R")
-        await says(pilot, "To confirm")
+        await says(pilot, "failed with", "1 task.", "y does it")
 
 
 async def test_an_action_that_is_no_remedy_ignores_the_selected_problem(

@@ -14,6 +14,7 @@ from dura.actions.tasks import Cancel, Requeue
 from dura_tui.actions import bulk, operators
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs import plan
+from dura_tui.terminal import typeahead
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.harness import Screen, caught_up, go_to, in_dialog, monitor, running, says, table, unbroken, until
@@ -185,17 +186,21 @@ async def test_a_waiting_key_and_a_stale_plan_do_not_pass_to_another_choice(
     assert orders.states() == ["failed"]
 
 
-async def test_a_digit_only_chooses_a_step(orders: Shop, clock: ManualClock, gate: threading.Event) -> None:
+async def test_a_digit_only_chooses_a_step(
+    orders: Shop, clock: ManualClock, gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
     task_id = orders.run("plain")
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         type_ahead(pilot, "R")
         await shows(pilot, "again from step charge")
+        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
         type_ahead(pilot, "9", "y")
         await until(pilot, lambda: not monitor(pilot).typing)
         assert "known to be harmless" not in in_dialog(pilot), "it has no ninth step"
+        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 0.0)
         gate.set()
-        await pilot.press("home", "1")
+        await pilot.press("1")
         await shows(pilot, "may run the finished step 'charge' again")
         assert orders.states() == ["failed"]
         await pilot.press("y")

@@ -59,7 +59,7 @@ async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Address,
         focused = pilot.app.focused
         assert focused is not None
         assert focused.id == "no"
-        await pilot.press("shift+tab", *"skip", "enter", "enter")
+        await pilot.press("shift+tab", *"skip", "enter", "y")
         await says(pilot, "✓ set feeds/cursor")
     assert value(path, "cursor") == '{"page": 3}'
     [entry] = audit(path)
@@ -112,7 +112,7 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
         await gone(pilot, "longer ago than")
         await pilot.press("C")
         await says(pilot, "Nothing to remove")
-        await pilot.press("shift+tab", "shift+tab", "shift+tab")
+        await pilot.press("shift+tab", "shift+tab")
         await type_over(pilot, "soon")
         await says(pilot, "✗ ")
         await type_over(pilot, "30m")
