@@ -58,9 +58,6 @@ if TYPE_CHECKING:
 _OUTCOME_SECONDS: Final = 12.0
 """How long the outcome of an action is shown."""
 
-_ROOM_FOR_TABS: Final = 14
-"""Lines of a screen on which the tabs may take a second row."""
-
 
 class MainScreen(Screen[None]):
     """All that is shown of a store, below its dialogs."""
@@ -162,9 +159,7 @@ class MainScreen(Screen[None]):
         if self.is_active:
             # Below a dialog, Textual would draw the whole screen for each change.
             views_key = app.keymap.first("views") or PALETTE
-            rows = 2 if self.size.height >= _ROOM_FOR_TABS else 1
-            self._tabs.put(tab_line(width, self._offered(), self.panes.tab, views_key, rows=rows))
-            self._tabs.set_class("\n" in self._tabs.text, "-two-rows")
+            self._tabs.put(tab_line(width, self._offered(), self.panes.tab, views_key))
         self._draw_trouble(fresh, now)
         self._draw_status(now)
         keys = hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())

@@ -169,20 +169,25 @@ class Tab:
         return f" {self.key} " if self.key else " "
 
 
-def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v", *, rows: int = 1) -> Text:
-    """The views by key, name and count, in at most `rows` rows, the active one reversed. Each is clickable.
+def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v") -> Text:
+    """The views by key, name and count, the active one reversed. Each is clickable.
 
-    Where there is no room for all, the most important ones are shown. `more` is the key that lists all views; it is shown as
-    long as some are missing.
+    Where there is no room for all, the counts that need no attention are left out first, and then the least important views. `more` is
+    the key that lists all views; it is shown as long as some are missing.
     """
     shown = [tab for tab in tabs if tab.used or tab.name == active]
     rest = Text.assemble((f" {more} ", "bold blue"), ("more", _clicked("screen.views")))
     while True:
         parts = [_tab_text(tab, is_active=tab.name == active) for tab in shown]
-        lines = _in_rows([*parts, rest] if len(shown) < len(tabs) else parts, width)
-        if len(lines) <= rows or len(shown) == 1:
-            return Text("\n", no_wrap=True, overflow="crop", end="").join(lines[:rows])
-        shown.remove(max(shown, key=lambda tab: (tab.name != active, tab.rank)))
+        line = Text(no_wrap=True, overflow="crop", end="").join(
+            [*parts, rest] if len(shown) < len(tabs) else parts
+        )
+        if line.cell_len <= width or len(shown) == 1:
+            return line
+        plainer = [tab if tab.alert or tab.name == active else replace(tab, count="") for tab in shown]
+        if plainer == shown:
+            plainer.remove(max(shown, key=lambda tab: (tab.name != active, tab.rank)))
+        shown = plainer
 
 
 def _tab_text(tab: Tab, *, is_active: bool) -> Text:
@@ -192,16 +197,6 @@ def _tab_text(tab: Tab, *, is_active: bool) -> Text:
         return Text.assemble((f"{tab.prefix}{tab.label}{count}", "bold reverse blue"))
     label = (tab.label, _clicked(f"screen.view('{tab.name}')"))
     return Text.assemble((tab.prefix, "bold blue"), label, (count, tab.alert or "bright_black"))
-
-
-def _in_rows(parts: Sequence[Text], width: int) -> list[Text]:
-    lines: list[Text] = []
-    for part in parts:
-        if lines and lines[-1].cell_len + part.cell_len <= width:
-            lines[-1] += part
-        else:
-            lines.append(part)
-    return lines
 
 
 def _clicked(action: str) -> Style:
