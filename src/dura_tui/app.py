@@ -220,7 +220,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
     def on_store_judged(self, message: StoreJudged) -> None:
         """Mark a store that has problems, and ring the bell for an alert of one in the background."""
         store = self._sender(message)
-        store.problems, store.unreadable = message.problems, message.unreadable
+        store.judged = message
         if store is not self.store and message.snapshot is not None and store.alarms.look(message.snapshot):
             self._ring()
         if self.is_running:
@@ -258,9 +258,8 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         # The objects made so far live as long as the app, so the collector need not look at them.
         gc.freeze()
         gc.enable()
-        if len(self.stores) > 1:
-            for store in self.stores:
-                store.judge()
+        for store in self.stores:
+            store.judge()
         await self.take_keys()
 
     def _fit_keys(self, screen: Screen[object]) -> None:
@@ -347,7 +346,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
             dialog.show(self.snapshot, now)
 
     def read_now(self) -> None:
-        self.store.feed.read_now()
+        self.store.read_now()
 
     def freeze(self, frozen: bool) -> None:
         """Stop updating the tables, or continue."""
@@ -361,6 +360,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
             failing=self.trouble is not None,
             frozen=self.frozen,
             patience=max(3 * self.settings.seconds, 5.0),
+            covered=bool(self._dialogs()),
         )
 
     def tick(self) -> None:
@@ -382,7 +382,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         if store.alarms.look(message.snapshot):
             self._ring()
         if store is self.store:
-            store.looked_at, store.answered = self.now(), message.want
+            store.answer(message.want, message.snapshot)
             self.want_changed()
 
     def on_nothing_changed(self, message: NothingChanged) -> None:
@@ -414,7 +414,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         if message.on_done is not None:
             message.on_done(message.outcome)
             self.follow_on()
-        store.feed.read_now()
+        store.read_now()
 
     def on_bulk_progress(self, message: BulkProgress) -> None:
         """Show how far an action on many targets is, and read at its end."""
@@ -424,7 +424,7 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         message.on_progress(tally)
         if tally.ended:
             self._screens[message.sender].tell(tally.line, done=not tally.trouble)
-            self._sender(message).feed.read_now()
+            self._sender(message).read_now()
 
     # --- copying -----------------------------------------------------------------------------------------------------
 

@@ -202,7 +202,7 @@ async def running(
     settings = replace(options.pop("settings", Settings()), refresh=0.2)
     app = DuraApp(str(path), *map(str, others), clock=clock, settings=settings, **options)
     async with app.run_test(size=size, notifications=True) as pilot:
-        await until(pilot, lambda: not app.typing and (app.snapshot or app.trouble) is not None)
+        await until(pilot, lambda: not app.typing and (app.snapshot or app.trouble) and app.store.judged)
         await pilot.pause()
         _press_to_the_end(pilot)
         yield pilot
@@ -324,7 +324,7 @@ async def go_to(pilot: Screen, number: str, key: str) -> None:
 
 
 def header(pilot: Screen) -> str:
-    """The rows of the tabs."""
+    """The line of the tabs, and that of the stores above it if there are several."""
     return " ".join(text(pilot).splitlines()[1:3]) + " "
 
 

@@ -30,9 +30,9 @@ COUNTS = {
 }
 
 
-def strip(width: int, active: str, shown: Collection[str] = VIEWS, rows: int = 1) -> str:
+def strip(width: int, active: str, shown: Collection[str] = VIEWS) -> str:
     offered = [replace(tab, count=COUNTS.get(tab.name, "")) for tab in tabs(None, shown=shown)]
-    return tab_line(width, offered, active, rows=rows).plain
+    return tab_line(width, offered, active).plain
 
 
 @pytest.mark.parametrize("width", [40, 60, 80, 100, 120, 140, 200])
@@ -46,12 +46,11 @@ def test_the_strip_fits_and_names_the_view_in_front_in_a_whole_word(width: int) 
 
 
 @pytest.mark.parametrize("active", VIEWS)
-def test_the_main_views_are_shown_with_their_counts_in_brackets_at_80_cells(active: str) -> None:
-    shown = strip(80, active, rows=2)
-    assert [cell_len(line) <= 80 for line in shown.splitlines()] == [True, True]
-    for name in ("overview", "leases", "sleeping", "tasks", "state", "failures", "approvals", "queues"):
-        count = f"({COUNTS[name]}) " if name in COUNTS else ""
-        assert f" {VIEWS[name].key} {VIEWS[name].label} {count}" in shown
+def test_plain_counts_give_way_before_views_do_and_those_that_need_attention_stay(active: str) -> None:
+    line = strip(80, active)
+    assert " 7 Failures (46.0k+) " in line
+    assert " 8 Approvals (9999+) " in line
+    assert all(view.label in strip(160, active) for view in VIEW_SPECS)
 
 
 def test_with_room_for_all_everything_is_counted() -> None:
@@ -99,7 +98,7 @@ async def test_the_leases_have_a_tab_on_a_small_screen_while_one_is_about_to_exp
 ) -> None:
     started(engine, lease=60, name="load", params=None)
     ask(engine, started(engine, lease=300, name="ship", params=None), "Ship it?", {})
-    async with running(path, clock, size=(80, 12)) as pilot:
+    async with running(path, clock, size=(76, 12)) as pilot:
         await says(pilot, "8 Approvals (1)", "0 Queues")
         assert "2 Leases" not in header(pilot)
         clock.advance(40)

@@ -38,8 +38,13 @@ class Feed:
         refresh: float,
         clock: Clock,
         first: FirstLook | None = None,
+        always_reads: bool = False,
     ) -> None:
-        """`open_source` is called on the feed's thread, again after every failure; `refresh` is in seconds."""
+        """`open_source` is called on the feed's thread, again after every failure; `refresh` is in seconds.
+
+        With `always_reads`, the store is read in every period, also if nothing was committed.
+        """
+        self._always_reads = always_reads
         self._open_source = open_source
         self._post = post
         self._refresh = refresh
@@ -121,7 +126,7 @@ class Feed:
                 self._source = self._open_source()
                 asked = True
             stale = monotonic() - self._read_at >= max(FULL_READ_SECONDS, 5 * self._refresh)
-            due = stale or self._sparing.is_due
+            due = self._always_reads or stale or self._sparing.is_due
             if not (asked or due or want != self._read_want or self._source.changed()):
                 self._post(NothingChanged(self._clock()))
                 return

@@ -1,7 +1,8 @@
 """One of the stores that a monitor has open: what was read from it, who acts on it, and its problems.
 
-Only the store that is shown is read in every period. With several stores, each is also checked for problems in the background, less often
-and through a connection of its own, so that a store that is locked or missing does not delay the others.
+Only the store that is shown is read in every period. Each store is also checked for problems in the background, less often and through a
+connection of its own, so that a slow check delays neither the view nor the other stores. That check rests while the view reads all that
+the verdict needs, as the overview does.
 """
 
 from __future__ import annotations
@@ -26,7 +27,12 @@ from dura_tui.settings.alerts import Alarms
 from dura_tui.settings.config import Settings
 
 _JUDGED_EVERY: Final = 10
-"""How many of the monitor's periods pass between two checks. During a storm of failures, one takes 0.2 s of processor time."""
+_JUDGED_SECONDS: Final = 10.0
+"""So many of the monitor's periods pass between two checks, or so many seconds if that is less, but at least one period. During a storm of
+failures, a check takes 0.2 s of processor time."""
+
+_LATE_SECONDS: Final = 5.0
+"""How long a check may be overdue before the verdict of the last one counts as unknown."""
 
 
 class OpenStore:
@@ -69,17 +75,19 @@ class OpenStore:
         self.looked_at: datetime | None = None
         """When the store was last read, or found to be unchanged, while it was shown."""
         self.frozen = False
-        self.problems: Sequence[Problem] = ()
-        """The store's problems, the worst first, as of the last check."""
-        self.unreadable: str | None = None
-        """Why the last check failed."""
+        self.judged: StoreJudged | None = None
+        """The last check."""
         self.late: list[ActionDone] = []
         """Outcomes of actions that ended while another store was shown. Their dialogs can only close when they are visible."""
         self._post = post
         self._clock = clock
-        self.feed = Feed(open_source, self.post, refresh=settings.seconds, clock=self.now, first=first)
+        self.feed = Feed(open_source, self._read, refresh=settings.seconds, clock=self.now, first=first)
         """Reads what its screen shows."""
-        self._judge = Feed(open_source, self._judged, refresh=_JUDGED_EVERY * settings.seconds, clock=clock)
+        self._judged_every = max(min(_JUDGED_EVERY * settings.seconds, _JUDGED_SECONDS), settings.seconds)
+        self._judge = Feed(
+            open_source, self._judged, refresh=self._judged_every, clock=clock, always_reads=True
+        )
+        self._judge_rests = False
 
     def now(self) -> datetime:
         """The time by the store's clock. That of a server may differ from this machine's."""
@@ -105,6 +113,7 @@ class OpenStore:
         """Another store is shown."""
         self.looked_at = self.answered = None
         self.feed.freeze(True)
+        self._rest_judge()
 
     def come_back(self) -> None:
         """It is shown again."""
@@ -114,6 +123,20 @@ class OpenStore:
         """Stop updating its tables, or continue."""
         self.frozen = frozen
         self.feed.freeze(frozen)
+        self._rest_judge()
+
+    def answer(self, want: Want, snapshot: Snapshot) -> None:
+        """Note that a snapshot was read for its screen. A slow read is as old as its beginning."""
+        self.looked_at, self.answered = snapshot.taken_at, want
+        self._rest_judge()
+        if self.unreadable is not None and not self._judge_rests:
+            self._judge.read_now()
+
+    def read_now(self) -> None:
+        """Read the view and the verdict without waiting for their periods."""
+        self.feed.read_now()
+        if not self._judge_rests:
+            self._judge.read_now()
 
     def stop(self) -> None:
         """End the threads that read it, and close the file."""
@@ -126,6 +149,35 @@ class OpenStore:
         """Begin to check it for problems, for as long as the monitor runs."""
         self._judge.want(with_verdict(Want()))
         self._judge.start()
+
+    def known_alarms(self) -> Sequence[Problem] | None:
+        """Its alarms, the worst first; None if the last check has failed or is too old."""
+        if self.judged is None or self.judged.snapshot is None:
+            return None
+        at = self.judged.snapshot.taken_at
+        if self._judge_rests and self.looked_at is not None:
+            at = max(at, self.looked_at)
+        is_recent = (self.now() - at).total_seconds() <= self._judged_every + _LATE_SECONDS
+        return self.judged.problems if is_recent else None
+
+    @property
+    def unreadable(self) -> str | None:
+        """Why the last check failed."""
+        return self.judged.unreadable if self.judged else None
+
+    def _rest_judge(self) -> None:
+        rests = not self.frozen and self.answered is not None and _has_verdict(self.answered)
+        if rests != self._judge_rests:
+            self._judge_rests = rests
+            self._judge.freeze(rests)
+
+    def _read(self, message: FromStore) -> None:
+        """Pass on what was read for the screen. If that holds the verdict, the title shows the same one as the view."""
+        self.post(message)
+        if isinstance(message, ReadFailed) or (
+            isinstance(message, SnapshotArrived) and _has_verdict(message.want)
+        ):
+            self._judged(message)
 
     def _judged(self, message: FromStore) -> None:
         """Find its problems, on the thread that has read the store."""
@@ -146,6 +198,10 @@ def short_names(paths: Sequence[str]) -> list[str]:
             length += 1
         names.append("/".join(own[-length:]))
     return names
+
+
+def _has_verdict(want: Want) -> bool:
+    return with_verdict(want) == want
 
 
 def _parts(path: str) -> list[str]:

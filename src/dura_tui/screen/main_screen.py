@@ -49,7 +49,7 @@ from dura_tui.widgets.bars import (
     trouble_text,
 )
 from dura_tui.widgets.live_table import LiveTable
-from dura_tui.widgets.store_line import store_line
+from dura_tui.widgets.store_line import severity_badge, store_line
 
 if TYPE_CHECKING:
     from dura_tui.views.history import HistoryView
@@ -135,6 +135,17 @@ class MainScreen(Screen[None]):
         self.panes.came_back()
         self.draw(self.dura_app.now())
 
+    def on_screen_suspend(self) -> None:
+        """A dialog has opened, so the title must say that the view stands still."""
+        if self.app.is_running:
+            self.draw_lines()
+
+    def on_screen_resume(self) -> None:
+        """Show what was read while a dialog was open."""
+        if self.app.is_running and self.store is self.dura_app.store and self.view.snapshot is not None:
+            self.dura_app.want_changed()
+            self.draw_lines()
+
     def draw(self, now: datetime) -> None:
         if not self.dura_app.frozen and self.dura_app.trouble is None:
             self.panes.draw(now)
@@ -153,7 +164,8 @@ class MainScreen(Screen[None]):
         if app.snapshot and (server := app.snapshot.file.server):
             title = f"{short_name(app.path)} on {summary.server_name(server)}"
             badges += summary.replication(server)
-        self._title.put(title_line(width, title, badges, fresh, now, seconds=clock))
+        severity = severity_badge(self.store.known_alarms())
+        self._title.put(title_line(width, title, badges, severity, fresh, now, seconds=clock))
         next_key = app.keymap.for_action("app.next_store") or ""
         self._stores.put(store_line(width, app.stores, self.store, next_key))
         if self.is_active:

@@ -132,8 +132,8 @@ class Panes(Horizontal):
     def dim_if_old(self, now: datetime) -> Freshness:
         """Dim the views in sight unless they show the store as it is now. Returns how up to date they are."""
         fresh, snapshot = dura_app(self).freshness(), self.view.snapshot
+        fresh = fresh.of_rows(snapshot.taken_at if snapshot else None, now)
         if self.screen.is_active:  # Below a dialog the view stands still, and is dimmed already.
-            fresh = fresh.of_rows(snapshot.taken_at if snapshot else None, now)
             for view in self._in_sight:
                 view.set_class(view.snapshot is not None and not fresh.is_live(now), "-cached")
         return fresh

@@ -36,6 +36,8 @@ class Freshness:
     frozen: bool
     patience: float
     """Seconds without a look after which the screen counts as stale."""
+    covered: bool = False
+    """Whether a dialog is open, below which the view stands still."""
 
     def stale_seconds(self, now: datetime) -> float | None:
         """How old the screen's data is; None while it is up to date."""
@@ -47,9 +49,11 @@ class Freshness:
 
     def of_rows(self, taken_at: datetime | None, now: datetime) -> Freshness:
         """That of a view whose rows were read at `taken_at`, which may be long before the newest snapshot."""
-        if taken_at is None or taken_at == self.taken_at or self.frozen:
+        if taken_at is None:
+            return replace(self, taken_at=None, looked_at=None)
+        if taken_at == self.taken_at:
             return self
-        if self.failing:
+        if self.failing or self.frozen or self.covered:
             return replace(self, taken_at=taken_at, looked_at=taken_at)
         return replace(self, looked_at=None) if (now - taken_at).total_seconds() > self.patience else self
 
@@ -59,6 +63,9 @@ class Freshness:
 
     def badge(self, now: datetime) -> tuple[str, str]:
         """The state of the screen in a few words, and its style."""
+        if self.covered and self.taken_at is not None and not self.failing:
+            # An age would change each second, and Textual draws the whole screen for each change below a dialog.
+            return f"‖ as of {time_of_day(self.taken_at, seconds=True)}", "yellow"
         age = self.stale_seconds(now)
         if age is not None:
             word, style = ("‖ frozen", "bold yellow") if self.frozen else ("✗ stale", "bold red")
@@ -104,16 +111,17 @@ def title_line(
     width: int,
     path: str,
     badges: Sequence[tuple[str, str]],
+    severity: tuple[str, str],
     freshness: Freshness,
     now: datetime,
     *,
     seconds: bool = True,
 ) -> Text:
-    """Product, file, badges, freshness and time of day, as far as they fit."""
-    right = [*badges, freshness.badge(now)]
-    if width >= 60:
+    """Product, file, badges, severity, freshness and time of day, as far as they fit. Severity and freshness are always shown."""
+    right = [*badges, severity, freshness.badge(now)]
+    if width >= 60 and not freshness.covered:
         right.append((time_of_day(now, seconds=seconds), "bright_black"))
-    while len(right) > 1 and sum(cell_len(text) + _GAP for text, _ in right) > width - 12:
+    while len(right) > 2 and sum(cell_len(text) + _GAP for text, _ in right) > width - 12:
         right.pop(-1 if right[-1][1] == "bright_black" else 0)
     room = width - sum(cell_len(text) + _GAP for text, _ in right) - 1
     text = Text(no_wrap=True, overflow="crop", end="")

@@ -1,4 +1,4 @@
-"""The line above the tabs that names the open stores, and marks those with problems."""
+"""The signs of problems around every view: the severity in the title, and the line that names the open stores."""
 
 from __future__ import annotations
 
@@ -9,16 +9,25 @@ from rich.cells import cell_len
 from rich.style import Style
 from rich.text import Text
 
+from dura.presentation.problem import Problem, Severity
 from dura_tui import format as fmt
 
 if TYPE_CHECKING:
     from dura_tui.reading.open_store import OpenStore
 
-_URGENT_WEIGHT: Final = 500
-"""From this weight on, a problem is red."""
-
 _LEAST_NAME: Final = 6
 """Cells that a name keeps when there is no room for all."""
+
+
+def severity_badge(alarms: Sequence[Problem] | None) -> tuple[str, str]:
+    """The worst severity of these alarms, by sign and word, and its style. None stands for alarms that are not known."""
+    if alarms is None:
+        return "? unchecked", "yellow"
+    if not alarms:
+        return "no alarm", "none"
+    if alarms[0].severity is Severity.CRITICAL:
+        return " ■ critical ", "bold reverse red"
+    return "▲ warning", "bold yellow"
 
 
 def store_line(width: int, stores: Sequence[OpenStore], shown: OpenStore, key: str) -> Text:
@@ -59,6 +68,9 @@ def store_line(width: int, stores: Sequence[OpenStore], shown: OpenStore, key: s
 def _mark(store: OpenStore) -> tuple[str, str]:
     if store.unreadable is not None:
         return " ✗", "bold red"
-    if not store.problems:
+    alarms = store.known_alarms()
+    if alarms is None:
+        return " ?", "yellow"
+    if not alarms:
         return "", ""
-    return f" ▲{len(store.problems)}", "bold red" if store.problems[0].weight >= _URGENT_WEIGHT else "yellow"
+    return f" ▲{len(alarms)}", "bold red" if alarms[0].severity is Severity.CRITICAL else "yellow"
