@@ -52,6 +52,7 @@ from dura_tui.settings.saved import SavedFiltersError
 from dura_tui.settings.theme import ThemedApp
 from dura_tui.terminal import clipboard
 from dura_tui.terminal.drawing import DrawingApp
+from dura_tui.terminal.suspension import SuspendingApp
 from dura_tui.terminal.typeahead import Typeahead
 from dura_tui.widgets.bars import Freshness
 
@@ -68,7 +69,7 @@ _SLOW_TICK_SECONDS: Final = 5.0
 _WARNING_SECONDS: Final = 20.0
 
 
-class DuraApp(Typeahead, DrawingApp, ThemedApp):
+class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
     """The terminal monitor of one store, or of several, of which one is shown."""
 
     CSS_PATH: ClassVar[str | PurePath | list[str | PurePath] | None] = "app.tcss"
@@ -273,7 +274,10 @@ class DuraApp(Typeahead, DrawingApp, ThemedApp):
         self.set_keymap(self.keymap.as_textual(without=own))
 
     def _resumed(self, _: App[object]) -> None:
-        # Another program has used the terminal in the meantime.
+        # Another program has used the terminal in the meantime, and the stores have changed.
+        if not self.frozen:
+            self.store.read_now()
+        self.main.draw_lines()
         self.draw_anew()
 
     def end(self) -> None:

@@ -24,7 +24,7 @@ from dura.monitor import Monitor
 from dura.records import Want
 from dura.redaction import MARK, Redaction
 from dura.system.streams import is_terminal, prepare_streams
-from dura.system.terminal import END_SIGNALS, HANG_UP_SIGNALS, POSIX_TERMINAL
+from dura.system.terminal import END_SIGNALS, HANG_UP_SIGNALS, POSIX_TERMINAL, stop_deferred
 from dura_tui.command.arguments import WRONG, make_parser
 from dura_tui.format import printable
 from dura_tui.reading.preload import OVERVIEW, FirstLook
@@ -173,7 +173,7 @@ def _once(paths: Sequence[str], options: argparse.Namespace) -> int:
     code, hidden, printed = 0, False, False
     for path in paths:
         try:
-            with Monitor(path, redaction=options.redaction) as monitor:
+            with stop_deferred(), Monitor(path, redaction=options.redaction) as monitor:
                 snapshot = monitor.snapshot(want)
         except StoreError as error:
             _say(str(error))
@@ -200,7 +200,12 @@ def _watch(options: argparse.Namespace) -> int:
 
     from dura_tui.command import watch
 
-    console = Console(highlight=False, markup=False)
+    class WithCursor(Console):
+        def show_cursor(self, show: bool = True) -> bool:  # noqa: ARG002
+            """Never hide the cursor, or the shell would have none after Ctrl-Z."""
+            return False
+
+    console = WithCursor(highlight=False, markup=False)
     with Monitor(options.paths[0], redaction=options.redaction) as monitor:
         try:
             task_id = watch.find(monitor, options.watch)

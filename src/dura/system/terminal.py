@@ -1,4 +1,4 @@
-"""Whether the terminal of a program is still there, and the signals that end such a program."""
+"""Whether the terminal of a program is still there, the signals that end such a program, and job control."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import os
 import select
 import signal
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final, Literal
 
 POSIX_TERMINAL: Final[bool] = sys.platform != "win32"
@@ -43,6 +45,22 @@ if sys.platform == "win32":
         """Have this process call its handler of SIGTERM. `os.kill` would end it at once."""
         signal.raise_signal(signal.SIGTERM)
 
+    def has_job_control(descriptor: int) -> bool:  # noqa: ARG001
+        """A console has none."""
+        return False
+
+    def is_in_background(descriptor: int) -> bool:  # noqa: ARG001
+        """A console has no background."""
+        return False
+
+    def stop_job() -> None:
+        """A console has no jobs to stop."""
+
+    @contextmanager
+    def stop_deferred() -> Iterator[None]:
+        """Ctrl-Z stops nothing in a console."""
+        yield
+
     @cache
     def _handle_closing() -> object:
         """Add the handler, once. The cache keeps it alive."""
@@ -79,3 +97,34 @@ else:
     def terminate_self() -> None:
         """Have this process call its handler of SIGTERM."""
         os.kill(os.getpid(), signal.SIGTERM)
+
+    def has_job_control(descriptor: int) -> bool:
+        """Whether a shell runs this process as the terminal's foreground job. The first program of a session has no shell above it."""
+        try:
+            return os.tcgetpgrp(descriptor) == os.getpgrp() != os.getsid(0)
+        except OSError:
+            return False
+
+    def is_in_background(descriptor: int) -> bool:
+        """Whether the terminal belongs to another job now."""
+        try:
+            return os.tcgetpgrp(descriptor) != os.getpgrp()
+        except OSError:
+            return False
+
+    def stop_job() -> None:
+        """Stop the whole job as Ctrl-Z does, including a wrapper such as `uv run`, and return when it goes on. Only for the main thread."""
+        handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+        try:
+            os.killpg(os.getpgrp(), signal.SIGTSTP)
+        finally:
+            signal.signal(signal.SIGTSTP, handler)
+
+    @contextmanager
+    def stop_deferred() -> Iterator[None]:
+        """In a process with one thread, let Ctrl-Z take effect only after the block."""
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTSTP])
+        try:
+            yield
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)

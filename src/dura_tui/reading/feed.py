@@ -20,6 +20,7 @@ from dura_tui.format import printable
 from dura_tui.reading.messages import FromStore, NothingChanged, ReadFailed, SnapshotArrived
 from dura_tui.reading.preload import FirstLook, Source
 from dura_tui.reading.sparing import SparingReader
+from dura_tui.store_uses import STORE_USES
 
 FULL_READ_SECONDS: Final = 5.0
 """Longest time without a read, or five periods if that is longer."""
@@ -108,7 +109,8 @@ class Feed:
                     break
                 want, asked, self._asked = self._want, self._asked, False
             if asked or not self._frozen or want != self._read_want:
-                self._look(want, asked)
+                with STORE_USES.use():
+                    self._look(want, asked)
             self._wait(want)
         self._close_source()
 

@@ -189,6 +189,7 @@ FIXED: Final = (
     ("enter", "Open what is under the cursor"),
     ("tab", "To the other table"),
     (PALETTE, "Command palette: every view and action by name"),
+    ("^z", "Suspend the monitor until the shell's fg; in an editor of JSON, undo"),
 )
 """Keys that cannot be changed."""
 

@@ -4,12 +4,11 @@ While a window is dragged, its size changes many times a second, and each layout
 size is reported to the app, a few times a second. Textual reads the size in the signal handler, which the next signal can
 interrupt, so that the first size of a burst is reported last. Here it is read after the handlers have returned.
 
-After Ctrl-Z, SIGCONT makes Textual prepare the terminal again. But SIGCONT also follows a SIGSTOP, which cannot be caught, and
-systemd and shells send it right after SIGTERM. Textual would then prepare the terminal a second time, take raw mode for its
-original state, and leave it to the shell in raw mode.
+The app decides when the process stops, for Ctrl-Z and for SIGTSTP alike, and calls `stop_process`. Textual's own handler would stop it in the
+middle of a transaction. SIGCONT also follows a SIGSTOP, which cannot be caught, and systemd and shells send it right after SIGTERM. Textual
+would then prepare the terminal a second time, take raw mode for its original state, and leave it to the shell in raw mode.
 
-Textual sets its signal handlers when the driver is made and when it prepares the terminal. They are replaced by those below,
-which call them when it is time.
+Textual sets its signal handlers when the driver is made and when it prepares the terminal. They are replaced by those below.
 
 This module can be imported only where terminals are those of POSIX. On Windows the monitor runs on Textual's own driver.
 """
@@ -19,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -27,10 +27,15 @@ from textual.drivers.linux_driver import LinuxDriver
 from textual.events import Resize
 from textual.message import Message
 
+from dura.system.terminal import is_in_background, stop_job
 from dura_tui.terminal import clipboard
+from dura_tui.terminal.suspension import SuspendingApp
 
 _RESIZE_SECONDS: Final = 0.25
 """Minimum time between two sizes that are reported to the app."""
+
+_BACKGROUND_SECONDS: Final = 0.1
+"""How often a monitor in the background looks whether it has the terminal again. A shell sends no signal to a job that is running."""
 
 # By name, because the types are also checked for Windows, which lacks these signals.
 _SIGTSTP, _SIGSTOP, _SIGCONT, _SIGWINCH = (
@@ -45,12 +50,9 @@ class Driver(LinuxDriver):
         super().__init__(*arguments, **options)
         self._prepared_in: asyncio.AbstractEventLoop | None = None
         """The app's event loop, while the terminal is prepared."""
-        self._gave_back = False
-        """Whether the terminal was given back because the process was about to stop, as after Ctrl-Z."""
         self._restarts = False
         self._tell_size: Callable[[], object] | None = None
         self._told_size_at = 0.0
-        self._suspend, self._resume = _handler(_SIGTSTP), _handler(_SIGCONT)
         signal.signal(_SIGTSTP, self._on_stop)
         signal.signal(_SIGCONT, self._on_continue)
 
@@ -96,18 +98,25 @@ class Driver(LinuxDriver):
 
     # --- stopping and going on ---------------------------------------------------------------------------------------
 
-    def _on_stop(self, *about: Any) -> None:
+    def stop_process(self, *, whole_job: bool) -> None:
+        """Give the terminal back and stop. Returns when the process goes on in the foreground, with the terminal prepared again."""
+        if self._prepared_in is None:
+            return  # The app is ending.
+        self.suspend_application_mode()
+        if whole_job:
+            stop_job()
+        else:
+            os.kill(os.getpid(), _SIGSTOP)
+        self._take_terminal()
+
+    def _on_stop(self, *_: Any) -> None:
         if self._prepared_in is None:
             os.kill(os.getpid(), _SIGSTOP)
         else:
-            self._gave_back = True
-            self._suspend(*about)
+            self._prepared_in.call_soon_threadsafe(self._app.post_message, SuspendingApp.StopSignalled())
 
-    def _on_continue(self, *about: Any) -> None:
-        if self._gave_back:
-            self._gave_back = False
-            self._resume(*about)
-        elif self._prepared_in is not None and not self._restarts:
+    def _on_continue(self, *_: Any) -> None:
+        if self._prepared_in is not None and not self._restarts:
             # Not in the middle of whatever was interrupted, and once for all signals of a burst.
             self._restarts = True
             self._prepared_in.call_soon_threadsafe(self._restart)
@@ -117,8 +126,13 @@ class Driver(LinuxDriver):
         self._restarts = False
         if self._prepared_in is not None:
             self.suspend_application_mode()
-            self.resume_application_mode()
-            self.send_message(self.SignalResume())
+            self._take_terminal()
+
+    def _take_terminal(self) -> None:
+        while is_in_background(self.fileno):
+            time.sleep(_BACKGROUND_SECONDS)
+        self.resume_application_mode()
+        self.send_message(self.SignalResume())
 
 
 def _handler(number: signal.Signals) -> Callable[..., object]:

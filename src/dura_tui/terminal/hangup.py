@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
-from dura.system.terminal import END_SIGNALS, HANG_UP_SIGNALS, condition, terminate_self
+from dura.system.terminal import END_SIGNALS, HANG_UP_SIGNALS, condition, is_in_background, terminate_self
 
 HUNG_UP: Final = 129
 """The exit code: 128 + SIGHUP."""
@@ -84,7 +84,8 @@ class HangUp:
         signalled = full = 0
         while not self._over.wait(_POLL_SECONDS):
             found = condition(self._descriptor)
-            full = full + 1 if found == "full" else 0
+            # In the background the app waits for the terminal, as it does for one that is full.
+            full = full + 1 if found == "full" or is_in_background(self._descriptor) else 0
             if found == "gone" or (self._signals and full >= _STUCK_LOOKS):
                 try:
                     self._last_act()

@@ -1,0 +1,53 @@
+"""Ctrl-Z: the monitor gives the terminal back to the shell and stops, at a moment when it has no transaction open."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, ClassVar, Final, cast
+
+from textual.actions import SkipAction
+from textual.app import App
+from textual.binding import Binding, BindingType
+from textual.message import Message
+
+from dura.system.terminal import has_job_control
+from dura_tui.store_uses import STORE_USES
+
+if TYPE_CHECKING:
+    from dura_tui.terminal.driver import Driver
+
+_PATIENCE_SECONDS: Final = 3.0
+"""How long the monitor waits for the reads and actions that are under way."""
+
+
+class SuspendingApp(App[None]):
+    """An app that Ctrl-Z and SIGTSTP suspend."""
+
+    # Without priority, the key would not reach the app from a dialog.
+    BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+z", "suspend_process", show=False, priority=True)]
+
+    class StopSignalled(Message):
+        """The process has got SIGTSTP."""
+
+    def action_suspend_process(self) -> None:
+        """Suspend the shell's job, unless an editor has the keys, in which Ctrl-Z is undo."""
+        if hasattr(self.focused, "action_undo"):
+            raise SkipAction
+        if not self.is_headless and has_job_control(sys.stdin.fileno()):
+            self._stop_process(whole_job=True)
+        else:
+            self._refuse_to_stop("there is no shell with job control to bring the monitor back")
+
+    def on_suspending_app_stop_signalled(self) -> None:
+        """Stop only this process. Whoever has sent the signal can also continue it."""
+        self._stop_process(whole_job=False)
+
+    def _stop_process(self, *, whole_job: bool) -> None:
+        with STORE_USES.paused(_PATIENCE_SECONDS) as is_idle:
+            if is_idle:
+                cast("Driver", self._driver).stop_process(whole_job=whole_job)
+            else:
+                self._refuse_to_stop("an action or a read is still under way")
+
+    def _refuse_to_stop(self, reason: str) -> None:
+        self.notify(f"not suspended: {reason}", severity="warning", markup=False)
