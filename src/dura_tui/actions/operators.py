@@ -6,8 +6,8 @@ mouse ask `why_not` first, and `carry_out` asks once more.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +26,7 @@ from dura.records import Snapshot
 from dura.redaction import MARK, holds_mark
 from dura.text.shell import quoted
 from dura_tui import format as fmt
+from dura_tui import store_uses
 from dura_tui.actions import shell_commands as commands
 from dura_tui.actions.action import Action
 from dura_tui.actions.registry import ACTIONS
@@ -94,6 +95,7 @@ class Operator:
         actor = None if self.actor == present_actor() else self.actor
         return commands.commands(requests, absolute(self.path), actor, reason)
 
+    @store_uses.STORE_USES.use()
     def read_plans(
         self, requests: Sequence[PlannedRequest], goes_on: Callable[[int], bool]
     ) -> list[Plan | ActionRefused | None]:
@@ -116,7 +118,8 @@ class Operator:
         text = action.told(request, outcome, (self._clock or system_clock)())
         return replace(outcome, text=fmt.printable(text), warning=fmt.printable(outcome.warning))
 
-    def engine(self) -> closing[DurableEngine]:
+    @contextmanager
+    def engine(self) -> Iterator[DurableEngine]:
         """The store, opened for writing; closed at the end of a `with` block.
 
         Raises:
@@ -125,11 +128,19 @@ class Operator:
         # Loaded for the first action, since the first screen and a monitor without actions do not need it.
         from dura.engine import DurableEngine
 
-        return closing(
-            DurableEngine(
-                self._address, clock=self._clock, busy_timeout_ms=BUSY_TIMEOUT_MS, create=False, upgrade=False
-            )
-        )
+        with (
+            store_uses.STORE_USES.use(),
+            closing(
+                DurableEngine(
+                    self._address,
+                    clock=self._clock,
+                    busy_timeout_ms=BUSY_TIMEOUT_MS,
+                    create=False,
+                    upgrade=False,
+                )
+            ) as engine,
+        ):
+            yield engine
 
 
 def checked(request: Request, objection: str | None = None) -> Request:

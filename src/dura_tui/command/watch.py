@@ -33,6 +33,7 @@ from dura.presentation.text import at, failure, took, topic_of, who_lost, whole_
 from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Progress, TaskDetail, Want
 from dura.states import TERMINAL, State
+from dura.system.terminal import stop_deferred
 from dura.text.display import plural, printable
 from dura.text.shown_time import is_local, show_local, time_of_day
 from dura_tui.format import clip
@@ -97,7 +98,8 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
         afterwards.callback(show_local, False)
         while True:
             try:
-                snapshot = monitor.snapshot(Want(task_id=task_id, complete=True))
+                with stop_deferred():
+                    snapshot = monitor.snapshot(Want(task_id=task_id, complete=True))
             except StoreBusy:
                 snapshot = None
             if snapshot is not None:
